@@ -13,6 +13,8 @@ const MODULES: &[&str] = &[
     "engine",
     "keeper",
     "util::sync",
+    "util::sort",
+    "util::task",
     "util::hash",
     "util::atomic_file",
     "util::secrets",

@@ -20,10 +20,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tokio::task::{spawn, spawn_blocking};
 
 use crate::os::{Os, clock};
 use crate::settings::WebhookFormat;
+use crate::util::task::{spawn, spawn_blocking};
 pub(crate) use dead_man::DeadMan;
 pub(crate) use health::ChannelStatus;
 use health::Health;

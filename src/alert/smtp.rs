@@ -11,13 +11,12 @@ use lettre::transport::smtp::client::{Tls, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 
-use tokio::task::spawn_blocking;
-
 use super::Settings;
 use super::address::{Address, read_secret};
 use super::notification::{Notification, one_line};
 use super::transport::{DeliveryError, Receipt};
 use crate::os::clock;
+use crate::util::task::spawn_blocking;
 
 /// A mail server, and how to log in to it.
 #[derive(Clone)]

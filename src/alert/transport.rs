@@ -18,6 +18,7 @@ use super::smtp;
 use super::webhook::Webhook;
 use crate::os::{ExitStatus, Os};
 use crate::runtime::command;
+use crate::util::task::spawn_blocking;
 
 /// A delivery attempt fails if it takes longer than this.
 pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -172,7 +173,7 @@ async fn run_without_keeper(
     program.args(["--signal=KILL", &DELIVERY_TIMEOUT.as_secs().to_string()]).args(arguments);
     let mut child = program.envs(variables).stdin(Stdio::piped()).spawn()?;
 
-    let exit = tokio::task::spawn_blocking(move || {
+    let exit = spawn_blocking(move || {
         // The program need not read the message, and its exit status is the result.
         let _ = child.stdin.take().map(|mut pipe| pipe.write_all(input.as_bytes()));
         child.wait()

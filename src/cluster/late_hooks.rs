@@ -13,6 +13,7 @@ use crate::plan::ChildPath;
 use crate::record::fact::FactLine;
 use crate::runtime::command;
 use crate::runtime::groups::pending_hooks::PendingHooks;
+use crate::util::sort::StableSort;
 
 /// Runs all pending hooks of a group, in reverse order of its tree file.
 pub(super) async fn run(means: &RunnerContext, group: &Name) {
@@ -26,7 +27,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
         let planned = ChildPath::new(&hooks.path).planned();
         plan.workers.iter().position(|worker| worker.path == planned)
     };
-    pending.sort_by_cached_key(position);
+    pending.stable_sort_by_key(position);
 
     let name = format!("+after_stop-{group}");
     let directory = means.os.tree_group(&name);

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn;
 use tokio::time::sleep;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Name, Sight, View};
@@ -20,6 +19,8 @@ use crate::plan::failover::Agent;
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
+use crate::util::sort::StableSort;
+use crate::util::task::spawn;
 
 /// A new node or agent is checked within this time.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
@@ -132,7 +133,7 @@ impl AgentChecks {
         let view = self.view.load();
         let listed = failovers(&plans).filter(|failover| !failover.agents.is_empty());
         let mut nodes: Vec<Name> = listed.flat_map(|failover| failover.group.nodes.iter().cloned()).collect();
-        nodes.sort();
+        nodes.stable_sort();
         nodes.dedup();
         let beats = |node: &Name| {
             view.seen.iter().any(|(of, sight)| of == node && matches!(sight, Sight::Fresh { .. }))

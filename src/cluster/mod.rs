@@ -69,7 +69,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::{Config, Name, Saved, Term, Timing};
 
@@ -82,6 +82,8 @@ use crate::plan::failover::{Failover, Site};
 use crate::record::Record;
 use crate::runtime::groups::token;
 use crate::runtime::groups::{Groups, News, Token};
+use crate::util::sort::StableSort;
+use crate::util::task::spawn;
 pub use handle::Handle;
 use mail::Mail;
 use network::Network;
@@ -316,6 +318,6 @@ fn config<P: Borrow<Plan>>(node: &Name, plans: &[P], after: Term, settings: &Nam
     if !settings.is_empty() {
         versions.push((Name::default(), settings.clone()));
     }
-    versions.sort();
+    versions.stable_sort();
     Config { me: node.clone(), timing, groups, after, versions, lasting: false }
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::task::spawn;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Name, Term};
 
@@ -17,6 +16,7 @@ use crate::os::net::{Net, NetError, Presence};
 use crate::os::{TreeGroup, clock};
 use crate::plan::failover::{Address, Failover};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// How long a virtual IPv4 address waits for the host's own address in its subnet to come back. If the
 /// virtual address came first, the host's would become a secondary address, which the kernel deletes when the

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{RwLock, oneshot};
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use woodward_engine::ReqId;
 use woodward_engine::cluster::{Down, Epoch, Event, Name, Request, Term};
@@ -38,6 +38,7 @@ use crate::plan::failover::Failover;
 use crate::runtime::Handle;
 use crate::runtime::groups::{Happening, News, Token};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// Processes that have not exited this long after being killed are reported as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(2);

@@ -18,6 +18,7 @@ use woodward_engine::cluster::{Epoch, Name, Saved, Term, Timing, Value, failsafe
 use crate::cluster::store::codec::{self, Prefix};
 use crate::os::{clock, lease};
 use crate::runtime::durable::{Data, Durable};
+use crate::util::sort::CollectMap;
 
 /// The file, and what was last written to it.
 pub(super) struct SavedFile {
@@ -98,7 +99,7 @@ impl SavedFile {
         }
         (saved.is_changing, saved.is_extended) = (json.changing, json.extended);
         saved.retained =
-            json.retained.into_iter().map(|(group, epoch)| (group.into(), Epoch(epoch))).collect();
+            json.retained.into_iter().map(|(group, epoch)| (group.into(), Epoch(epoch))).collect_map();
         saved
     }
 
@@ -111,7 +112,7 @@ impl SavedFile {
             standbys: standbys.collect(),
             changing: saved.is_changing,
             extended: saved.is_extended,
-            retained: saved.retained.iter().map(|(group, epoch)| (group.to_string(), epoch.0)).collect(),
+            retained: saved.retained.iter().map(|(group, epoch)| (group.to_string(), epoch.0)).collect_map(),
         };
     }
 

@@ -8,6 +8,7 @@ use woodward_engine::cluster::{Epoch, Name};
 
 use super::runner::RunnerContext;
 use crate::runtime::durable::{Data, Durable};
+use crate::util::sort::CollectMap;
 
 type Stops = BTreeMap<Name, Epoch>;
 
@@ -33,8 +34,11 @@ impl StopsFile {
             Some(file) => durable.read(&Data::ClusterStops, file),
             None => durable.read_copy(&Data::ClusterStops, &copy),
         };
-        let stops =
-            epochs.iter().flatten().map(|(group, epoch)| (group.as_str().into(), Epoch(*epoch))).collect();
+        let stops = epochs
+            .iter()
+            .flatten()
+            .map(|(group, epoch)| (group.as_str().into(), Epoch(*epoch)))
+            .collect_map();
 
         // A reboot has removed the copy, and the previous daemon may not have reached the disk.
         let loaded = StopsFile { durable, stops, file, copy };
@@ -57,7 +61,7 @@ impl StopsFile {
 
     fn store(&self) {
         let epochs: BTreeMap<&str, u64> =
-            self.stops.iter().map(|(group, epoch)| (&**group, epoch.0)).collect();
+            self.stops.iter().map(|(group, epoch)| (&**group, epoch.0)).collect_map();
         let json: Arc<[u8]> = serde_json::json!(epochs).to_string().into_bytes().into();
 
         self.durable.copy(Data::ClusterStops, self.copy.clone(), Some(json.clone()));

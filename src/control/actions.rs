@@ -17,6 +17,7 @@ use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent};
 use crate::record::state::{ChildState, Wanted};
 use crate::runtime::view::{Kind, State};
+use crate::util::sort::CollectMap;
 
 /// The commands that apply to one child.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -165,7 +166,7 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
                 .filter(|(_, applies)| *applies)
                 .map(|(name, _)| (*name).to_owned())
                 .collect(),
-            undo: exact.map(|(action, inverse, _)| (action.to_owned(), inverse.to_owned())).collect(),
+            undo: exact.map(|(action, inverse, _)| (action.to_owned(), inverse.to_owned())).collect_map(),
             job: is_job,
         }
     };

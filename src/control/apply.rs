@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use axum::extract::{self, ConnectInfo};
 use axum::response::Response;
-use tokio::task::spawn;
 
 use super::api::DaemonApi;
 use super::backend::Backend;
@@ -17,6 +16,7 @@ use crate::runtime::apply::{Operation, Refused, Wanted};
 use crate::runtime::changes::Terms;
 use crate::runtime::set::Set;
 use crate::util::report::Code;
+use crate::util::task::spawn;
 
 fn usage(why: &str) -> Problem {
     Problem::with_code(Code::Usage, format!("cannot apply: {why}"))

@@ -13,7 +13,6 @@ use http::StatusCode;
 use serde::Serialize;
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 use tokio::sync::mpsc;
-use tokio::task::spawn;
 
 use super::api::DaemonApi;
 use super::backend::Backend;
@@ -24,6 +23,7 @@ use super::server::{Response, ServerState, State, json, resolve_recorded};
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
+use crate::util::task::spawn;
 
 /// The size in bytes at which a batch is sent.
 const BATCH_SIZE: usize = 64 * 1024;

@@ -23,6 +23,7 @@ pub(crate) use crate::runtime::view::blank;
 use crate::runtime::view::{Held, Kind, State};
 use crate::util::input;
 use crate::util::report::{Code, Failure};
+use crate::util::sort::StableSort;
 
 /// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing or failed.
 pub const MAX_TREE_AGE: u64 = 7 * 86_400_000;
@@ -123,7 +124,7 @@ fn one_per_tree(trees: impl Iterator<Item = LastKnown>) -> Vec<LastKnown> {
 
         let last_run = latest.all_events.split_off(latest.last_run_start);
         latest.all_events.extend(tree.all_events);
-        latest.all_events.sort_by_key(|fact| fact.at);
+        latest.all_events.stable_sort_by_key(|fact| fact.at);
         latest.last_run_start = latest.all_events.len();
         latest.all_events.extend(last_run);
     }

@@ -36,6 +36,7 @@ use nix::unistd::{AccessFlags, access, geteuid};
 use super::container;
 use crate::safe_path;
 use crate::settings::{self, Settings};
+use crate::util::sort::{CollectMap, StableSort};
 
 /// Separates a tree's ID from the number that distinguishes it from the same ID in another container. It
 /// cannot occur in an ID.
@@ -193,7 +194,7 @@ impl Host {
             if let Some(run) = directories.iter().map(|dir| dir.join(id)).find(is_used) {
                 return Ok(run);
             }
-            directories.sort_by_key(|dir| !self.is_shared_location(dir));
+            directories.stable_sort_by_key(|dir| !self.is_shared_location(dir));
         }
         let dir = self.first_usable(&directories)?;
         self.create_private_dir(&dir.join(self.free_name(&dir, id)))
@@ -298,7 +299,7 @@ impl Host {
             None => (self.own_dirs().iter().flat_map(|dir| entries(dir)).collect(), ""),
         };
         // An earlier release may have left a run state of the same tree in another directory.
-        runs.sort_by_cached_key(|run| {
+        runs.stable_sort_by_key(|run| {
             Reverse(fs::metadata(run.join("facts")).and_then(|meta| meta.modified()).ok())
         });
         for dir in runs {
@@ -326,7 +327,7 @@ impl Host {
 
         runs.filter(|(_, run)| self.owns(run) && !container::is_foreign_run_state(run))
             .filter(|(_, run)| !woodward_keeper::noted(run).is_empty())
-            .collect()
+            .collect_map()
     }
 
     /// Returns the first usable directory for sockets.
@@ -468,7 +469,7 @@ pub(crate) fn link_socket(run: &Path, socket: Option<&Path>) {
 pub fn sockets(dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
         entries(dir).into_iter().filter(|path| path.extension().is_some_and(|end| end == "sock")).collect();
-    found.sort();
+    found.stable_sort();
     found
 }
 

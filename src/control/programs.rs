@@ -9,6 +9,7 @@ use super::revisions::{problem, refused};
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json, run_blocking};
 use crate::runtime::programs::GroupChange;
 use crate::util::report::Code;
+use crate::util::task::spawn;
 
 /// `GET /v1/programs?tree=&from_file=`.
 pub(super) async fn list<H: DaemonApi>(
@@ -41,9 +42,7 @@ pub(super) async fn change<H: DaemonApi>(
         ("remove", Some(group)) => groups.change(&tree, GroupChange::Remove(Some(group)), who).await,
         // The programs must start again even if the client disconnects while they are stopping.
         ("reload", None) => match groups.reload(tree, who).await {
-            Ok(reload) => tokio::task::spawn(reload)
-                .await
-                .map_err(|_| refused(crate::runtime::apply::Refused::Closed))?,
+            Ok(reload) => spawn(reload).await.map_err(|_| refused(crate::runtime::apply::Refused::Closed))?,
             Err(refusal) => Err(refusal),
         },
         ("shutdown", None) => {

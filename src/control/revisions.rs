@@ -11,7 +11,6 @@ use bytes::Bytes;
 use http::StatusCode;
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 use tokio::sync::mpsc;
-use tokio::task::spawn;
 
 use super::api::DaemonApi;
 use super::backend::Backend;
@@ -30,6 +29,7 @@ use crate::runtime::changes::machine::Stage;
 use crate::runtime::changes::{Following, Outcome, Refusal, Terms, Update};
 
 use crate::util::report::{Code, Failure};
+use crate::util::task::spawn;
 use crate::util::values::quantities::duration;
 
 /// How many lines of output a failed one-shot is reported with.

@@ -4,7 +4,6 @@
 use axum::extract::{self, ConnectInfo};
 use axum::response::Response;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::task::spawn;
 
 use super::api::DaemonApi;
 use super::follow;
@@ -12,6 +11,7 @@ use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState};
 use crate::util::report::Code;
+use crate::util::task::spawn;
 
 pub(super) async fn shut_down<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,

@@ -10,7 +10,6 @@ use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
-use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::message::Problem;
@@ -23,6 +22,7 @@ use super::{commands, follow, programs, revisions, show, waits};
 use crate::runtime::Handle;
 use crate::util::input::limits::SMALL_REQUEST;
 use crate::util::report::Code;
+use crate::util::task::spawn;
 
 /// Replaces axum's extractor of the shared state.
 pub(super) struct State<T>(pub(super) T);

@@ -14,6 +14,7 @@ use crate::record::format::is_within;
 use crate::record::stores::{Store, StoredFile};
 use crate::record::typed::Event;
 use crate::record::{JOURNAL, Line};
+use crate::util::sort::{CollectMap, StableSort};
 
 /// Returns where the output at and below `paths` is stored, and the lines in the history, oldest first. No
 /// paths means everything.
@@ -30,7 +31,7 @@ pub(crate) fn find(
 
     let facts = || known.iter().flat_map(|last| &last.all_events);
     let starts = facts().filter(|fact| fact.started_pid().is_some());
-    let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
+    let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect_map();
     let mut writers: HashMap<&str, usize> = HashMap::new();
     last_starts
         .values()
@@ -68,9 +69,9 @@ pub(crate) fn find(
     let by_generation = crashes.map(|fact| fact.last_lines());
     let by_generation: BTreeMap<_, _> = by_generation
         .filter_map(|lines| Some(((lines.first()?.path.clone(), lines[0].generation), lines)))
-        .collect();
+        .collect_map();
     let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
-    lines.sort_by_key(|line| line.at);
+    lines.stable_sort_by_key(|line| line.at);
     (stores, lines)
 }
 

@@ -5,7 +5,6 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
-use tokio::task::spawn_blocking;
 
 use super::api::DaemonApi;
 use super::backend::Backend;
@@ -17,6 +16,7 @@ use crate::record::availability::timeline::{self, Timelines};
 use crate::record::availability::{self, Asked, cache};
 use crate::record::steady::steady;
 use crate::util::report::Code;
+use crate::util::task::spawn_blocking;
 
 /// `GET /v1/availability?path=&since=`. `since` is in milliseconds since the Unix epoch.
 pub(super) async fn availability<H: DaemonApi>(

@@ -6,7 +6,6 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use super::api::DaemonApi;
 use super::message::Problem;
@@ -17,6 +16,7 @@ use crate::record::format::is_within;
 use crate::record::tally::Restarted;
 use crate::runtime::view::Row;
 use crate::util::report::Code;
+use crate::util::task::spawn_blocking;
 
 /// The resource usage and counters of one service or supervisor.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

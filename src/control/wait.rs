@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use tokio::task::spawn;
 
 use super::api::DaemonApi;
 use super::follow;
@@ -17,6 +16,7 @@ use crate::runtime::verdict::{
     Announcer, Goal, Judge, Phase, Proof, Retries, Unmet, Uptimes, Verdict, is_up,
 };
 use crate::util::report::Code;
+use crate::util::task::spawn;
 use crate::util::values::quantities::duration;
 
 /// How long a child may be down before waiting is pointless. An operator may be starting it right now.

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 
 use super::member::{Member, alert_settings};
 use crate::alert::monitor::{Monitor, Options, Unstarted};
@@ -14,6 +14,7 @@ use crate::record::fact::FactLine;
 use crate::runtime::Handle;
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::task::spawn;
 
 /// Turns off each alert channel whose settings are invalid, and returns the reasons. The other channels keep
 /// working.

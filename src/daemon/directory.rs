@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
-use tokio::task::{AbortHandle, JoinHandle, spawn};
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use woodward_engine::cluster::register::Why;
 
@@ -24,7 +24,9 @@ use crate::runtime::Handle;
 use crate::runtime::directory::{Offer, Topic, Update, Wanted, claim_key, offer_key};
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
+use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The offers of a host disappear this long after it has lost power or its link to etcd.
 const OFFER_LIFETIME: Duration = Duration::from_secs(10);
@@ -370,7 +372,7 @@ struct Unconfirmed {
 
 impl Unconfirmed {
     fn set(&self, offers: &[ListedKey]) {
-        *self.offers.locked() = offers.iter().map(|offer| (offer.key.clone(), offer.clone())).collect();
+        *self.offers.locked() = offers.iter().map(|offer| (offer.key.clone(), offer.clone())).collect_map();
         self.listed.notify_one();
     }
 

@@ -1,7 +1,7 @@
 //! The additional parts of a daemon that was started as `supervisord`.
 
 use tokio::net::UnixListener;
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 
 use super::Args;
 use crate::control::bind::bind_for_supervisorctl;
@@ -10,6 +10,7 @@ use crate::import::supervisord::direct::TREE_VARIABLE;
 use crate::plan::supervisord::{DropIn, Socket};
 use crate::runtime::Handle;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::task::spawn;
 
 /// Returns the options that the `supervisord` command has left for the daemon.
 pub(super) fn options(args: &Args) -> Option<DropIn> {

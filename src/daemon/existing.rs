@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::os;
 use crate::plan::ChildPath;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sort::StableSort;
 
 /// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That woodward's
 /// services would be mistaken for leftover processes.
@@ -24,7 +25,7 @@ pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
     let running = woodward_keeper::noted(state);
     let mut others: Vec<&str> = running.iter().map(|process| ChildPath::new(&process.name).tree()).collect();
     others.retain(|tree| !named.iter().any(|id| ChildPath::new(id).tree() == *tree));
-    others.sort_unstable();
+    others.stable_sort();
     others.dedup();
     if !others.is_empty() && woodward_keeper::served(state).is_none() {
         let (named, others) = (named.join(", "), others.join(", "));

@@ -22,6 +22,7 @@ use crate::record::fact::FactLine;
 use crate::record::history_tail;
 use crate::record::kinds::EventKind;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sort::StableSort;
 
 /// The unit of a process's start time in `/proc`, in milliseconds.
 const TICK: u64 = 10;
@@ -191,7 +192,7 @@ fn services(
     }
 
     let mut found: Vec<_> = best.into_iter().collect();
-    found.sort_by_key(|(_, (.., Reverse(order)))| *order);
+    found.stable_sort_by_key(|(_, (.., Reverse(order)))| *order);
     found
         .into_iter()
         .map(|(name, (_, generation, Reverse((_, pid))))| Noted { name, generation, pid })

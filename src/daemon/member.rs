@@ -21,6 +21,7 @@ use crate::runtime::Handle;
 use crate::runtime::groups::Groups;
 use crate::settings::{self, Settings};
 use crate::util::report::{Code, Failure};
+use crate::util::sort::StableSort;
 use crate::util::values::fnv1a;
 
 /// A cluster node that is ready to join.
@@ -133,7 +134,7 @@ fn node_name(settings: &Settings, host: &str, plans: &[Plan]) -> String {
 /// Returns a hash of the settings that should be the same on all nodes of a cluster.
 fn shared_settings_hash(settings: &Settings) -> String {
     let mut members = settings.etcd.0.clone();
-    members.sort();
+    members.stable_sort();
     let alike = [members.join(" "), settings.etcd_user.clone(), settings.mail_to.clone()].join("\n");
     format!("{:x}", fnv1a(alike.bytes()))
 }

@@ -40,7 +40,6 @@ use sd_notify::NotifyState;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
-use tokio::task::spawn;
 use woodward_engine::Exit;
 use woodward_engine::effect::TreeEnd;
 
@@ -57,6 +56,7 @@ use crate::runtime::task::Tasks;
 use crate::runtime::{self, Ends, KernelConfig};
 use crate::settings::{self, Chaos, Flag, Loaded, Refused, Setting, Settings};
 use crate::util::report::{Code, Failure, background, print_stderr};
+use crate::util::task::spawn;
 use member::{Joined, Member};
 use signals::handle_signals;
 use startup::{

@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use sd_notify::NotifyState;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::task::{spawn, spawn_blocking};
 use woodward_engine::spec;
 
 use super::terminal::Terminal;
@@ -39,6 +38,7 @@ use crate::runtime::view::State;
 use crate::runtime::{Handle, Who};
 use crate::settings::{self, Flag, Loaded, Setting};
 use crate::util::report::print_stderr;
+use crate::util::task::{spawn, spawn_blocking};
 
 /// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop signal of
 /// images that run systemd.

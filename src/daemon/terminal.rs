@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::util::task::spawn;
+
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A shell may pass a hang-up on a moment before the terminal is gone.
 const DELAY: Duration = Duration::from_millis(200);
@@ -38,7 +40,7 @@ impl Terminal {
         // A background job gets no signal when its terminal is closed, and must not take a later one for a
         // hang-up.
         let watched = terminal.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             while watched.lost_at().is_none() {
                 sleep(POLL_INTERVAL).await;
             }

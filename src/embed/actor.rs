@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use super::child::{Child, Routine};
 use super::linked::{Links, Tracked};
 use super::{ActorHandle, Context, Outcome, Task};
+use crate::util::task::spawn;
 
 /// How long `pre_start` and `post_start` may take by default.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -225,7 +226,7 @@ async fn run<A: Actor>(
         () = give_up => false,
     };
     if !are_gone {
-        tokio::spawn(async move {
+        spawn(async move {
             links.kill();
             links.wait().await;
             drop(slot);

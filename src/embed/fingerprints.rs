@@ -12,6 +12,7 @@ use crate::plan::scheduling::Scheduling;
 use crate::plan::{Identity, Plan, WorkerPlan};
 use crate::runtime::applied::Applied;
 use crate::util::atomic_file;
+use crate::util::sort::CollectMap;
 
 const FILE: &str = "services.json";
 
@@ -27,12 +28,12 @@ pub(super) fn compare(state: &Path, plan: &Plan) -> io::Result<(Applied, Fingerp
     let own: HashSet<(String, String)> = crate::os::own_environment().collect();
     let services = plan.workers.iter().filter(|worker| !worker.task);
     let wanted: BTreeMap<String, String> =
-        services.clone().map(|worker| (worker.path.clone(), fingerprint(worker, &own))).collect();
+        services.clone().map(|worker| (worker.path.clone(), fingerprint(worker, &own))).collect_map();
     let had = std::fs::read(state.join(FILE)).unwrap_or_default();
     let mut had: BTreeMap<String, String> = serde_json::from_slice(&had).unwrap_or_default();
     had.retain(|path, had| wanted.get(path).is_some_and(|wanted| wanted != had));
     let former = services.filter(|worker| had.contains_key(&worker.path));
-    let former = former.map(|worker| (worker.path.clone(), worker.clone())).collect();
+    let former = former.map(|worker| (worker.path.clone(), worker.clone())).collect_map();
     let kept = Fingerprints { state: state.to_owned(), services: wanted };
     let mut now = kept.services.clone();
     now.extend(had);

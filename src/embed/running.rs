@@ -20,7 +20,7 @@ use std::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
 use tokio::net::UnixListener;
 use tokio::sync::{oneshot, watch};
-use tokio::task::{JoinHandle, spawn, spawn_blocking};
+use tokio::task::JoinHandle;
 use woodward_engine::effect::TreeEnd;
 
 use super::control::{Control, start_failure};
@@ -39,6 +39,7 @@ use crate::runtime::faults::Faults;
 use crate::runtime::groups::Groups;
 use crate::runtime::task::{Tasks, block_on};
 use crate::runtime::{self, Ends, Handle, KernelConfig};
+use crate::util::task::{spawn, spawn_blocking};
 
 /// How long a service that was found running but is not in the tree may take to stop before it is killed.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);

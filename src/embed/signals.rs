@@ -15,6 +15,7 @@ use super::events::supervision_ended;
 use crate::os::stop_signals;
 use crate::runtime::task::Tasks;
 use crate::util::sync::Locked;
+use crate::util::task::boxed;
 
 /// How long a program has to exit by itself once signals have no tree left to stop.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -70,19 +71,19 @@ async fn relay(mut signals: pipe::Receiver, mut new_trees: mpsc::UnboundedReceiv
             biased;
             Some(control) = new_trees.recv() => {
                 exits = JoinSet::new();
-                trees.spawn(stop_at_signals(control, count.subscribe(), heeded));
+                trees.spawn(boxed(stop_at_signals(control, count.subscribe(), heeded)));
                 heeded = *count.borrow();
             }
             Some(Ok(ended)) = trees.join_next() => {
                 let Ended { signals, tasks } = ended;
                 if trees.is_empty() && signals > 0 {
-                    exits.spawn(exit_later(move || signals > 1 || tasks.has_futures()));
+                    exits.spawn(boxed(exit_later(move || signals > 1 || tasks.has_futures())));
                 }
             }
             Ok(_) = signals.read_u8() => {
                 count.send_modify(|count| *count += 1);
                 if trees.is_empty() {
-                    exits.spawn(exit_later(|| true));
+                    exits.spawn(boxed(exit_later(|| true)));
                 } else {
                     heeded = *count.borrow();
                 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::util::input::limits::{CHILDREN, ERRORS};
+use crate::util::sort::CollectMap;
 
 /// A section, merged from all files in which it appears.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -40,7 +41,7 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, er
     let mut key = None::<String>;
     let mut indent = 0;
     let mut positions: BTreeMap<String, usize> =
-        sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect();
+        sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect_map();
 
     for (number, line) in text.lines().enumerate() {
         let place = format!("{name}:{}", number + 1);

@@ -13,6 +13,7 @@ use super::size::Totals;
 use super::{Asked, Imported, Remark, dotenv};
 use crate::tree::write::{Node, id, list, string, table};
 use crate::util::input::limits::CHILDREN;
+use crate::util::sort::CollectMap;
 
 /// The keywords and built-in commands of shells, which do not name a program.
 const SHELL_WORDS: &str = "! # . : [[ { alias builtin case cd command eval exec exit export for hash if read readonly set shift source \
@@ -264,7 +265,7 @@ fn parse_formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<Stri
             None => return Err(format!("--formation {pair}: expected NAME=COUNT, with a count up to 100")),
         }
     }
-    Ok(types.iter().map(|(name, _)| (name.clone(), counts.get(name).copied().unwrap_or(all))).collect())
+    Ok(types.iter().map(|(name, _)| (name.clone(), counts.get(name).copied().unwrap_or(all))).collect_map())
 }
 
 /// Returns the arguments for a command, wrapped in `sh -c` if it needs a shell.

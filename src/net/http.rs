@@ -19,9 +19,10 @@ use hyper::{Method, Request, Response, Uri, header};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 
 use super::tls::Tls;
+use crate::util::task::spawn;
 
 /// The maximum size of a response body in bytes. No valid response is larger.
 const MAX_BODY: usize = 64 << 20;
@@ -140,7 +141,8 @@ impl Drop for Connection {
     }
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A connection of any kind. hyper is compiled again for each type of stream, so streams are boxed.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Connection {
@@ -242,6 +244,7 @@ pub(crate) async fn request_once(
         request.headers_mut().insert(name, HeaderValue::from_static(value));
     }
 
+    let stream: Box<dyn Stream> = Box::new(stream);
     let (mut sender, _) = handshake(&Builder::new(), stream).await?;
     sender.send_request(request).await
 }

@@ -14,11 +14,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use crate::os::clock;
 use crate::util::sync::Locked;
+use crate::util::task::spawn_blocking;
 
 /// How long [`Reloadable::latest`] waits for the files to be read.
 const TIMEOUT: Duration = Duration::from_millis(100);

@@ -16,6 +16,7 @@ use super::external::External;
 use super::resources::{Home, LIMITS, Resources};
 use super::{Check, Health, Identity, Plan, Sandbox, WorkerPlan};
 use crate::tree::keys::{self, Apply};
+use crate::util::sort::CollectMap;
 
 /// A key whose value differs between two plans.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,7 +187,7 @@ fn differing_names<'p>(old: &'p WorkerPlan, new: &'p WorkerPlan) -> Vec<&'p str>
         return Vec::new();
     }
     let of = |plan: &'p WorkerPlan| -> BTreeMap<&str, &str> {
-        plan.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+        plan.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect_map()
     };
     let (old, new) = (of(old), of(new));
     let names: BTreeSet<&str> = old.keys().chain(new.keys()).copied().collect();

@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
-
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::typed::Marks;
@@ -16,6 +14,7 @@ use super::{EventCallback, Record, history};
 use crate::os::clock;
 use crate::util::atomic_file::{self, ORDINARY};
 use crate::util::sync::Locked;
+use crate::util::task::{boxed, spawn_blocking};
 
 /// How long a loss stays a problem. No repair ends it, and monitoring that polls must still see it.
 const LOSS_IS_OPEN_FOR: Duration = Duration::from_secs(600);
@@ -36,7 +35,7 @@ impl Record {
         let reported = self.0.storage_problems.locked().get(&subject).cloned();
         let record = Arc::downgrade(&self.0);
         let Some(runtime) = &self.0.runtime else { return };
-        runtime.spawn(async move {
+        runtime.spawn(boxed(async move {
             tokio::time::sleep(LOSS_IS_OPEN_FOR).await;
             let Some(record) = record.upgrade().map(Record) else { return };
 
@@ -45,7 +44,7 @@ impl Record {
                 record.fact(note(EventKind::KeptAgain, &subject, format!("no further {subject} was found")));
                 record.keep();
             }
-        });
+        }));
     }
 
     /// Reports the lines of the history that are damaged, unless an earlier daemon has reported them.

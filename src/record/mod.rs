@@ -54,14 +54,15 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::broadcast;
-use tokio::task::{spawn, spawn_blocking};
 
 use crate::os::pipe::LogPipe;
 use crate::os::{Os, clock};
 use crate::plan::supervisord::DropIn;
 use crate::plan::{Output, Probe, WorkerPlan};
 use crate::settings::Settings;
+use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
+use crate::util::task::{spawn, spawn_blocking};
 pub(crate) use destinations::journal::severity;
 use destinations::sinks::Sinks;
 pub(crate) use destinations::supervisord::ProgramOutput;
@@ -476,7 +477,7 @@ impl Record {
         let mut since = 0;
         let keep_last = |lines: &mut Vec<(output::ring::ReadTime, Line)>| {
             // Sort by monotonic time first, because the wall clock may have been set back.
-            lines.sort_by_key(|(read, line)| (*read, line.at));
+            lines.stable_sort_by_key(|(read, line)| (*read, line.at));
             lines.drain(..lines.len().saturating_sub(n));
         };
         for source in streams.within(paths) {

@@ -20,6 +20,7 @@ use crate::record::format::parent;
 use crate::record::state::{Cause, older};
 use crate::record::typed::RestartReason;
 use crate::util::hash::FastMap;
+use crate::util::sort::StableSort;
 
 /// The details of each path's record that are derived from facts.
 #[derive(Default)]
@@ -376,7 +377,7 @@ impl Annotations {
         if all {
             changed = self.by_path.keys().cloned().collect();
         }
-        changed.sort();
+        changed.stable_sort();
         changed.dedup();
         let to_saved = |path: Box<str>| {
             let annotation = self.by_path.get(&path)?;

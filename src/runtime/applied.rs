@@ -31,6 +31,7 @@ use crate::tree::files::{Files, Seen};
 use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::report::print_stderr;
+use crate::util::sort::CollectMap;
 use crate::util::values::encoding::{from_path, to_path};
 
 const FILE: &str = "applied.json";
@@ -164,7 +165,7 @@ impl Applied {
         // If services are still running, the files were read with the earlier overrides, which stay in
         // effect.
         let set = earlier.set.iter().filter(|(file, layer)| self.override_layer(file) == **layer);
-        self.set = set.map(|(file, layer)| (file.clone(), layer.clone())).collect();
+        self.set = set.map(|(file, layer)| (file.clone(), layer.clone())).collect_map();
         self.beneath.clone_from(&earlier.beneath);
         self.beneath.retain(|file, _| self.set.contains_key(file));
         self
@@ -260,7 +261,8 @@ impl Applied {
     /// apply. A tree that it has added has none.
     pub(super) fn legacy_undo(&self) -> BTreeMap<String, Option<Snapshot>> {
         let Some(before) = &self.before else { return BTreeMap::new() };
-        let mut trees: BTreeMap<_, _> = self.sources.iter().map(|source| (source.id.clone(), None)).collect();
+        let mut trees: BTreeMap<_, _> =
+            self.sources.iter().map(|source| (source.id.clone(), None)).collect_map();
 
         for source in &before.sources {
             let files = Files::as_seen(before.seen.clone()).with(layers(&before.set));
@@ -380,7 +382,7 @@ impl Applied {
             tree::load(&source.file, &options).ok()
         };
         let plans = self.sources.iter().filter_map(plan);
-        plans.flat_map(|(plan, _)| plan.workers).map(|worker| (worker.path.clone(), worker)).collect()
+        plans.flat_map(|(plan, _)| plan.workers).map(|worker| (worker.path.clone(), worker)).collect_map()
     }
 
     /// Stores a new tree, or a new plan of a known one, as it was read with `options`.
@@ -466,7 +468,7 @@ fn files_of(source: &Source, options: Options) -> Seen {
 }
 
 fn layers(set: &BTreeMap<PathBuf, String>) -> BTreeMap<PathBuf, (PathBuf, String)> {
-    set.iter().map(|(file, text)| (file.clone(), (set::layer_of(file), text.clone()))).collect()
+    set.iter().map(|(file, text)| (file.clone(), (set::layer_of(file), text.clone()))).collect_map()
 }
 
 /// Returns the PID and start time of the parent process, which is the keeper.

@@ -28,6 +28,7 @@ use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::input;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::secrets::hide;
+use crate::util::sort::StableSort;
 use crate::util::values::shell_quote;
 
 /// A tree that is configured to start, and cannot.
@@ -69,7 +70,7 @@ pub(super) fn one_line(diagnostic: &Diagnostic) -> String {
 pub(crate) fn tree_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = input::list(directory)?;
     files.retain(|file| is_toml(file));
-    files.sort();
+    files.stable_sort();
     Ok(files)
 }
 

@@ -15,6 +15,7 @@ use super::view::{Kind, Limit, Row, State, View};
 use crate::record::condition::{self, Count, Input};
 use crate::record::format::{exit, is_within, parent, rfc3339};
 use crate::record::state::ChildState;
+use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 
 /// The number of rows in each chunk except the last.
@@ -193,7 +194,7 @@ impl CompactView {
             );
         }
 
-        found.sort_unstable();
+        found.stable_sort();
         found
     }
 

@@ -24,7 +24,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn;
 use woodward_engine::Time;
 
 use crate::os::{Members, Os, Role, Scope, SpawnError, clock};
@@ -35,6 +34,7 @@ use crate::record::typed;
 use crate::record::view::{Row, State};
 use crate::util::atomic_file;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The maximum duration of a fault.
 pub const LONGEST: Duration = Duration::from_secs(60);

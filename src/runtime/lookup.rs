@@ -13,6 +13,7 @@ use crate::record::condition::{Encoding, ExternalStatus, Externals, json_array};
 use crate::record::format::{is_within, parent};
 use crate::record::state::ChildState;
 use crate::record::why::Why;
+use crate::util::sort::StableSort;
 
 impl Handle {
     /// Returns when the daemon started, as in [`View::started`].
@@ -87,7 +88,7 @@ impl Handle {
         let is_supervisor = view.row(path).is_some_and(|row| row.kind == Kind::Supervisor);
         let supervisor = if is_supervisor { Some(path) } else { parent(path) };
         positions.extend(supervisor.and_then(parent).map(|above| view.children(above)).unwrap_or_default());
-        positions.sort_unstable();
+        positions.stable_sort();
         positions.dedup();
         self.record.explain(path, &self.corrected_states(&view.select(positions)), zone)
     }

@@ -107,6 +107,7 @@ use crate::os::{Os, clock};
 use crate::plan::Plan;
 use crate::record::Record;
 pub use crate::record::{Who, view};
+use crate::util::task::spawn;
 use applied::Applied;
 pub(crate) use compact_view::CompactView;
 #[doc(hidden)]
@@ -256,9 +257,9 @@ pub(crate) async fn start_with_saved(
         handle.join_directory(node);
     }
     handle.changes().resume(snapshots);
-    tokio::spawn(handle.clone().resume_deferred());
-    tokio::spawn(handle.clone().tidy_saved());
-    tokio::spawn(handle.record.clone().check_history());
+    spawn(handle.clone().resume_deferred());
+    spawn(handle.clone().tidy_saved());
+    spawn(handle.record.clone().check_history());
     (handle, ended)
 }
 

@@ -3,6 +3,8 @@
 
 use std::sync::OnceLock;
 
+use crate::util::sort::StableSort;
+
 /// The positions of a list of paths, sorted in two ways. Each order is computed when it is first needed, so a
 /// daemon that is never queried pays nothing. It must always be used with the same paths.
 #[derive(Default)]
@@ -55,7 +57,7 @@ impl<'a, F: Fn(usize) -> &'a str> Paths<'a, F> {
 
     fn sorted(&self, compare: impl FnMut(&u32, &u32) -> std::cmp::Ordering) -> Box<[u32]> {
         let mut order: Box<[u32]> = (0..).take(self.count).collect();
-        order.sort_unstable_by(compare);
+        order.stable_sort_by(compare);
         order
     }
 
@@ -66,7 +68,7 @@ impl<'a, F: Fn(usize) -> &'a str> Paths<'a, F> {
 
 fn ascending(positions: impl Iterator<Item = usize>) -> Vec<usize> {
     let mut positions: Vec<usize> = positions.collect();
-    positions.sort_unstable();
+    positions.stable_sort();
     positions
 }
 

@@ -14,6 +14,7 @@ use super::{Handle, Who};
 use crate::import::supervisord::direct::{Group, Programs, TREE_VARIABLE};
 use crate::tree::{self, Files, Options};
 use crate::util::diagnostic::Severity;
+use crate::util::task::spawn_blocking;
 
 /// The groups of one tree.
 #[derive(Serialize, Deserialize)]
@@ -133,7 +134,7 @@ impl ProgramGroups {
         let source = applied.sources().iter().find(|source| source.id == tree).cloned();
         let source = source.ok_or_else(|| not_supervisord(&tree))?;
         let file: PathBuf = source.file.clone();
-        let check = tokio::task::spawn_blocking(move || in_file(&applied, &source).map(drop));
+        let check = spawn_blocking(move || in_file(&applied, &source).map(drop));
         check.await.map_err(|_| Refused::Closed)??;
         let groups = self.clone();
         Ok(async move {

@@ -18,6 +18,7 @@ use super::compact_view::{CompactRow, CompactView, ROWS_PER_CHUNK};
 use super::path_index::PathIndex;
 use crate::os::clock;
 use crate::util::hash::FastMap;
+use crate::util::sort::StableSort;
 
 /// The smallest change of the wall clock, in milliseconds, that counts as a jump.
 pub(super) const MIN_CLOCK_JUMP: u64 = 1000;
@@ -189,7 +190,7 @@ impl Publisher {
         }
 
         let mut changed = std::mem::take(&mut self.changed);
-        changed.sort();
+        changed.stable_sort();
         changed.dedup();
         for id in changed.drain(..) {
             let row = engine.row(id).map(|row| print(engine, &row));

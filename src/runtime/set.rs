@@ -10,6 +10,7 @@ use toml::{Table, Value};
 
 use crate::plan::resources::LIMITS;
 use crate::plan::{Plan, diff};
+use crate::util::sort::StableSort;
 
 /// A request to change the limits of one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +88,7 @@ pub(super) fn differing(one: &str, other: &str, path: &str) -> Vec<String> {
     let (one, other) = (child_of(one, path), child_of(other, path));
     let mut keys: Vec<String> = one.keys().chain(other.keys()).cloned().collect();
     keys.retain(|key| one.get(key) != other.get(key));
-    keys.sort();
+    keys.stable_sort();
     keys.dedup();
     keys
 }

@@ -15,10 +15,11 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 
 use crate::plan::ChildPath;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 pub(crate) use blocking::block_on;
 use run::{Run, Runs};
 pub(super) use run::{TaskExit, TaskHandle, start};

@@ -11,6 +11,7 @@ use super::apply::{Forecast, PathForecast, What};
 use crate::plan::ChildPath;
 use crate::tree::{ChildKeys, TreeKeys, WrittenKey};
 use crate::util::secrets::{HIDDEN, hide_key};
+use crate::util::sort::{CollectMap, StableSort};
 
 /// A key whose value has changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,7 +52,7 @@ pub(super) fn explain(forecast: &mut Forecast, old: &TreeKeys, new: &TreeKeys, h
 }
 
 fn by_name(written: &[WrittenKey]) -> Keys<'_> {
-    written.iter().map(|written| (written.key.as_str(), written)).collect()
+    written.iter().map(|written| (written.key.as_str(), written)).collect_map()
 }
 
 /// Returns each key that differs between two trees, with its path. A child that only one tree has is listed
@@ -81,7 +82,7 @@ fn by_path(written: &[WrittenKey]) -> BTreeMap<&str, Keys<'_>> {
 fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {
     let text = |keys: &Keys<'_>, key: &str| keys.get(key).map(|written| written.value.clone());
     let mut keys: Vec<&str> = old.keys().chain(new.keys()).copied().collect();
-    keys.sort();
+    keys.stable_sort();
     keys.dedup();
     let differing = keys.into_iter().filter_map(|key| {
         let (from, to) = (text(old, key), text(new, key));

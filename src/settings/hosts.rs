@@ -1,5 +1,7 @@
 //! The `[hosts]` table, which names groups of hosts for `-H`. Only files can set it.
 
+use crate::util::sort::StableSort;
+
 /// The selector for the hosts of all groups.
 pub(crate) const ALL: &str = "all";
 
@@ -37,7 +39,7 @@ impl Groups {
         };
 
         let mut groups: Vec<_> = table.iter().collect();
-        groups.sort_by_key(|(name, _)| name.span().start);
+        groups.stable_sort_by_key(|(name, _)| name.span().start);
 
         let mut errors = Vec::new();
         for (key, list) in groups {

@@ -5,6 +5,7 @@
 //! wins.
 
 use super::{Setting, Settings, keys};
+use crate::util::sort::StableSort;
 
 /// The validated values from one source.
 #[derive(Clone, Debug, Default)]
@@ -14,7 +15,7 @@ pub(super) struct Layer(pub(super) Vec<Setting>);
 /// already been validated.
 pub(super) fn merge(layers: Vec<Layer>) -> Result<(Settings, Vec<Setting>), String> {
     let (settings, mut all) = merge_unsorted(layers)?;
-    all.sort_by_cached_key(|setting| keys::names().position(|name| name == setting.key));
+    all.stable_sort_by_key(|setting| keys::names().position(|name| name == setting.key));
     Ok((settings, all))
 }
 

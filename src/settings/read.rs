@@ -9,6 +9,7 @@ use super::layers::Layer;
 use super::{Refused, Setting, keys};
 #[cfg(feature = "config")]
 use crate::util::diagnostic::source::is_toml;
+use crate::util::sort::{CollectMap, StableSort};
 #[cfg(feature = "config")]
 use crate::util::values::encoding;
 use crate::util::values::nearest;
@@ -88,7 +89,7 @@ impl Sources {
         }
         let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
         let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-        let environment = environment.filter(|(name, _)| name.starts_with("WOODWARD_")).collect();
+        let environment = environment.filter(|(name, _)| name.starts_with("WOODWARD_")).collect_map();
         Sources { files, named: from("WOODWARD_SETTINGS"), environment }
     }
 
@@ -139,7 +140,7 @@ impl Sources {
                 Vec::new()
             });
             files.retain(|file| is_toml(file));
-            files.sort();
+            files.stable_sort();
             layers.extend(files.iter().filter_map(|file| read_file(file, true, wrong, groups)));
         }
         layers
@@ -265,7 +266,7 @@ fn read_file(
     }
 
     let mut entries: Vec<_> = table.get_ref().iter().collect();
-    entries.sort_by_key(|(key, _)| key.span().start);
+    entries.stable_sort_by_key(|(key, _)| key.span().start);
     let mut layer = Layer::default();
     for (key, value) in entries {
         let (line, column) = place(key.span().start);

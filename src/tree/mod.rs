@@ -60,6 +60,7 @@ pub(crate) use syntax::{foreign, head, write};
 pub(crate) use service::environment::is_secret_name;
 
 use crate::util::secrets::{hide, names_a_secret};
+use crate::util::sort::CollectMap;
 use expansion::expand::{Level, Reader};
 use expansion::variables::{Context, Datum, Mode, Origin, Variable, Variables, default_value};
 use service::environment::EnvironmentKeys;
@@ -98,7 +99,7 @@ impl Options {
         let host = nix::unistd::gethostname().map(text).unwrap_or_default();
         Options {
             vars: Vec::new(),
-            environment: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect(),
+            environment: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect_map(),
             host: host.split('.').next().unwrap_or_default().to_owned(),
             init: std::process::id() == 1,
             at: None,

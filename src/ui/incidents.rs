@@ -4,6 +4,7 @@ use super::style::{Colour, Style, WIDTH, wrap};
 use crate::os::clock;
 use crate::record::format::{self, printable};
 use crate::record::incidents::{Incident, Incidents, Kind, Outcome};
+use crate::util::sort::StableSort;
 use crate::util::values::durations::tenths;
 
 /// The width of the column of times and labels.
@@ -82,7 +83,7 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
     });
 
     let mut steps: Vec<(u64, String)> = escalations.chain(actions).collect();
-    steps.sort_by_key(|(at, _)| *at);
+    steps.stable_sort_by_key(|(at, _)| *at);
     for (at, text) in steps {
         row("", &format!("{}  {text}", time(at)), None);
     }

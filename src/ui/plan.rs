@@ -15,6 +15,7 @@ use crate::plan::{Plan, Probe, WorkerPlan};
 use crate::record::format;
 use crate::tree::Known;
 use crate::util::secrets::{hide, hide_arguments, hide_value};
+use crate::util::sort::StableSort;
 use crate::util::values::durations::show;
 
 /// The width of the `wave` column, which precedes the IDs.
@@ -142,7 +143,7 @@ impl PlanFormatter<'_> {
         let waves = outline::waves(supervisor);
         let groups = outline::groups(supervisor);
         let mut order: Vec<usize> = (0..children.len()).collect();
-        order.sort_by_key(|at| waves[*at]);
+        order.stable_sort_by_key(|at| waves[*at]);
 
         for at in order {
             let child = &children[at];

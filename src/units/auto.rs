@@ -18,6 +18,7 @@ use woodward_engine::spec::{Child, Children, Kind, Ready, Restart, Supervisor, W
 use super::all_deviations::{self, AnyDeviation, Occurrence};
 use super::{Choice, Error, Mode, Options, Rendering, Section, Unit, escape, native, refuse, supervised};
 use crate::plan::{Plan, Probe, WorkerPlan, cut};
+use crate::util::sort::{CollectMap, StableSort};
 
 /// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others are
 /// replaced.
@@ -126,7 +127,7 @@ fn needing_supervision(shown: &Plan, rendering: &Rendering, options: &Options) -
         }
     }
 
-    all.into_iter().map(|(host, all)| (host, format_reason(&all))).collect()
+    all.into_iter().map(|(host, all)| (host, format_reason(&all))).collect_map()
 }
 
 /// Formats a reason: the first deviation in full, and the others by name.
@@ -134,7 +135,7 @@ fn format_reason(all: &[Occurrence<'_>]) -> String {
     let Some(first) = all.first() else { return String::new() };
     let mut others: Vec<&str> = all.iter().map(|d| d.deviation.name()).collect();
     others.retain(|name| *name != first.deviation.name());
-    others.sort();
+    others.stable_sort();
     others.dedup();
     let also = if others.is_empty() {
         String::new()
@@ -230,7 +231,7 @@ fn finish(
         reason: reason.clone(),
     }));
     let place = |path: &str| plan.supervisors.iter().position(|supervisor| supervisor.path == path);
-    choices.sort_by_cached_key(|choice| place(&choice.path));
+    choices.stable_sort_by_key(|choice| place(&choice.path));
     Rendering { choices, ..rendering }
 }
 
@@ -243,7 +244,7 @@ fn deviation_names(path: &str, all: &[Occurrence<'_>]) -> String {
     let own = all.iter().filter(|found| found.path == path || is_of_child(found));
 
     let mut names: Vec<&str> = own.map(|found| found.deviation.name()).collect();
-    names.sort();
+    names.stable_sort();
     names.dedup();
     names.join(", ")
 }

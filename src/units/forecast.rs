@@ -24,6 +24,7 @@ use super::native::followers::RESTART_WITH;
 use super::read::{Entry, Loaded, SearchPath};
 use super::readiness::RELIES_ON;
 use super::supervised::RunCommand;
+use crate::util::sort::CollectMap;
 
 /// The `[Service]` keys that take effect without a restart. systemd reads them at the next exit, stop, reload
 /// or start, or applies them to the cgroup on `daemon-reload`.
@@ -139,8 +140,10 @@ impl Model {
             search_path.put(directory, name, Entry::Text(Arc::from(text.as_bytes())));
             names.insert(name.to_owned());
         }
-        let units =
-            names.into_iter().filter_map(|name| search_path.load(&name).map(|unit| (name, unit))).collect();
+        let units = names
+            .into_iter()
+            .filter_map(|name| search_path.load(&name).map(|unit| (name, unit)))
+            .collect_map();
         Model { units }
     }
 
@@ -190,7 +193,7 @@ impl Model {
         }
 
         let mut found: BTreeMap<String, Option<Because>> =
-            first.iter().map(|name| (name.clone(), None)).collect();
+            first.iter().map(|name| (name.clone(), None)).collect_map();
         let mut open: Vec<String> = first.iter().cloned().collect();
         while let Some(next) = open.pop() {
             for (name, key) in followers.get(&next).into_iter().flatten() {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Mode, Options, Rendering, Scope, Section, Unit, escape};
 use crate::plan::Plan;
+use crate::util::sort::StableSort;
 use crate::util::values::fnv1a;
 
 /// The file name of the manifest in a unit directory.
@@ -193,7 +194,7 @@ struct SearchSet(Vec<String>);
 impl SearchSet {
     fn new(texts: impl Iterator<Item = String>) -> SearchSet {
         let mut texts: Vec<String> = texts.filter(|text| !text.is_empty()).collect();
-        texts.sort();
+        texts.stable_sort();
         texts.dedup_by(|longer, text| longer.starts_with(&**text));
         SearchSet(texts)
     }

@@ -8,6 +8,7 @@ use super::{Deviates, Deviation, Section, Unit, escape};
 use crate::plan::WorkerPlan;
 use crate::plan::probe_options::HttpOptions;
 use crate::util::secrets::is_secret_header;
+use crate::util::sort::StableSort;
 
 /// The start of the names of the variables, for the readiness probe and for the health check.
 const READY_PREFIX: &str = "WOODWARD_READY_HEADER_";
@@ -49,7 +50,7 @@ pub(super) fn add_headers(unit: &mut Unit, plan: &WorkerPlan, deviates: &mut Vec
     let headers = probing.ready.headers.iter().chain(&probing.health.headers);
     let mut secret: Vec<&str> =
         headers.map(|(name, _)| name.as_str()).filter(|name| is_secret_header(name)).collect();
-    secret.sort();
+    secret.stable_sort();
     secret.dedup();
     if !secret.is_empty() {
         let text = format!(

@@ -23,6 +23,7 @@ use super::{Choice, Deviates, Deviation, Release};
 use super::{Error, Mode, Options, Rendering, Scope, Section, Unit, escape, hardening, names};
 use crate::plan::resources::LEAVES;
 use crate::plan::{Plan, outline};
+use crate::util::sort::CollectMap;
 
 /// The keeper's watchdog interval, and also the margin added to the tree's longest stop.
 const KEEPER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -280,7 +281,7 @@ impl RunCommand {
         let pairs = variables.iter().filter_map(|word| word.split_once('='));
         Some(RunCommand {
             words,
-            variables: pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            variables: pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map(),
         })
     }
 

@@ -18,6 +18,7 @@ use super::native::followers;
 use super::{Deviates, Deviation, Line, Rendering, Unit};
 use crate::plan::{WorkerPlan, argument_names, instantiate};
 use crate::tree::keys::{self, Kind};
+use crate::util::sort::CollectMap;
 
 /// The placeholder for a template's argument while its unit is written. It is a private-use character, which
 /// normal text does not contain.
@@ -232,7 +233,7 @@ fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> 
             let quoted = |name: &str| name.replace('\\', "\\\\");
             [(quoted(old), quoted(&new)), (old.clone(), new)]
         })
-        .collect();
+        .collect_map();
     let convert = |unit: &Unit| {
         let mut new = unit.clone();
         new.name = instance_name(&unit.name, value);

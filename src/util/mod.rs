@@ -9,7 +9,9 @@ pub(crate) mod quota;
 #[doc(hidden)]
 pub mod report;
 pub(crate) mod secrets;
+pub(crate) mod sort;
 pub(crate) mod sync;
+pub(crate) mod task;
 pub(crate) mod terminal;
 pub(crate) mod values;
 #[doc(hidden)]

@@ -20,6 +20,8 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
+use crate::util::sort::StableSort;
+
 /// The text that is shown in place of a secret.
 pub(crate) const HIDDEN: &str = "(not shown)";
 
@@ -219,7 +221,7 @@ fn occurrences(known: &[String], text: &str) -> Vec<Range<usize>> {
 
 /// Replaces each run of overlapping `ranges` with its `mask`.
 fn replace(text: &str, mut ranges: Vec<Range<usize>>, mask: impl Fn(&str) -> String) -> String {
-    ranges.sort_by_key(|range| range.start);
+    ranges.stable_sort_by_key(|range| range.start);
     ranges.dedup_by(|next, run| {
         let overlaps = next.start < run.end;
         if overlaps {

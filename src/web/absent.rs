@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::history::Histories;
@@ -22,6 +21,7 @@ use crate::record::kinds::EventKind;
 use crate::record::state::ChildState;
 use crate::record::view::{Kind, Row, State, blank};
 use crate::util::sync::Locked;
+use crate::util::task::spawn_blocking;
 
 /// The history is read again after this time, and whenever a tree comes or goes.
 const HISTORY_LIFETIME: Duration = Duration::from_secs(5);

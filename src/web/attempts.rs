@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Mutex as Turn, Semaphore};
-use tokio::task::{spawn, spawn_blocking};
 
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
+use crate::util::task::{spawn, spawn_blocking};
 
 /// The delay after a wrong password.
 const FAILURE_DELAY: Duration = Duration::from_millis(500);

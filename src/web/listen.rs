@@ -14,11 +14,11 @@ use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use tokio::task::spawn;
 
 use crate::net::counted::Counted;
 use crate::util::quota::{Quota, descriptor_limit};
 use crate::util::report::{Code, Failure};
+use crate::util::task::spawn;
 
 /// The time limit for a TLS handshake, or without TLS for the beginning of the first request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

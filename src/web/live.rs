@@ -26,7 +26,7 @@ use hyper::body::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::{Notify, broadcast, mpsc};
-use tokio::task::{JoinSet, spawn};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::absent::AbsentTrees;
@@ -45,6 +45,7 @@ use crate::record::problems::ProblemList;
 use crate::record::view::{Health, Row};
 use crate::util::report::Code;
 use crate::util::sync::Locked;
+use crate::util::task::{boxed, spawn};
 
 /// Events come in bursts, so the status is refreshed only after collecting them for this long.
 const EVENT_BATCH_TIME: Duration = Duration::from_millis(80);
@@ -213,7 +214,7 @@ impl Live {
         for endpoint in endpoints {
             let socket = endpoint.socket.clone();
             let sender = sender.clone();
-            followers.spawn(async move {
+            followers.spawn(boxed(async move {
                 let outcome =
                     client::follow(Method::GET, &socket, "/v1/events?n=0&follow=true", &sender).await;
                 if outcome.as_ref().is_err_and(is_unsupported) {
@@ -223,7 +224,7 @@ impl Live {
                 }
                 // When one stream ends, all are restarted. A send error means that this has already happened.
                 let _ = sender.send(Err(outcome.err().unwrap_or_else(|| daemon_exited(&socket)))).await;
-            });
+            }));
         }
 
         let mut known: Option<Report> = None;
@@ -424,7 +425,7 @@ impl Live {
             let past = json!({ "samples": self.usage_history.samples(&path), "limits": {} });
             page.send_data(sse_frame("samples", &past.to_string())).await?;
             let socket = self.socket_of(&path).await;
-            tasks.spawn(stream_usage(socket, path, sender));
+            tasks.spawn(boxed(stream_usage(socket, path, sender)));
         }
 
         loop {

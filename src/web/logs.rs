@@ -14,7 +14,7 @@ use hyper::Method;
 use hyper::body::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::{JoinSet, spawn, spawn_blocking};
+use tokio::task::JoinSet;
 
 use super::history::Stored;
 use super::live::{event_stream, sse_frame};
@@ -30,6 +30,8 @@ use crate::record::stores::Store;
 use crate::record::{Line, history};
 use crate::settings::Setting;
 use crate::util::report::Code;
+use crate::util::sort::StableSort;
+use crate::util::task::{boxed, spawn, spawn_blocking};
 
 const DEFAULT_LINES: usize = 1000;
 /// The most lines that one search returns.
@@ -247,7 +249,7 @@ impl LogQuery {
             let uri = format!("/v1/logs?path={paths}&n={ALL_LINES}&follow=true");
             let socket = endpoint.socket.clone();
             let sender = sender.clone();
-            followers.spawn(async move { client::follow(Method::GET, &socket, &uri, &sender).await });
+            followers.spawn(boxed(async move { client::follow(Method::GET, &socket, &uri, &sender).await }));
         }
 
         let is_wanted = |line: &Line| {
@@ -312,7 +314,7 @@ fn last_matches(
     let newest: HashMap<StreamKey, &Line> = memory.iter().map(|line| (stream_key(line), line)).collect();
     let newest = newest.into_iter().map(|(key, line)| (key, line.clone())).collect();
 
-    memory.sort_by_key(|line| line.at);
+    memory.stable_sort_by_key(|line| line.at);
     let mut search = Search::new(filter, stores, memory, events);
     if !filter.is_set() {
         search.skip_to_last(count + 1);

@@ -10,7 +10,7 @@ use hyper::{Method, Response};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
-use tokio::task::{JoinSet, spawn};
+use tokio::task::JoinSet;
 
 use crate::control::client::{self, Endpoint, encode};
 use crate::control::message::Problem;
@@ -20,6 +20,8 @@ use crate::record::availability::Availability;
 use crate::record::fact::FactLine;
 use crate::record::incidents::Incidents;
 use crate::record::steady::steady;
+use crate::util::sort::StableSort;
+use crate::util::task::{boxed, spawn};
 
 /// The default number of output lines.
 const DEFAULT_LINES: usize = 10;
@@ -68,7 +70,7 @@ impl MergedQuery<'_> {
     /// Sorts the items of all daemons by time, and keeps the requested number of the latest.
     fn merge(&self, received: impl Iterator<Item = TimedItems>) -> Vec<Value> {
         let mut all: TimedItems = received.flatten().collect();
-        all.sort_by_key(|(at, _)| *at);
+        all.stable_sort_by_key(|(at, _)| *at);
         let asked = self.params.iter().find(|(name, _)| name == "n").and_then(|(_, n)| n.parse().ok());
         let most = asked.unwrap_or(if self.address == "logs" { DEFAULT_LINES } else { usize::MAX });
         let from = all.len().saturating_sub(most);
@@ -128,7 +130,11 @@ impl MergedQuery<'_> {
         let mut followers = JoinSet::new();
         let mut first = Vec::new();
         for (answer, received) in successes_or_first_error(received)? {
-            followers.spawn(forward_new_lines(answer, AlreadySent::from_items(&received), news.clone()));
+            followers.spawn(boxed(forward_new_lines(
+                answer,
+                AlreadySent::from_items(&received),
+                news.clone(),
+            )));
             first.push(received);
         }
 

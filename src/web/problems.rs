@@ -13,6 +13,7 @@ use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::condition::Report;
 use crate::record::problems::{OpenProblem, ProblemList, Silence};
+use crate::util::sort::StableSort;
 
 /// The open problems of several trees, worst first, and their silences.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -80,7 +81,8 @@ impl FromIterator<AllProblems> for AllProblems {
             all.silences.extend(list.silences);
         }
 
-        all.problems.sort_by_key(|InTree { entry, .. }| (entry.silence.is_some(), Reverse(entry.severity)));
+        all.problems
+            .stable_sort_by_key(|InTree { entry, .. }| (entry.silence.is_some(), Reverse(entry.severity)));
         all
     }
 }

@@ -20,9 +20,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::serve::Listener;
 use axum::{Extension, Json, Router};
 use serde_json::json;
-use tokio::task::{spawn, spawn_blocking};
 
 use super::access::{Access, Login, Refusal, Visitor, is_behind_tls, refused};
 use super::accounts::Role;
@@ -33,8 +33,10 @@ use super::streams::{self, POLL_HEADER, PolledStreams};
 use super::{history, metrics, page, relay};
 use crate::control::client::{Answers, MISSING};
 use crate::control::message::Problem;
+use crate::net::server::serve_client;
 use crate::record::condition::Report;
 use crate::util::report::Code;
+use crate::util::task::{spawn, spawn_blocking};
 
 /// The content security policy: nothing from other hosts, no inline scripts or styles, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -51,7 +53,7 @@ struct Console {
 type HandlerResult = Result<Response, Refusal>;
 
 /// Serves the console until the program exits.
-pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) -> std::io::Result<()> {
+pub async fn serve(mut connections: Connections, access: Access, live: Arc<Live>) -> std::io::Result<()> {
     spawn(live.clone().watch());
     spawn(live.clone().remember());
     let console = Console { access: Arc::new(access), live, polled: Arc::default() };
@@ -75,7 +77,11 @@ pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) ->
         .layer(middleware::from_fn(crate::control::request_size::limit))
         .layer(middleware::from_fn_with_state(console.clone(), check_origin))
         .with_state(console);
-    axum::serve(connections, app.into_make_service_with_connect_info::<Peer>()).await
+
+    loop {
+        let (stream, address) = connections.accept().await;
+        serve_client(stream, Peer(address), &app);
+    }
 }
 
 /// Middleware that rejects cross-site requests and adds the security headers to every response.

@@ -19,11 +19,12 @@ use http_body_util::BodyExt;
 use http_body_util::channel::Channel;
 use serde_json::json;
 use tokio::sync::mpsc::{self, error::TryRecvError};
-use tokio::task::{JoinError, JoinHandle, spawn};
+use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{sleep, timeout};
 
 use super::sessions::random_secret;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The request header with which a page asks to poll a stream.
 pub(super) const POLL_HEADER: &str = "x-woodward-poll";

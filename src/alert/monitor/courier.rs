@@ -14,6 +14,7 @@ use crate::os::clock;
 use crate::record::format::{is_within, printable};
 use crate::runtime::Handle;
 use crate::util::secrets::hide;
+use crate::util::task::boxed;
 
 /// The number of output lines that a message quotes for a problem.
 const QUOTED_LINES: usize = 5;
@@ -109,7 +110,7 @@ impl Courier {
             progress.is_busy = true;
 
             let channel = channel.clone();
-            self.attempts.spawn(async move {
+            self.attempts.spawn(boxed(async move {
                 let result = channel.transport.send(&notification, &mut reached).await.map(drop);
                 channel.health.note(result.as_ref().err());
                 match &result {
@@ -120,7 +121,7 @@ impl Courier {
                     }
                 }
                 Attempt { channel: index, items, lost, result, reached }
-            });
+            }));
         }
 
         has_news

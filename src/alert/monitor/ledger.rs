@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::silences::Silences;
 use super::tracker::{Label, Phase, Problem, Tracker};
 use crate::record::problems::Severity;
+use crate::util::sort::StableSort;
 
 /// The least time between a message and the next one about a critical problem, a recovery or the cluster.
 pub(super) const URGENT_GAP: u64 = 10_000;
@@ -261,7 +262,7 @@ impl Ledger {
         }
 
         items.iter().filter(|item| item.is_news()).for_each(|item| self.owe(&item.key));
-        items.sort_by_key(|item| {
+        items.stable_sort_by_key(|item| {
             let is_active = item.problem.phase == Phase::Active;
             Reverse((item.is_news(), item.severity(), item.occasion, is_active, item.problem.opened))
         });

@@ -31,12 +31,13 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 
 use super::Alerter;
 use crate::record::Who;
 use crate::record::problems::{ProblemList, Silence};
 use crate::runtime::Handle;
+use crate::util::task::spawn;
 use finding::{Finding, Survey};
 
 /// What the monitor watches, and its settings. The default watches only what a cluster reports.

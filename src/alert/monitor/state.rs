@@ -10,6 +10,7 @@ use super::ledger::Ledger;
 use super::silences::Silences;
 use super::tracker::{Phase, Problem, Tracker};
 use crate::record::problems::{OpenProblem, ProblemList};
+use crate::util::sort::StableSort;
 
 /// The number of single events that may wait for one channel.
 const MAX_WAITING_EVENTS: usize = 64;
@@ -90,7 +91,8 @@ impl State {
         }
 
         let mut problems: Vec<OpenProblem> = entries.into_values().collect();
-        problems.sort_by_key(|entry| (entry.recovering, Reverse(entry.severity), entry.silence.is_some()));
+        problems
+            .stable_sort_by_key(|entry| (entry.recovering, Reverse(entry.severity), entry.silence.is_some()));
 
         ProblemList { problems, silences: self.silences.all() }
     }

@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
-
 use super::state::State;
 use crate::runtime::Handle;
 use crate::runtime::durable::{Content, Data, Durable, read_json};
 use crate::util::input::hang;
+use crate::util::task::spawn_blocking;
 
 const FILE: &str = "alerts.json";
 /// How long a daemon that is starting waits for the disk.

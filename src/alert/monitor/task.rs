@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{broadcast, oneshot};
-use tokio::task::spawn;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::courier::{Attempt, Courier};
@@ -29,6 +28,7 @@ use crate::record::kinds::EventKind;
 use crate::record::problems::{ProblemList, Severity, Silence};
 use crate::record::typed::{Event, ProblemEntry};
 use crate::runtime::Handle;
+use crate::util::task::spawn;
 
 /// The interval between surveys while something is changing, and the longest delay after an event.
 const TICK: Duration = Duration::from_secs(1);

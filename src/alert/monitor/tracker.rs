@@ -12,6 +12,7 @@ use crate::plan::ChildPath;
 use crate::record::condition::{Condition, Fault, PROBLEM_AFTER, ProblemKind};
 use crate::record::format::{is_within, range_within};
 use crate::record::problems::{OpenProblem, Severity};
+use crate::util::sort::CollectMap;
 
 /// How long a failure must last. Most incidents are over by then.
 pub(super) const FAILED_FOR: u64 = 3_000;
@@ -363,7 +364,7 @@ impl Tracker {
     /// Returns the faults of a survey by key, together with those that events have reported.
     fn merge_reported(&mut self, now: u64, survey: &Survey) -> BTreeMap<String, Finding> {
         let mut faults: BTreeMap<String, Finding> =
-            survey.faults.iter().map(|fault| (fault.key(), fault.clone())).collect();
+            survey.faults.iter().map(|fault| (fault.key(), fault.clone())).collect_map();
 
         for (key, signs) in &mut self.signs {
             if survey.conditions.get(key).is_some_and(|condition| condition.stays_down()) {

@@ -13,6 +13,7 @@ use super::super::notification::{Alert, Course, Notification, clip};
 use crate::record::format::rfc3339;
 use crate::record::problems::Severity;
 use crate::settings::WebhookFormat;
+use crate::util::sort::{CollectMap, StableSort};
 
 const MINUTE: u64 = 60_000;
 
@@ -130,9 +131,9 @@ fn ntfy(notification: &Notification) -> Request {
 fn alertmanager(notification: &Notification, now: u64) -> Value {
     // The end of an alert is repeated for a while, and must not end the alert if it has fired again.
     let mut alerts: Vec<&Alert> = notification.alerts.iter().collect();
-    alerts.sort_by_key(|alert| alert.course != Course::Over);
+    alerts.stable_sort_by_key(|alert| alert.course != Course::Over);
     let latest: BTreeMap<_, &Alert> =
-        alerts.into_iter().map(|alert| ((&alert.kind, &alert.path, alert.severity), alert)).collect();
+        alerts.into_iter().map(|alert| ((&alert.kind, &alert.path, alert.severity), alert)).collect_map();
 
     let alert = |problem: &Alert| {
         let ends = match problem.course {

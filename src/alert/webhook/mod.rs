@@ -15,7 +15,6 @@ use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
 use tokio::net::{TcpStream, lookup_host};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use url::Position;
 
@@ -28,6 +27,7 @@ use crate::net::tls::{Files, Tls};
 use crate::os::clock;
 use crate::settings::WebhookFormat;
 use crate::util::secrets::{HIDDEN, hide_webhook};
+use crate::util::task::spawn_blocking;
 use proxy::Proxy;
 
 /// After this time the next address of the host is tried.

@@ -4,6 +4,7 @@ use clap::{Arg, Command};
 
 use super::help;
 use crate::settings::keys::KEYS;
+use crate::util::sort::StableSort;
 
 /// How the settings are found and combined. The manual page has the same text.
 pub(in crate::cli) const ABOUT_SETTINGS: &str = "\
@@ -56,7 +57,7 @@ fn section(command: &Command, path: &str) -> String {
         format!("\n### woodward {path}\n\n{}\n\n```text\n{}\n```\n", escape(&about), usage.join("\n"));
     let mut arguments: Vec<&Arg> =
         command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_id() != "help").collect();
-    arguments.sort_by_key(|arg| !arg.is_positional());
+    arguments.stable_sort_by_key(|arg| !arg.is_positional());
     if !arguments.is_empty() {
         text += "\n| Argument | Description |\n|---|---|\n";
         text.extend(arguments.into_iter().map(argument));

@@ -11,6 +11,7 @@ use crate::control::hosts::protocol::{Preview, Query, Request, Revert, Survey};
 use crate::daemon::trees::{literal_tree_id, variable};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::report::{Code, Failure};
+use crate::util::sort::StableSort;
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let is_undo = site.invocation.has("undo");
@@ -171,6 +172,6 @@ fn files_for(source: &Path, host: &str, survey: &Survey) -> Result<Vec<PathBuf>,
     let mut files = crate::util::input::list(&dir)
         .map_err(|error| Failure::new(Code::Config, format!("cannot read {}: {error}", dir.display())))?;
     files.retain(|file| is_toml(file));
-    files.sort();
+    files.stable_sort();
     Ok(files)
 }

@@ -19,7 +19,6 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexS
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
 use tokio::sync::{RwLock, mpsc};
-use tokio::task::spawn_blocking;
 
 use super::own_waits::OwnWaits;
 use crate::control::client::REQUESTER_VARIABLE;
@@ -33,6 +32,7 @@ use crate::control::hosts::revert::Retiring;
 use crate::control::message::Problem;
 use crate::record::format::span;
 use crate::util::report::{self, Code, Failure};
+use crate::util::task::{spawn, spawn_blocking};
 use crate::util::values::quantities::duration;
 
 /// Serve the requests of -H on standard input and output
@@ -68,7 +68,7 @@ async fn serve() -> io::Result<()> {
         }
     };
     let deploying = Arc::new(RwLock::new(()));
-    let accept = |channel| drop(tokio::spawn(answer(BufReader::new(channel), deploying.clone())));
+    let accept = |channel| drop(spawn(answer(BufReader::new(channel), deploying.clone())));
     tokio::select! {
         _ = mux.receive(BufReader::new(input), Duration::MAX, accept) => {}
         () = heartbeats => {}
@@ -280,7 +280,7 @@ async fn detached(
     deploying: Arc<RwLock<()>>,
 ) -> Result<u8, Problem> {
     let guard = deploying.read_owned().await;
-    let task = tokio::spawn(async move {
+    let task = spawn(async move {
         let _guard = guard;
         work.await
     });

@@ -17,6 +17,7 @@ use crate::os::signal_pipe::SignalPipe;
 use crate::record::format::printable;
 use crate::ui::style::{Colour, Style};
 use crate::util::report::Code;
+use crate::util::task::boxed;
 
 /// One request to one host.
 pub(super) struct Step {
@@ -164,7 +165,7 @@ impl<'a> Change<'a> {
                         let name = self.hosts[number].name.clone();
                         let selection = self.site.selection.clone();
                         let work = perform(name, link.clone(), steps, self.site.json, selection);
-                        running.spawn(async move { (number, work.await) });
+                        running.spawn(boxed(async move { (number, work.await) }));
                         self.progress[number].is_running = true;
                     }
                 }

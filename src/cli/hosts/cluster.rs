@@ -7,6 +7,7 @@ use crate::control::hosts::protocol::{Request, Survey};
 use crate::record::format::printable;
 use crate::ui::style::redraw;
 use crate::util::report::{self, Code, Failure, print_stderr};
+use crate::util::sort::StableSort;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -66,7 +67,7 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<&'h Surveyed, Failur
     }
 
     // The owner of a group has the most events about it.
-    nodes.sort_by_key(|(_, survey)| {
+    nodes.stable_sort_by_key(|(_, survey)| {
         let is_owner = survey.groups.iter().any(|group| Some(&group.name) == named && survey.owns(group));
         // Only the owner can stop or start a group in failsafe mode. Everything else needs etcd.
         let is_local =

@@ -16,6 +16,7 @@ use crate::daemon::trees::{is_id, variable};
 use crate::os::clock;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
+use crate::util::sort::StableSort;
 use crate::util::values::fnv1a;
 
 pub(super) fn time_of(id: &str) -> u64 {
@@ -86,7 +87,7 @@ fn hash(site: &Site, mut lines: Vec<String>) -> String {
     for option in ["var", "unset"] {
         lines.extend(site.invocation.values(option).map(|value| format!("{option} {value}")));
     }
-    lines.sort();
+    lines.stable_sort();
 
     format!("{:08x}", fnv1a(lines.join("\n").bytes()) >> 32)
 }
@@ -123,7 +124,7 @@ fn tree_files(source: &Path) -> Vec<(String, PathBuf)> {
         let files = input::list(&dir).unwrap_or_default().into_iter().filter(|file| is_toml(file));
         all.extend(files.map(|file| (host.to_owned(), file)));
     }
-    all.sort();
+    all.stable_sort();
     all
 }
 

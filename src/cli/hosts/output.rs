@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
-use tokio::task::spawn;
 
 use super::invocation::Invocation;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code, with_host};
@@ -20,6 +19,8 @@ use crate::record::incidents::{DEFAULT_COUNT, Incidents};
 use crate::ui::incidents;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure, print_stderr};
+use crate::util::sort::StableSort;
+use crate::util::task::spawn;
 
 /// With `--follow`, the lines that arrive within this time are sorted together.
 const BATCH_TIME: Duration = Duration::from_millis(100);
@@ -256,7 +257,7 @@ async fn follow(
             latest[*number]
         };
         let mut timed: Vec<_> = batch.drain(..).map(|item| (key(&item), item)).collect();
-        timed.sort_by_key(|(at, _)| *at);
+        timed.stable_sort_by_key(|(at, _)| *at);
 
         for (_, (number, item)) in timed {
             match item {

@@ -15,6 +15,7 @@ use crate::control::message::Problem;
 use crate::record::condition::Condition;
 use crate::record::format::{is_within, parent};
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sort::{CollectMap, StableSort};
 
 /// The plan names at most this many paths of a step.
 const MAX_NAMED: usize = 4;
@@ -133,7 +134,7 @@ fn paths_to_silence(asked: &str, survey: &Survey, running: &[(usize, &Survey)]) 
     if paths.is_empty() {
         paths.extend(Some(asked.trim_matches('/').to_owned()).filter(is_in_own_group));
     }
-    paths.sort();
+    paths.stable_sort();
     paths.dedup();
 
     paths
@@ -191,7 +192,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
         .flat_map(|&(number, survey)| survey.groups.iter().map(move |group| (number, survey, group)))
         .collect();
     // Any of a group's nodes can pass the request on, and its owner is preferred.
-    groups.sort_by_cached_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
+    groups.stable_sort_by_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
 
     let mut handled = HashSet::new();
     for (number, survey, group) in groups {
@@ -345,7 +346,7 @@ fn confirm_loss_of_standbys(
         .filter(|group| group.is_in_failsafe_mode && group.verdict.condition != Condition::Stopped)
         .filter_map(|group| Some((&group.name, group.owner.as_ref()?)))
         .filter(|(_, owner)| !includes_node(hosts, owner))
-        .collect();
+        .collect_map();
 
     for (group, owner) in &at_risk {
         print_stderr(format_args!(

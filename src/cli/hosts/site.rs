@@ -9,7 +9,6 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tokio::io::{BufReader, DuplexStream};
 use tokio::sync::Semaphore;
-use tokio::task::spawn;
 
 use super::invocation::Invocation;
 use crate::cli::control::selection::is_pattern;
@@ -24,6 +23,7 @@ use crate::settings::{self, Sources};
 use crate::tree::Options;
 use crate::ui::style::Style;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::task::spawn;
 
 /// A command and the hosts that it was given.
 pub(super) struct Site {

@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::task::spawn;
 
 use super::site::{Site, Surveyed, exit_code, hint_for};
 use super::{drift, output, waits};
@@ -16,7 +15,9 @@ use crate::ui::page::{colour, columns};
 use crate::ui::problems::{self, Layout};
 use crate::ui::style::{Colour, Style, redraw};
 use crate::util::report::{self, Code, Failure};
+use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -75,7 +76,7 @@ fn by_urgency(hosts: &[Surveyed]) -> Vec<(&Surveyed, Verdict)> {
         }
     };
     let mut rows: Vec<_> = hosts.iter().filter_map(|host| Some((host, verdict(host)?))).collect();
-    rows.sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.condition.urgency()));
+    rows.stable_sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.condition.urgency()));
     rows
 }
 

@@ -21,6 +21,7 @@ use crate::record::{format, history, history_tail, other_histories};
 use crate::settings::Setting;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
+use crate::util::sort::StableSort;
 use crate::util::values::durations::compact;
 
 /// Show the event log
@@ -106,7 +107,7 @@ impl Output<'_> {
         })?;
 
         let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
-        facts.sort_by_key(|fact| (fact.at, fact.seq));
+        facts.stable_sort_by_key(|fact| (fact.at, fact.seq));
         self.print(&facts);
 
         if !self.args.follow || self.filter.has_ended() {
@@ -186,7 +187,7 @@ impl Output<'_> {
         };
         let mut facts: Vec<FactLine> = known.into_iter().flat_map(of).collect();
         facts.retain(|fact| paths::contains(paths, &fact.path));
-        facts.sort_by_key(|fact| (fact.at, fact.seq));
+        facts.stable_sort_by_key(|fact| (fact.at, fact.seq));
         // Each tree has a copy of the events about woodward itself.
         facts.dedup();
         self.print(&facts);

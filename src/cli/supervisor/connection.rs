@@ -18,6 +18,7 @@ use crate::record::typed::{Event, ProgramError};
 use crate::runtime::programs::Listing;
 use crate::runtime::view::State;
 use crate::util::report::Code;
+use crate::util::sort::StableSort;
 
 /// A connection to the tree of one configuration file.
 pub(super) struct Connection {
@@ -149,7 +150,7 @@ impl Connection {
                 all.push(Info { group: &group.name, process, state: state_of(process, row.as_ref()), row });
             }
         }
-        all.sort_by_key(|info| (info.group, info.process.name.clone()));
+        all.stable_sort_by_key(|info| (info.group, info.process.name.clone()));
         Ok(all)
     }
 

@@ -5,6 +5,7 @@ use super::print_line;
 use crate::control::message::Problem;
 use crate::import::supervisord::direct::Group;
 use crate::util::report::Code;
+use crate::util::sort::StableSort;
 
 fn has(groups: &[Group], name: &str) -> bool {
     groups.iter().any(|group| group.name == name)
@@ -29,7 +30,7 @@ pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, Problem>
     if differences.is_empty() {
         print_line("No config updates to processes");
     }
-    differences.sort_unstable();
+    differences.stable_sort();
     differences.iter().for_each(|(name, word)| print_line(format_args!("{name}: {word}")));
     Ok(0)
 }
@@ -109,7 +110,7 @@ pub(super) fn avail(connection: &Connection, _: &[&str]) -> Result<u8, Problem> 
         .iter()
         .flat_map(|group| group.processes.iter().map(move |process| (group, process)))
         .collect();
-    all.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
+    all.stable_sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
     for (group, process) in all {
         let name = full_name(&group.name, &process.name);
         let usage = if has(&connection.groups, &group.name) { "in use" } else { "avail" };

@@ -16,6 +16,7 @@ use crate::record::format::from_rfc3339;
 use crate::record::state::Cause;
 use crate::record::typed::ProgramError;
 use crate::util::report;
+use crate::util::sort::StableSort;
 use crate::util::values::quantities;
 
 /// The number of bytes that `tail` prints by default.
@@ -159,7 +160,7 @@ impl Command<'_> {
             }
 
             processes.retain(|info| info.is_running() == self.needs_running);
-            processes.sort_by_key(|info| info.process.priority);
+            processes.stable_sort_by_key(|info| info.process.priority);
             let errors = connection.command(self.request, &processes)?;
 
             // supervisorctl reports errors that it finds at once before those that take a failed run.
@@ -167,7 +168,7 @@ impl Command<'_> {
                 .iter()
                 .map(|info| (info, errors.get(&info.process.path).map(|error| self.describe(error))))
                 .collect();
-            results.sort_by_key(|(_, failure)| failure.is_some_and(|(_, status)| status == 7));
+            results.stable_sort_by_key(|(_, failure)| failure.is_some_and(|(_, status)| status == 7));
             for (info, failure) in results {
                 match failure {
                     Some((why, status)) => {

@@ -23,6 +23,7 @@ use serde::Serialize;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
 use crate::record::typed::{Event, OrNull};
+use crate::util::sort::{CollectMap, StableSort};
 
 /// The event log of one node.
 #[derive(Clone, Debug)]
@@ -111,7 +112,7 @@ enum Sequencing {
 impl Auditor<'_> {
     fn audit(&self) -> Audit {
         let mut lives: Vec<EpochRun> = (0..self.records.len()).flat_map(|n| self.runs_in_log(n)).collect();
-        lives.sort_by(|a, b| (a.epoch, &a.node).cmp(&(b.epoch, &b.node)));
+        lives.stable_sort_by(|a, b| (a.epoch, &a.node).cmp(&(b.epoch, &b.node)));
         let mut proofs = Vec::new();
         let mut overlaps = Vec::new();
         let mut unproved = self.stray_starts();
@@ -314,14 +315,14 @@ impl Clocks {
             for (b, of_b) in records.iter().enumerate().filter(|(b, _)| *b != a) {
                 let given = |record: &NodeLog| -> BTreeMap<(String, u64), u64> {
                     let given = record.facts.iter().filter(|fact| fact.has_kind(EventKind::GroupGiven));
-                    given.filter_map(|fact| Some(((fact.path.clone(), fact.epoch()?), fact.at))).collect()
+                    given.filter_map(|fact| Some(((fact.path.clone(), fact.epoch()?), fact.at))).collect_map()
                 };
                 let (of_a, of_b) = (given(of_a), given(of_b));
                 let mut ahead: Vec<i64> = of_a
                     .iter()
                     .filter_map(|(key, at)| of_b.get(key).map(|other| *other as i64 - *at as i64))
                     .collect();
-                ahead.sort();
+                ahead.stable_sort();
                 if let Some(median) = ahead.get(ahead.len() / 2) {
                     offsets.insert((a, b), (*median, ahead.len()));
                 }

@@ -15,11 +15,12 @@ use super::NodeLog;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
 use crate::record::typed::Event;
+use crate::util::sort::StableSort;
 
 /// Merges `sources` into one log per node. A source may repeat events of other sources or of itself.
 pub fn merge_by_node(sources: Vec<Vec<FactLine>>) -> Vec<NodeLog> {
     let mut pieces: Vec<Segment> = sources.into_iter().flat_map(split_into_segments).collect();
-    pieces.sort_by_key(|piece| std::cmp::Reverse(piece.facts.last().map(|last| last.fact.at)));
+    pieces.stable_sort_by_key(|piece| std::cmp::Reverse(piece.facts.last().map(|last| last.fact.at)));
     let mut nodes: Vec<Segment> = Vec::new();
     for piece in pieces {
         let same = nodes.iter().position(|node| node.shares_unique_event(&piece));

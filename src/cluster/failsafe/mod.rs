@@ -21,6 +21,7 @@ use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::Record;
 use crate::record::fact::FactLine;
+use crate::util::task::boxed;
 #[cfg(any(test, fuzzing))]
 pub(crate) use wire::fuzz;
 use wire::{Key, MAX_SIZE};
@@ -130,7 +131,7 @@ impl Failsafe {
     pub(super) fn start(port: Option<Port>, record: &Record, jobs: &mut JoinSet<()>) -> Failsafe {
         let (sender, messages) = channel(QUEUE_SIZE);
         if let Some(port) = port.clone() {
-            jobs.spawn(port.listen(sender, record.clone()));
+            jobs.spawn(boxed(port.listen(sender, record.clone())));
         }
         Failsafe { port, started: clock::lasting(), messages, statuses: Arc::default() }
     }

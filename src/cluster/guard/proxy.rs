@@ -20,13 +20,14 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::preamble::{MAX_LINE, Preamble, format_response, is_name};
 use crate::util::atomic_file;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The timeout for receiving the preamble, and for connecting to the resource.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -347,7 +348,7 @@ impl TokenStore {
     fn save(&self, group: &str, epoch: u64) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         let mut all: BTreeMap<&str, u64> =
-            self.groups.iter().map(|(group, sender)| (group.as_str(), *sender.borrow())).collect();
+            self.groups.iter().map(|(group, sender)| (group.as_str(), *sender.borrow())).collect_map();
         all.insert(group, epoch);
         let text: String = all.iter().map(|(group, epoch)| format!("{group} {epoch}\n")).collect();
         atomic_file::replace_via(&with_suffix(file, ".new"), file, text.as_bytes(), atomic_file::ORDINARY)

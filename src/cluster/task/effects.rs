@@ -15,6 +15,7 @@ use crate::os::clock;
 use crate::plan::failover::Agent;
 use crate::record::fact::FactLine;
 use crate::runtime::command;
+use crate::util::task::boxed;
 
 /// The delay before a failed read of the cluster state is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -136,7 +137,7 @@ impl Task {
         let os = self.os.clone();
         let heard = self.event_sender.clone();
         let record = self.record.clone();
-        self.jobs.spawn(async move {
+        self.jobs.spawn(boxed(async move {
             let cut = fence::power_off(&os, &node, &agents).await;
             let result = cut.as_ref().map(drop).map_err(String::clone);
             // Sending fails only if the task has exited.
@@ -148,16 +149,16 @@ impl Task {
                 record.fact(FactLine::note(clock::wall(), 0, "", 0, "node_stays_off", text));
                 record.keep();
             }
-        });
+        }));
     }
 
     /// Runs `outcome` in the background and feeds its result to the loop as an input event.
     fn spawn_event(&mut self, outcome: impl Future<Output = Event> + Send + 'static) {
         let heard = self.event_sender.clone();
-        self.jobs.spawn(async move {
+        self.jobs.spawn(boxed(async move {
             // Sending fails only if the task has exited.
             let _ = heard.send(outcome.await);
-        });
+        }));
     }
 
     /// Queues an input event for a later turn.
@@ -180,7 +181,7 @@ impl Task {
         let read = self.snapshot_sender.clone();
         let record = self.record.clone();
         let mut refused = None;
-        self.jobs.spawn(async move {
+        self.jobs.spawn(boxed(async move {
             loop {
                 match store.read().await {
                     // Sending fails only if the task has exited.
@@ -207,6 +208,6 @@ impl Task {
 
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-        });
+        }));
     }
 }

@@ -11,6 +11,7 @@ use crate::os::clock;
 use crate::os::lease::{LeaseEvent, Refusal};
 use crate::runtime::groups::{Happening, News};
 use crate::util::sync::Locked;
+use crate::util::task::boxed;
 
 impl Task {
     pub(super) fn handle_snapshot(&mut self, Snapshot { revision, entries }: Snapshot) {
@@ -111,7 +112,7 @@ impl Task {
         for group in &config.groups {
             if !self.runners.contains_key(&group.name) {
                 let (runner, sender) = GroupRunner::launch(&group.name, self.runner_context.clone(), None);
-                self.jobs.spawn(runner);
+                self.jobs.spawn(boxed(runner));
                 self.runners.insert(group.name.clone(), sender);
             }
         }

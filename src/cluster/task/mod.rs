@@ -54,6 +54,7 @@ use crate::runtime::Handle;
 use crate::runtime::changes::release::Releases;
 use crate::runtime::directory;
 use crate::runtime::groups::News;
+use crate::util::task::boxed;
 
 /// How often links are checked, and addresses between lease renewals. A pause has no renewals.
 const ADDRESS_CHECK: Duration = Duration::from_secs(1);
@@ -127,7 +128,7 @@ impl Task {
         mut refreshes: UnboundedReceiver<oneshot::Sender<()>>,
         looks: AgentChecks,
     ) {
-        self.jobs.spawn(looks.run());
+        self.jobs.spawn(boxed(looks.run()));
         self.publish_releases();
         // An earlier release may have accepted other addresses without using them.
         self.update_network();

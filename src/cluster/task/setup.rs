@@ -28,6 +28,7 @@ use crate::os::lease::Lease;
 use crate::record::Record;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::Releases;
+use crate::util::task::boxed;
 
 /// Continues from the state that an earlier daemon saved. The keeper and the other nodes still use that
 /// daemon's timing, which is `recorded` if it saved that too.
@@ -99,7 +100,7 @@ impl Task {
         for group in names {
             let (runner, sender) =
                 GroupRunner::launch(&group, runner_context.clone(), running.get(&group).copied());
-            jobs.spawn(runner);
+            jobs.spawn(boxed(runner));
             runners.insert(group, sender);
         }
 

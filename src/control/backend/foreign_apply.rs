@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use tokio::task::spawn;
 use woodward_engine::Reply;
 
 use crate::control::api::DaemonApi;
 use crate::runtime::apply::{Operation, Refused, Wanted};
 use crate::runtime::changes::{Following, Outcome, Terms, Update};
 use crate::util::report::{Code, Failure};
+use crate::util::task::spawn;
 
 /// Passes a request to another implementation of the released [`DaemonApi`], which has no revisions.
 pub(super) async fn submit(

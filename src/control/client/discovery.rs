@@ -15,6 +15,7 @@ use super::request::{RequestError, fetch, get, parse, replaceable_daemon_pid};
 use crate::control::message::{Daemon, Problem};
 use crate::control::places::Host;
 use crate::util::report::Code;
+use crate::util::task::boxed;
 
 /// The shorter timeout that applies once another daemon has responded, so that its answer is not held back.
 const TIMEOUT_BESIDE_OTHERS: Duration = Duration::from_secs(2);
@@ -193,7 +194,7 @@ async fn query_concurrently<
     let mut asked = JoinSet::new();
     for (at, socket) in sockets.iter().cloned().enumerate() {
         let answer = ask(socket);
-        asked.spawn(async move { (at, answer.await) });
+        asked.spawn(boxed(async move { (at, answer.await) }));
     }
 
     let mut answers = BTreeMap::new();

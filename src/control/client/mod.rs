@@ -17,7 +17,6 @@ use http::Method;
 use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
-use tokio::task::spawn;
 use tokio::time::{sleep, timeout};
 
 use super::message::{Found, Problem, Shown};
@@ -26,6 +25,7 @@ use super::resolve;
 use crate::record::condition::{Condition, Report};
 use crate::record::problems::ProblemList;
 use crate::util::report::Code;
+use crate::util::task::spawn;
 pub use discovery::{Answers, Endpoint, ask_all, find, hear, look, together};
 use discovery::{DetailsBySocket, discover_all, discover_one};
 pub(crate) use request::{REQUESTER_VARIABLE, with_requester};

@@ -12,6 +12,7 @@ use woodward_engine::cluster::{Absence, Fenced, Fencing, Foreseen, Group, Key, N
 use crate::cluster::looks::Look;
 use crate::cluster::messages;
 use crate::cluster::store::Seat;
+use crate::util::sort::StableSort;
 
 /// The cluster status as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -365,7 +366,7 @@ fn node_names(view: &View) -> Vec<Name> {
     });
     let listed = view.groups.iter().flat_map(|group| group.nodes.iter().cloned());
     let mut all: Vec<Name> = joined.chain(listed).chain([view.me.clone()]).collect();
-    all.sort();
+    all.stable_sort();
     all.dedup();
     all
 }

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use tokio::task::spawn;
 use tokio::time::{sleep, timeout};
 use woodward_engine::cluster::{Name, Request};
 use woodward_engine::{Reply, Verb};
@@ -24,6 +23,7 @@ use crate::runtime::Impact;
 use crate::runtime::verdict::{Goal, Judge, Phase};
 use crate::runtime::view::State;
 use crate::util::report::Code;
+use crate::util::task::spawn;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -1,7 +1,5 @@
 //! Starts an instance of a template, and judges it like any other start.
 
-use tokio::task::spawn;
-
 use super::outcome::{Concern, Follower, SeenEvents};
 use super::{CommandError, CommandTask};
 use crate::control::api::DaemonApi;
@@ -9,6 +7,7 @@ use crate::os::clock;
 use crate::runtime::dynamic::NewChild;
 use crate::runtime::verdict::{Goal, Judge, Phase, Proof};
 use crate::runtime::{Handle, Who};
+use crate::util::task::spawn;
 
 impl<H: DaemonApi> CommandTask<H> {
     pub(super) async fn start_instance(&self, runtime: &Handle, arguments: Vec<(String, String)>, who: Who) {

@@ -11,7 +11,6 @@ mod reload;
 
 use bytes::Bytes;
 use tokio::sync::mpsc::Sender;
-use tokio::task::spawn;
 use woodward_engine::{Reply, Verb};
 
 use self::outcome::{Concern, Follower, SeenEvents};
@@ -31,6 +30,7 @@ use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation, Upda
 use crate::runtime::verdict::{Goal, Judge, Phase, Proof, Uptimes};
 use crate::runtime::{Closed, Impact, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::util::report::{Code, Failure};
+use crate::util::task::spawn;
 use crate::util::values::quantities::{duration, signal};
 
 /// A command that a client requests.

@@ -16,7 +16,7 @@ use hyper::Uri;
 use nix::unistd::{Pid, geteuid};
 use tokio::net::UnixListener;
 use tokio::runtime::Runtime;
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 
 use super::link::{Link, Transport, longer_delay};
 use super::protocol::{Query, Request, Survey};
@@ -26,8 +26,10 @@ use crate::control::message::Problem;
 use crate::control::params::KEEP_WAITING;
 use crate::control::places::Host;
 use crate::net::http::request_once;
+use crate::net::server::serve_client;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
+use crate::util::task::{boxed, spawn};
 
 const DIRECTORY_PREFIX: &str = "woodward-hosts-";
 /// The time between two searches for a host's daemons.
@@ -68,13 +70,13 @@ impl Gateway {
                 Problem::with_code(Code::TryAgain, format!("cannot reach {name}: no answer yet"));
             let host = Arc::new(Forwarded { name: name.clone(), mode, answer: Mutex::new(Err(connecting)) });
             let stem = gateway.0.join(format!("{number:05}"));
-            runtime.spawn(host.maintain(
+            runtime.spawn(boxed(host.maintain(
                 link.clone(),
                 transport.clone(),
                 query.clone(),
                 stem,
                 first_results.clone(),
-            ));
+            )));
         }
         std::thread::Builder::new()
             .spawn(move || runtime.block_on(std::future::pending::<()>()))
@@ -211,11 +213,13 @@ impl Forwarded {
         Ok((link.clone(), socket.clone()))
     }
 
-    async fn serve(self: Arc<Self>, listener: UnixListener, number: usize) {
+    async fn serve(self: Arc<Self>, mut listener: UnixListener, number: usize) {
         if self.mode == Mode::Renamed {
-            let _ =
-                axum::serve(listener, axum::Router::new().fallback(proxy).with_state((self, number))).await;
-            return;
+            let router = axum::Router::new().fallback(proxy).with_state((self, number));
+            loop {
+                let (stream, _) = axum::serve::Listener::accept(&mut listener).await;
+                serve_client(stream, (), &router);
+            }
         }
         while let Ok((mut stream, _)) = listener.accept().await {
             let Ok((link, socket)) = self.daemon(number) else { continue };

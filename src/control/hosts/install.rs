@@ -28,6 +28,7 @@ use crate::util::diagnostic::Severity;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
 use crate::util::report::Code;
+use crate::util::sort::StableSort;
 
 /// The contents and the permissions of files, by their real paths. `None` stands for a file that does not
 /// exist.
@@ -316,7 +317,7 @@ fn describe_services(old: Option<&Plan>, new: &Plan) -> Vec<String> {
         }
     }
     let mut removed: Vec<String> = old.keys().map(|path| format!("remove {path}")).collect();
-    removed.sort();
+    removed.stable_sort();
     [lines, removed].concat()
 }
 

@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, DuplexStream};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, pipe};
 use tokio::sync::Semaphore;
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::Process;
@@ -25,6 +25,7 @@ use crate::record::format::{printable, span};
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// How much a login script may print before the greeting.
 const MAX_PREAMBLE: u64 = 1 << 20;

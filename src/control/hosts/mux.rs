@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::spawn;
 
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 const OPEN: u8 = 1;
 const DATA: u8 = 2;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use super::protocol::{Survey, tree_of};
+use crate::util::sort::StableSort;
 
 /// The level of each tree of each host. A tree's level is higher than those of the trees that it depends on.
 /// Trees that depend on each other have the same level.
@@ -135,7 +136,7 @@ fn levels(edges: &[BTreeSet<usize>], probing: &BTreeSet<usize>) -> Vec<usize> {
     // A node reaches more nodes than any dependency outside its own cycle, so this order puts dependencies
     // first.
     let mut order: Vec<usize> = (0..edges.len()).collect();
-    order.sort_by_key(|node| reach[*node].len());
+    order.stable_sort_by_key(|node| reach[*node].len());
     let mut levels = vec![0; edges.len()];
     for node in order {
         let below = reach[node].iter().filter(|other| !reach[**other].contains(&node));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use nix::unistd::geteuid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::task::{JoinSet, spawn};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Access, Peer, ServerConfig, problem_response};
@@ -20,6 +20,7 @@ use crate::control::message::Problem;
 use crate::util::input::limits::SMALL_REQUEST;
 use crate::util::quota::{Quota, Ticket, descriptor_limit};
 use crate::util::report::Code;
+use crate::util::task::{boxed, spawn};
 
 /// The time that a client has for beginning its request.
 pub(in crate::control) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,7 +84,7 @@ impl Connections {
                     }
                 }
                 stream = self.listener.next() => match take_tickets(&stream) {
-                    Some(tickets) => drop(self.pending.spawn(examine(stream, tickets, self.access.clone()))),
+                    Some(tickets) => drop(self.pending.spawn(boxed(examine(stream, tickets, self.access.clone())))),
                     None => refuse_excess(stream),
                 },
             }

@@ -5,18 +5,15 @@ use std::task::{Context, Poll, ready};
 
 use axum::Router;
 use axum::extract::Request;
-use axum::extract::connect_info::Connected;
 use axum::middleware::{self, Next};
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
-use axum::serve::IncomingStream;
 use http::Method;
 use hyper::body::{Bytes, Frame};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixListener;
 use tokio::sync::mpsc;
-use tokio::task::spawn;
 
-use super::admission::{Connection, Connections, Tickets};
+use super::admission::{Connection, Connections};
 use super::{
     Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error, problem_response,
     queries,
@@ -29,7 +26,9 @@ use crate::control::{
     show, shutdown, stream, test_alert, upgrade, uptime, usage, wait, waits,
 };
 use crate::net::counted::Counted;
+use crate::net::server::serve_client;
 use crate::util::report::Code;
+use crate::util::task::spawn;
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve<H: DaemonApi>(
@@ -37,9 +36,13 @@ pub async fn serve<H: DaemonApi>(
     listener: UnixListener,
     server_config: ServerConfig,
 ) -> std::io::Result<()> {
-    let connections = Connections::new(listener, &server_config);
-    let app = router(daemon, server_config).into_make_service_with_connect_info::<Peer>();
-    axum::serve(connections, app).await
+    let mut connections = Connections::new(listener, &server_config);
+    let router = router(daemon, server_config);
+
+    loop {
+        let Connection { stream, peer, tickets } = connections.next().await;
+        serve_client(Counted::new(stream, tickets), peer, &router);
+    }
 }
 
 fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
@@ -107,26 +110,6 @@ async fn wait_for_current_view<H: DaemonApi>(
 ) -> Response {
     daemon.caught_up().await;
     next.run(request).await
-}
-
-impl axum::serve::Listener for Connections {
-    type Io = Counted<UnixStream, Tickets>;
-    type Addr = Peer;
-
-    async fn accept(&mut self) -> (Self::Io, Peer) {
-        let Connection { stream, peer, tickets } = self.next().await;
-        (Counted::new(stream, tickets), peer)
-    }
-
-    fn local_addr(&self) -> std::io::Result<Peer> {
-        Err(std::io::ErrorKind::Unsupported.into())
-    }
-}
-
-impl Connected<IncomingStream<'_, Connections>> for Peer {
-    fn connect_info(stream: IncomingStream<'_, Connections>) -> Peer {
-        stream.remote_addr().clone()
-    }
 }
 
 async fn authorize(

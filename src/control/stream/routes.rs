@@ -1,8 +1,5 @@
 //! `POST /v1/attach?path=` and `POST /v1/exec?path=`, which switch a connection to the stream.
 
-#[cfg(feature = "full")]
-use tokio::task::spawn;
-
 use super::PROTOCOL;
 use super::server::{Action, Session};
 use crate::control::api::DaemonApi;
@@ -10,6 +7,8 @@ use crate::control::message::Problem;
 use crate::control::params::Params;
 use crate::control::server::{Peer, ServerState, resolve_one};
 use crate::util::report::Code;
+#[cfg(feature = "full")]
+use crate::util::task::spawn;
 
 /// Checks a request. `upgrade` is the value of its `Upgrade` header.
 fn accept<H: DaemonApi>(

@@ -10,6 +10,7 @@ use woodward_engine::spec::{self, Shutdown};
 use super::{Child, Process, Service, Work};
 use crate::plan::probe_options::MemoryMark;
 use crate::plan::{Resources, Sandbox, WorkerPlan};
+use crate::util::sort::StableSort;
 use crate::util::values::encoding;
 
 impl Child<Process> {
@@ -30,7 +31,7 @@ impl Child<Process> {
     /// ```
     pub fn new<I: Into<String>>(id: impl Into<String>, command: impl IntoIterator<Item = I>) -> Service {
         let mut environment: Vec<_> = crate::os::own_environment().collect();
-        environment.sort();
+        environment.stable_sort();
         let plan = WorkerPlan {
             command: command.into_iter().map(Into::into).collect(),
             environment: Arc::new(environment),
@@ -123,7 +124,7 @@ impl Child<Process> {
         let environment = Arc::make_mut(&mut self.kind.0.plan.environment);
         environment.retain(|(known, _)| *known != name);
         environment.push((name, value));
-        environment.sort();
+        environment.stable_sort();
         self
     }
 

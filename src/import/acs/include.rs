@@ -11,6 +11,7 @@ use super::xml::{self, Element};
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::FileId;
 use crate::util::input::limits::{EXPANDED_SIZE, Exceeded, NESTING, XML_NODES};
+use crate::util::sort::CollectMap;
 
 /// The namespace of XInclude, and that of its draft, which Xerces also accepts.
 const NAMESPACES: [&str; 2] = ["http://www.w3.org/2001/XInclude", "http://www.w3.org/2003/XInclude"];
@@ -34,7 +35,10 @@ pub(super) struct Loader<'a> {
 
 impl<'a> Loader<'a> {
     pub fn new(files: &'a [File]) -> Loader<'a> {
-        Loader { files: files.iter().map(|file| (file.path.as_str(), file)).collect(), ..Loader::default() }
+        Loader {
+            files: files.iter().map(|file| (file.path.as_str(), file)).collect_map(),
+            ..Loader::default()
+        }
     }
 
     /// Returns the root element of a file. If the file is malformed, reports the error and returns `None`.

@@ -25,6 +25,7 @@ mod xml;
 use std::collections::BTreeMap;
 
 use crate::util::diagnostic::{Diagnostic, Report, Severity};
+use crate::util::sort::CollectMap;
 
 pub use existing::{Hand, changes, hand};
 
@@ -102,8 +103,11 @@ pub fn import(input: &Input, options: &Options) -> Result<Import, Vec<Diagnostic
         0 => "acs".to_owned(),
         instance => format!("acs{instance}"),
     });
-    let trees =
-        placement.hosts.keys().map(|host| (host.clone(), write::tree_file(&placement, &id, host))).collect();
+    let trees = placement
+        .hosts
+        .keys()
+        .map(|host| (host.clone(), write::tree_file(&placement, &id, host)))
+        .collect_map();
     let summary = summary::render(&deployment, &placement);
     Ok(Import { trees, said: report.finish().1, summary })
 }

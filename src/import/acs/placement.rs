@@ -13,6 +13,7 @@ use super::existing;
 use super::model::{Component, Container, Deployment, Host, Lang, ProjectContainer};
 use super::{Options, model::Project};
 use crate::util::diagnostic::{Report, Severity};
+use crate::util::sort::{CollectMap, StableSort};
 
 /// The number of container ports per host: for instance 0, and for every other instance.
 const PORTS_PER_HOST: [usize; 2] = [500, 25];
@@ -139,9 +140,9 @@ fn check_channels(report: &mut Report, deployment: &Deployment) {
 fn ordered_containers(deployment: &Deployment) -> Vec<&Container> {
     let listed = deployment.project.iter().flat_map(|project| &project.containers);
     let order: BTreeMap<&str, usize> =
-        listed.enumerate().map(|(at, container)| (container.name.as_str(), at)).collect();
+        listed.enumerate().map(|(at, container)| (container.name.as_str(), at)).collect_map();
     let mut all: Vec<&Container> = deployment.containers.iter().collect();
-    all.sort_by_cached_key(|container| {
+    all.stable_sort_by_key(|container| {
         (order.get(container.name.as_str()).copied().unwrap_or(usize::MAX), &container.name)
     });
     all

@@ -10,6 +10,7 @@ use super::model::{Component, Container, Deployment, Host, Lang, Manager};
 use super::xml::Element;
 use super::{File, Input};
 use crate::util::diagnostic::Report;
+use crate::util::sort::StableSort;
 
 /// Container attributes that ACS applies itself and that do not affect the tree.
 const CONTAINER_LEFT_TO_ACS: [&str; 5] = ["Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
@@ -29,7 +30,7 @@ pub(super) const STANDARD_CHANNELS: [&str; 4] = ["Notify", "LoggingNotify", "Arc
 /// Reads all records into `deployment`.
 pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut Deployment) {
     let mut records: Vec<&File> = input.records.iter().collect();
-    records.sort_by(|a, b| a.path.cmp(&b.path));
+    records.stable_sort_by(|a, b| a.path.cmp(&b.path));
 
     let mut loader = Loader::new(&input.records);
     let mut strays = Vec::new();

@@ -7,6 +7,7 @@ use super::load::Variables;
 use super::service::Service;
 use super::yaml::Node as Yaml;
 use crate::tree::write::{Node, list, string, table};
+use crate::util::sort::CollectMap;
 
 impl<'a> Project<'a> {
     /// Sets `environment`, `environment_file` and `pass_environment`.
@@ -32,7 +33,7 @@ impl<'a> Project<'a> {
         let mut differing = Variables::new();
         if let Some(entries) = service.yaml.get("env_file") {
             let mut known: Variables =
-                values().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+                values().map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map();
             known.extend(loaded.variables.clone());
             let mut earlier = Variables::new();
             let files = entries

@@ -11,6 +11,7 @@ use super::merge;
 use super::report::Report;
 use super::yaml::{self, Node as Yaml, Place, Value};
 use crate::util::input::limits::{ERRORS, NESTING};
+use crate::util::sort::CollectMap;
 
 /// The file names that Compose finds by default.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
@@ -240,7 +241,7 @@ impl Loader<'_> {
                 continue;
             };
             let mut ours: BTreeMap<&str, &mut Yaml> =
-                ours.pairs_mut().iter_mut().map(|(name, node)| (name.as_str(), node)).collect();
+                ours.pairs_mut().iter_mut().map(|(name, node)| (name.as_str(), node)).collect_map();
             let Value::Map(theirs) = &mut theirs.value else { continue };
             let shared: Vec<_> =
                 theirs.extract_if(.., |(name, _)| ours.contains_key(name.as_str())).collect();

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::yaml::{Node, Tag, Value};
+use crate::util::sort::CollectMap;
 
 /// The top-level keys that map the user's names to definitions.
 pub const SECTIONS: [&str; 5] = ["services", "networks", "volumes", "secrets", "configs"];
@@ -97,7 +98,7 @@ pub fn overlay_onto(base: &mut Node, overlay: Node, path: &[&str]) {
     match (&mut base.value, overlay.value) {
         (Value::Map(base), Value::Map(more)) => {
             let positions: BTreeMap<String, usize> =
-                base.iter().enumerate().map(|(at, (key, _))| (key.clone(), at)).collect();
+                base.iter().enumerate().map(|(at, (key, _))| (key.clone(), at)).collect_map();
             for (key, value) in more {
                 match positions.get(&key) {
                     Some(&at) => overlay_onto(&mut base[at].1, value, &[path, &[key.as_str()]].concat()),

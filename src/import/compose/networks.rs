@@ -8,6 +8,7 @@ use super::service::{SWARM_ONLY, Service};
 use super::yaml::Node as Yaml;
 use super::{NETWORKS, Project, add_assignments, add_flag};
 use crate::tree::write::Node;
+use crate::util::sort::StableSort;
 
 impl<'a> Project<'a> {
     pub(super) fn convert_networks(&mut self, service: &Service<'a>, run: &mut Run, node: &mut Node) {
@@ -29,7 +30,7 @@ impl<'a> Project<'a> {
         }
         // This is the order in which Compose connects them.
         let priority = |given: Option<&Yaml>| given?.parse_of("priority", |text| text.parse::<i64>().ok());
-        networks.sort_by_key(|&(name, given)| (Reverse(priority(given).unwrap_or(0)), name));
+        networks.stable_sort_by_key(|&(name, given)| (Reverse(priority(given).unwrap_or(0)), name));
 
         let is_only = networks.len() == 1;
         for (name, given) in networks {

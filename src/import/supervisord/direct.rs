@@ -15,6 +15,7 @@ use crate::import::{Asked, render_tree};
 use crate::plan::supervisord::{MARKER, Program, RemovedGroups};
 use crate::tree::foreign::Converted;
 use crate::tree::write::{Node, id, string, table};
+use crate::util::sort::StableSort;
 use crate::util::values::fnv1a;
 
 /// The variable that holds the tree's ID if woodward was started as `supervisord`.
@@ -106,7 +107,7 @@ impl Programs {
 
         self.groups.push((group, node));
         self.programs.extend(other.programs.into_iter().filter(|(_, program)| program.group == name));
-        self.groups.sort_by(|(a, _), (b, _)| (a.priority, &a.name).cmp(&(b.priority, &b.name)));
+        self.groups.stable_sort_by(|(a, _), (b, _)| (a.priority, &a.name).cmp(&(b.priority, &b.name)));
         true
     }
 
@@ -181,7 +182,7 @@ pub(super) fn convert_source(
 
     let programs = importer.build_programs();
     // A program with several processes repeats its warnings.
-    importer.warnings.sort();
+    importer.warnings.stable_sort();
     importer.warnings.dedup();
 
     let mut errors = importer.errors;
@@ -204,7 +205,7 @@ impl Importer<'_> {
         root.set("vars", table(variables.map(|name| (name, string("")))));
 
         let mut children = self.convert_children();
-        children.sort_by(|a, b| a.0.cmp(&b.0));
+        children.stable_sort_by(|a, b| a.0.cmp(&b.0));
         let file = self.request.file.display().to_string();
 
         let mut groups = Vec::new();

@@ -28,6 +28,7 @@ use super::size::Totals;
 use super::{Asked, Imported, UniqueIds};
 use crate::plan::supervisord::Program;
 use crate::tree::write::{Node, id, string};
+use crate::util::sort::StableSort;
 use source::Source;
 use values::Names;
 
@@ -115,7 +116,7 @@ impl<'a> Importer<'a> {
             );
         }
 
-        children.sort_by(|a, b| a.0.cmp(&b.0));
+        children.stable_sort_by(|a, b| a.0.cmp(&b.0));
         let mut ids = UniqueIds::default();
         let mut stages: BTreeMap<i64, Vec<Node>> = BTreeMap::new();
         for ((priority, _), child) in children {
@@ -205,7 +206,7 @@ impl<'a> Importer<'a> {
             return None;
         }
 
-        members.sort_by(|a, b| a.0.cmp(&b.0));
+        members.stable_sort_by(|a, b| a.0.cmp(&b.0));
         let priority = self.number(section, "priority", &names, DEFAULT_PRIORITY);
         Some(((priority, name.to_owned()), group(name, members)))
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::import::ini::{self, IniValue, Section};
 use crate::import::size::Totals;
 use crate::import::{Asked, expansion};
+use crate::util::sort::CollectMap;
 
 /// The sections of all files, merged as supervisord merges them.
 #[derive(Default)]
@@ -49,7 +50,7 @@ impl Source {
     /// Prepares the lookup of sections by name.
     pub fn index_sections(&mut self) {
         self.positions =
-            self.sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect();
+            self.sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect_map();
     }
 
     fn read_file(&mut self, path: &Path, totals: &mut Totals, errors: &mut Vec<String>) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use nix::time::{ClockId, clock_gettime};
 
 use crate::plan::Address;
+use crate::util::sort::StableSort;
 
 /// The state of a listening socket in `/proc/net/tcp`.
 const TCP_LISTEN: &str = "0A";
@@ -55,7 +56,7 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
     let number = |pid: i32| fs::metadata(format!("/proc/{pid}/fd")).map_or(0, |directory| directory.len());
     let sized = pids.map(|pid| in_time().map(|()| (number(pid), pid)));
     let mut sized = sized.collect::<Option<Vec<_>>>()?;
-    sized.sort();
+    sized.stable_sort();
 
     for (_, pid) in sized {
         in_time()?;

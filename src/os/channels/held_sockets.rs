@@ -41,6 +41,7 @@ use crate::plan::{Address, ChildPath, Identity, Listen};
 use crate::safe_path;
 use crate::util::input::hang;
 use crate::util::sync::Locked;
+use crate::util::task::boxed;
 
 /// The name prefix of descriptors that are not a service's listening socket.
 const INTERNAL_PREFIX: char = '@';
@@ -263,7 +264,7 @@ impl Client {
         }
         let removal = async move { hang::in_background(SOCKET_FILE, &[&file], remove).await };
         if let Err(unfinished) = hang::try_now(removal) {
-            self.runtime.spawn(unfinished);
+            self.runtime.spawn(boxed(unfinished));
         }
     }
 

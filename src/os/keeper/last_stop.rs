@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, Scope, Sink};
 use crate::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin, Stop, WorkerPlan};
 use crate::util::atomic_file;
+use crate::util::sort::CollectMap;
 use crate::util::values::fnv1a;
 
 /// The keeper's own stop timeout, which every service gets.
@@ -285,7 +286,7 @@ async fn stop_all(channel: OwnedFd, state: &Path, saved: Vec<StopInstructions>) 
     }
 
     let mut services: BTreeMap<u64, StopInstructions> =
-        saved.into_iter().map(|service| (service.generation, service)).collect();
+        saved.into_iter().map(|service| (service.generation, service)).collect_map();
     for found in os.found().iter().filter(|found| found.ended.is_none()) {
         services.entry(found.generation).or_insert_with(|| {
             StopInstructions::new(&found.path, found.generation, &WorkerPlan::default(), Some(MIN_TIMEOUT))

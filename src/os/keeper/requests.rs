@@ -5,7 +5,6 @@ use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tokio::task::spawn;
 use woodward_keeper::image::Image;
 use woodward_keeper::wire::{self, Order, Targets};
 
@@ -23,6 +22,7 @@ use crate::os::{Launch, Program, Role, Scope, Sink, SpawnError, clock, stage};
 use crate::plan::KillMode;
 use crate::plan::resources::Resources;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The number of starts that should wait for the keeper at once. It is more than can hang in exec there. Any
 /// further starts pass their images in files, because thousands of images would fragment the keeper's heap.

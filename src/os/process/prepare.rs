@@ -13,6 +13,7 @@ use crate::os::keeper::client::{Client, LocalEvent};
 use crate::os::keeper::slots::Table;
 use crate::os::{Launch, Program, Role, SpawnError};
 use crate::util::input::hang::{self, Task};
+use crate::util::task::boxed;
 use crate::util::values::encoding;
 
 /// A start that waits for a file system.
@@ -103,9 +104,9 @@ impl Client {
         let its_path = path.clone();
         // The lock keeps the result from being delivered before the start is in the table.
         let mut table = self.lock();
-        let task = self.runtime.spawn(async move {
+        let task = self.runtime.spawn(boxed(async move {
             let _ = inbox.send(LocalEvent::Prepared(its_path, generation, role, unfinished.await));
-        });
+        }));
         table
             .waiting
             .entry(path)

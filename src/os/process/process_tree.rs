@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use crate::util::sort::StableSort;
+
 /// The environment variable that marks the processes of a generation. Its value is `path#generation`.
 pub(in crate::os) use woodward_keeper::wire::MARK;
 
@@ -75,7 +77,7 @@ impl ProcessTree {
             members.retain(|pid| *pid > 0);
             members.extend(woodward_keeper::process_tree(&[self.leader], &[]));
         }
-        members.sort();
+        members.stable_sort();
         members.dedup();
         members
     }
@@ -140,7 +142,7 @@ fn is_marked(pid: i32, mark: &str) -> bool {
 /// exiting.
 pub(in crate::os) fn describe(mut pids: Vec<i32>) -> Option<String> {
     pids.retain(|&pid| !is_zombie(pid));
-    pids.sort();
+    pids.stable_sort();
     let first = *pids.first()?;
     let name = fs::read(format!("/proc/{first}/comm")).ok()?;
     let name = String::from_utf8_lossy(&name);

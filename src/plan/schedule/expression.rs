@@ -2,6 +2,8 @@
 
 use jiff::civil::Date;
 
+use crate::util::sort::StableSort;
+
 /// The years that an expression can name. They are the same as in systemd.
 const FIRST_YEAR: u32 = 1970;
 const LAST_YEAR: u32 = 2199;
@@ -270,7 +272,7 @@ fn sunday_last(weekdays: Values) -> Values {
 }
 
 fn sorted(mut values: Values) -> Values {
-    values.sort();
+    values.stable_sort();
     values.dedup();
     values
 }

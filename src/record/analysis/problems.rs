@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::condition::{Fault, ProblemKind, Report};
 use crate::record::format::is_within;
 use crate::record::state::Cause;
+use crate::util::sort::StableSort;
 
 /// How urgent a problem or a message is. The names are the usual values of Alertmanager's `severity` label.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -56,7 +57,7 @@ impl ProblemList {
             all.silences.extend(list.silences);
         }
 
-        all.problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        all.problems.stable_sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         all
     }
 

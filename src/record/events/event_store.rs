@@ -12,6 +12,7 @@ use super::steady::steady;
 use crate::plan::ChildPath;
 use crate::record::format::{is_within, range_within};
 use crate::settings::Settings;
+use crate::util::sort::StableSort;
 
 /// The events of each path, oldest first.
 #[derive(Debug)]
@@ -177,7 +178,7 @@ impl EventStore {
 /// Decodes events, oldest first and without duplicates.
 fn decode_sorted<'l>(entries: impl Iterator<Item = PackedEvent<'l>>) -> Vec<FactLine> {
     let mut entries: Vec<PackedEvent<'_>> = entries.collect();
-    entries.sort_by_key(|entry| entry.seq);
+    entries.stable_sort_by_key(|entry| entry.seq);
     entries.dedup_by_key(|entry| entry.seq);
     entries.into_iter().filter_map(PackedEvent::decode).collect()
 }

@@ -11,6 +11,7 @@ use super::program::Program;
 use super::search::{Cursor, FoundLine, StreamKey};
 use super::warnings::Warnings;
 use crate::record::Line;
+use crate::util::sort::StableSort;
 
 /// A record as `journalctl -o json` prints it.
 #[derive(Deserialize)]
@@ -151,7 +152,7 @@ impl JournalCursor {
     /// Releases the lines that the journal does not have.
     fn finish(&mut self) {
         let mut rest: Vec<Line> = self.held.drain().flat_map(|(_, lines)| lines).collect();
-        rest.sort_by_key(|line| line.at);
+        rest.stable_sort_by_key(|line| line.at);
         self.released.extend(rest);
         self.is_finished = true;
     }

@@ -11,6 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::program::Program;
 use crate::record::spans::Span;
 use crate::safe_path::{self, Accept, Entry};
+use crate::util::sort::StableSort;
 
 /// The extensions that logrotate gives to compressed files, and the programs that decompress them.
 const COMPRESSED: [(&str, &str); 4] = [(".gz", "gzip"), (".zst", "zstd"), (".xz", "xz"), (".bz2", "bzip2")];
@@ -77,7 +78,7 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
     }
 
     let by_number = parts.iter().all(|part| part.number.is_some());
-    parts.sort_by_cached_key(|part| {
+    parts.stable_sort_by_key(|part| {
         (part.number == Some(0), part.metadata.modified().ok().filter(|_| !by_number), Reverse(part.number))
     });
     (parts, failures)
@@ -108,7 +109,7 @@ fn list_file_names(current: &Entry) -> Vec<(OsString, Option<u32>, Option<&'stat
         (is_date || number.is_some()).then(|| (name.clone(), number, decompressor))
     };
     let mut names: Vec<_> = current.directory().names().into_iter().filter_map(rotated).collect();
-    names.sort();
+    names.stable_sort();
     names.push((current.name().to_owned(), Some(0), None));
     names
 }

@@ -17,6 +17,7 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
 use crate::record::stores::{Store, StoredFile};
+use crate::util::sort::StableSort;
 
 /// The read buffers of all files together take about this many bytes.
 const TOTAL_BUFFER_BYTES: usize = 8 << 20;
@@ -299,7 +300,7 @@ impl<'a> Search<'a> {
         }
 
         lines.retain(|line| is_known.pop() == Some(false) && self.filter.accepts(line.at, &line.text));
-        lines.sort_by_key(|line| line.at);
+        lines.stable_sort_by_key(|line| line.at);
         self.cursors.push(Box::new(lines.into_iter()));
 
         if let Some(until) = rotated_before {

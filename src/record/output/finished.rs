@@ -7,6 +7,7 @@ use super::ring::ReadTime;
 use super::stream::StreamName;
 use crate::record::format::is_within;
 use crate::record::{Line, Record};
+use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 
 /// The number of finished children that are remembered.
@@ -62,7 +63,7 @@ impl Record {
     pub(crate) fn finished_paths(&self) -> Vec<String> {
         let streams = self.0.streams.locked();
         let mut paths: Vec<String> = streams.finished.0.iter().map(|child| child.path.clone()).collect();
-        paths.sort();
+        paths.stable_sort();
         paths.dedup();
         paths
     }

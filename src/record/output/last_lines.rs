@@ -9,6 +9,7 @@ use crate::os::clock;
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::typed::LastLines;
+use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 
 /// The number of lines that are stored with a crash.
@@ -23,7 +24,7 @@ impl FactLine {
         // Output that the tree discards must not end up in the history.
         let sources = stream.sources().filter(|source| !source.sinks.is_empty());
         let mut lines: Vec<Line> = sources.flat_map(|source| final_lines(source, self.generation)).collect();
-        lines.sort_by_key(|line| line.at);
+        lines.stable_sort_by_key(|line| line.at);
         lines.drain(..lines.len().saturating_sub(COUNT));
         for line in &mut lines {
             line.text = mask(&line.text);

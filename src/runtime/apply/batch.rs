@@ -4,8 +4,6 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
-
 use super::proposal::{self, source_of};
 use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
 use crate::plan::Plan;
@@ -20,6 +18,7 @@ use crate::runtime::changes::{Refusal, Terms, notice};
 use crate::runtime::programs::GroupChange;
 use crate::runtime::set::Set;
 use crate::util::report::Failure;
+use crate::util::task::spawn_blocking;
 
 /// What a request asks for.
 #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no apply command"))]

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::{spawn, spawn_blocking};
 use woodward_engine::{Reply, Verb};
 
 use super::changes::machine::{Cause, Event, Revision, Undo};
@@ -36,6 +35,7 @@ use crate::record::typed;
 use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::input::{READ_TIMEOUT, hang};
+use crate::util::task::{spawn, spawn_blocking};
 pub(super) use batch::Batch;
 pub(crate) use batch::Operation;
 pub(super) use proposal::Proposal;

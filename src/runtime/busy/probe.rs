@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::task::spawn;
 use tokio::time::{sleep, timeout};
 
 use crate::os::clock;
@@ -14,6 +13,7 @@ use crate::record::format::span;
 use crate::runtime::inbox::Input;
 use crate::runtime::worker::{WorkerEvent, WorkerState, probe_busy};
 use crate::util::input::hang::Task;
+use crate::util::task::spawn;
 
 /// The pause between two looks at a file while an operation waits for a gap in the service's work.
 const FILE_PAUSE: Duration = Duration::from_millis(20);

@@ -1,12 +1,12 @@
 //! Continues the operations that were waiting when the previous daemon exited.
 
 use tokio::sync::oneshot;
-use tokio::task::spawn;
 use woodward_engine::Verb;
 
 use super::{Interruption, Operation, Request, cancelled};
 use crate::runtime::Handle;
 use crate::runtime::inbox::Input;
+use crate::util::task::spawn;
 
 impl Handle {
     /// Requests the operations again, which keep their IDs and deadlines. The engine and the cluster repeat

@@ -14,6 +14,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 
+use crate::util::sort::CollectMap;
+
 /// A running service that the operation would interrupt.
 #[derive(Clone, Debug)]
 pub(in crate::runtime) struct Service {
@@ -78,7 +80,7 @@ impl Wait {
         Wait {
             delayed_by: paths()
                 .filter_map(|path| self.delayed_by.get(&path).map(|&first| (path, first)))
-                .collect(),
+                .collect_map(),
             expired: paths().filter(|path| self.expired.contains(path)).collect(),
             ..Wait::new(self.since())
         }

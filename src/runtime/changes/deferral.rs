@@ -16,6 +16,7 @@ use crate::runtime::apply::{Batch, Operation, Refused, Wanted};
 use crate::runtime::busy::{self, Decision, Deferral, Interruption};
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// How often a waiting change looks for a reason to give up.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -88,7 +89,7 @@ impl Changes {
         self.progress.resumed.locked().insert(id.clone(), (following, terms));
 
         let changes = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let result = loop {
                 match updates.next().await {
                     Update::Finished(result) => break result,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::Changes;
@@ -11,6 +10,7 @@ use super::watch::{interrupted, tree_down};
 use crate::record::state::{self, Moment};
 use crate::runtime::verdict::{self, Goal, Judge, Phase, Proof, Retries};
 use crate::runtime::view::State;
+use crate::util::task::spawn;
 
 /// How often a tree is judged at most while its root is starting, which thousands of services keep busy.
 const INTERVAL_WHILE_STARTING: Duration = Duration::from_secs(1);

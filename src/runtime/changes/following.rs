@@ -4,7 +4,6 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use tokio::sync::{broadcast, mpsc, oneshot};
-use tokio::task::spawn;
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
@@ -13,6 +12,7 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::runtime::apply::{Forecast, Refused, Reload};
 use crate::util::report::Code;
+use crate::util::task::spawn;
 
 /// News about a change.
 pub(crate) enum Update {

@@ -16,6 +16,7 @@ use crate::runtime::values;
 use crate::tree;
 use crate::util::input::{self, hang};
 use crate::util::secrets::hide_value;
+use crate::util::sort::StableSort;
 
 /// How long a query waits for a step that is being stored.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -142,7 +143,7 @@ pub(crate) fn stored_revisions(state: &Path, only: Option<&str>, number: Option<
     let store = Store::for_reading(None, Some(state.to_owned()));
     let applied = Applied::new(None, &tree::Options::of_this_process(), Vec::new());
     let mut directories = input::list(&revisions_directory(state, "")).unwrap_or_default();
-    directories.sort();
+    directories.stable_sort();
 
     let mut all = Vec::new();
     let trees = directories.iter().filter_map(|it| Some(it.file_name()?.to_str()?.replace('+', "/")));

@@ -31,7 +31,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
-use tokio::task::spawn;
 
 use super::apply::{Applier, Batch, Operation, Refused, Reload};
 use super::{Handle, Who, apply_first};
@@ -41,6 +40,7 @@ use crate::record::format::span;
 use crate::record::typed::{self, Notice};
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 pub(crate) use deferral::SavedChange;
 pub(crate) use following::{Following, Update};
 pub(crate) use list::{Listed, stored_revisions};

@@ -3,7 +3,7 @@
 //! A cold start reads the files of its command line from disk, with the variables of the command line and the
 //! saved ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Revisions;
@@ -18,6 +18,7 @@ use crate::tree::files::Files;
 use crate::tree::{self, Options};
 use crate::util::input::hang;
 use crate::util::secrets::{HIDDEN, hide_value};
+use crate::util::sort::CollectMap;
 use crate::util::values::encoding::{from_path, to_path};
 use crate::util::values::shell_quote;
 
@@ -31,7 +32,7 @@ fn differing_variables(
     stage: Stage,
 ) -> Vec<String> {
     let now = running.vars();
-    let then = next.iter().map(|(name, value)| (name, value)).collect::<BTreeMap<_, _>>();
+    let then = next.iter().map(|(name, value)| (name, value)).collect_map();
     let mut names: BTreeSet<&String> = now.keys().chain(then.keys()).copied().collect();
     names.retain(|name| now.get(name) != then.get(name));
     if names.is_empty() {
@@ -42,7 +43,7 @@ fn differing_variables(
     let [values_now, values_then] = [&running.source.vars[..], next].map(|vars| {
         let options = Options { vars: vars.to_vec(), ..applied.options_as_seen() };
         let variables = tree::read_without_keys(&running.source.file, &options).variables;
-        variables.into_iter().map(|known| (known.name, known.value)).collect::<BTreeMap<_, _>>()
+        variables.into_iter().map(|known| (known.name, known.value)).collect_map()
     });
     names.retain(|name| {
         values_now

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use tokio::task::spawn;
 use tokio::time::sleep;
 
 use super::Changes;
 use super::machine::{Cause, Event, Fault, Ledger, Machine, Revision, Stage};
 use crate::record::state::Moment;
 use crate::runtime::verdict::{Proof, is_up};
+use crate::util::task::spawn;
 
 /// How long the services of a failed revision must keep running before it counts as having served.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);

@@ -32,6 +32,7 @@ use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input::{self, READ_TIMEOUT, hang};
 use crate::util::report::print_stderr;
+use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
 use crate::util::values::encoding::from_path;
 #[cfg(feature = "full")]
@@ -85,7 +86,7 @@ pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles>
     for revision in machine.ledgers.get(tree).into_iter().flat_map(|ledger| &ledger.revisions) {
         let Ok(snapshot) = store.read_snapshot(tree, &revision.configuration.identity) else { continue };
         let files = snapshot.files().into_iter().map(|(path, content)| (to_path(path), content.to_vec()));
-        let files = files.filter(|(path, _)| is_toml(path) || *path == snapshot.source.file).collect();
+        let files = files.filter(|(path, _)| is_toml(path) || *path == snapshot.source.file).collect_map();
         all.insert(revision.number, StoredFiles { source: snapshot.source.clone(), files });
     }
     all
@@ -263,7 +264,8 @@ impl Store {
         let data = Data::Revisions(tree.to_owned());
         let named = identities(ledger);
         let own = new.iter().filter(|snapshot| snapshot.source.id == tree);
-        let new: BTreeMap<String, &Snapshot> = own.map(|snapshot| (snapshot.identity(), snapshot)).collect();
+        let new: BTreeMap<String, &Snapshot> =
+            own.map(|snapshot| (snapshot.identity(), snapshot)).collect_map();
 
         let earlier = self.on_disk.locked().insert(tree.to_owned(), named.clone()).unwrap_or_default();
         for identity in earlier.difference(&named) {

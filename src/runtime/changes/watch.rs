@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 
 use tokio::sync::oneshot;
-use tokio::task::spawn;
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
@@ -19,6 +18,7 @@ use crate::runtime::verdict::{
 use crate::runtime::view::State;
 use crate::runtime::waiting::describe;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// How many lines of output a failed start is reported with.
 const LAST_LINES: usize = 10;

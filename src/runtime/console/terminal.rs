@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::task::spawn;
 
 use super::lines::Lines;
 use super::scanner::{Scanner, Token};
@@ -17,6 +16,7 @@ use crate::os::terminal::{Nonblocking, Pty};
 use crate::record::Stream;
 use crate::util::input::hang::Task;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The number of bytes that are read at once.
 const PIECE: usize = 16 << 10;

@@ -17,6 +17,7 @@ use crate::runtime::annotations::Annotations;
 use crate::runtime::branch::Definition;
 use crate::runtime::dynamic::{Addition, FinalRun, NewChild, Progress};
 use crate::tree;
+use crate::util::sort::StableSort;
 
 #[derive(Default)]
 pub(super) struct DynamicChildren {
@@ -212,7 +213,7 @@ impl Dispatcher {
 
         // A definition can have displaced a part of one above it, so the innermost goes first.
         let mut definitions: Vec<_> = self.dynamic.definitions.drain().collect();
-        definitions.sort_by_key(|(path, _)| std::cmp::Reverse(path.len()));
+        definitions.stable_sort_by_key(|(path, _)| std::cmp::Reverse(path.len()));
         for (_, mut definition) in definitions {
             definition.exchange(&mut self.table, &self.tasks);
         }

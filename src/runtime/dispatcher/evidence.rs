@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use tokio::task::spawn;
 use woodward_engine::{Fact, Gen, Incident, Time, What};
 
 use super::Dispatcher;
@@ -15,6 +14,7 @@ use crate::record::fact::FactLine;
 use crate::record::format::span;
 use crate::record::typed::Event;
 use crate::util::secrets::hide;
+use crate::util::task::spawn;
 
 /// The progress of a generation's `before_kill` hook, which runs at most once.
 #[derive(Default)]

@@ -29,6 +29,7 @@ use crate::runtime::running_plan::RunningPlan;
 use crate::runtime::state_log::ProviderLife;
 use crate::runtime::stop_order::Dependent;
 use crate::runtime::worker::WorkerState;
+use crate::util::sort::CollectMap;
 
 /// The longest text from another host that is shown, in characters. Causes grow with each host that they
 /// cross.
@@ -269,7 +270,7 @@ impl Dispatcher {
             protected: providing.protected_trees().map(str::to_owned).collect(),
             claims: claims
                 .map(|(path, one)| ((one.provider.clone(), path.to_string()), one.claim.clone()))
-                .collect(),
+                .collect_map(),
         };
         if *wanted.borrow() != now {
             wanted.send_replace(now);

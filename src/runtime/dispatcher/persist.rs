@@ -9,7 +9,6 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tokio::task::spawn;
 use woodward_engine::{Effect, Gen, Output, PathId};
 
 use super::{Dispatcher, LiveGeneration};
@@ -22,6 +21,7 @@ use crate::runtime::generations::GenerationBound;
 use crate::runtime::state_log::{
     LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog, StopSent,
 };
+use crate::util::task::spawn;
 
 /// The files that the next daemon continues from, and the changes that are not in them yet.
 pub(super) struct Persistence {

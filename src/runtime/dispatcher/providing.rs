@@ -21,6 +21,7 @@ use crate::record::state::Cause;
 use crate::record::typed;
 use crate::runtime::directory::{Claim, Offer, OfferState, split_claim_key};
 use crate::runtime::stop_order::{Outcome, Provider};
+use crate::util::sort::CollectMap;
 
 /// The step by which the provider's own stop timeout is postponed while it waits.
 const EXTENSION: Duration = Duration::from_millis(500);
@@ -58,7 +59,7 @@ pub(super) struct Provided {
 impl Providing {
     pub(super) fn replace_claims(&mut self, tree: &str, entries: Vec<(String, Vec<u8>)>) {
         let known = self.paths.keys().filter(|path| ChildPath::new(path).tree() == tree);
-        let mut claims: BTreeMap<_, _> = known.map(|path| (path.clone(), BTreeMap::new())).collect();
+        let mut claims: BTreeMap<_, _> = known.map(|path| (path.clone(), BTreeMap::new())).collect_map();
         for (key, value) in entries {
             if let Some((path, dependent)) = split_claim_key(tree, &key) {
                 claims.entry(path).or_default().insert(dependent, read_claim(&value));
@@ -97,7 +98,7 @@ impl Providing {
     }
 
     pub(super) fn offers(&self) -> BTreeMap<String, Offer> {
-        self.paths.iter().filter_map(|(path, it)| Some((path.clone(), it.offer.clone()?))).collect()
+        self.paths.iter().filter_map(|(path, it)| Some((path.clone(), it.offer.clone()?))).collect_map()
     }
 
     /// Returns whether a provider for which `concerns` is true is waiting for its dependents.

@@ -8,6 +8,7 @@
 use super::Dispatcher;
 use crate::record::format::is_within;
 use crate::runtime::table::Unplanned;
+use crate::util::sort::StableSort;
 
 /// The most children that are released in one turn, so that a large removal does not delay restarts.
 const PER_TURN: usize = 32;
@@ -29,7 +30,7 @@ impl Dispatcher {
         if !new.is_empty() {
             self.removed.stopping.append(&mut new);
             self.removed.stopping.append(&mut self.removed.lingering);
-            self.removed.stopping.sort();
+            self.removed.stopping.stable_sort();
             self.removed.stopping.dedup();
         }
 

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::spawn;
 use woodward_engine::view::State;
 use woodward_engine::{Exit, Gen};
 
@@ -18,6 +17,7 @@ use crate::os::{Role, Scope, clock};
 use crate::plan::Reload;
 use crate::record::fact::FactLine;
 use crate::record::format;
+use crate::util::task::spawn;
 
 /// If a service exits successfully or dies of a forwarded signal within this time, the signal counts as the
 /// cause. Container runtimes kill a container that has not stopped by then.

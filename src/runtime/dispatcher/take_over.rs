@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use ractor::ActorProcessingErr;
 use tokio::sync::oneshot;
-use tokio::task::spawn;
 use woodward_engine::Input as EngineInput;
 use woodward_engine::adopt::{self, Fate, SavedState};
 use woodward_engine::trial::Trial;
@@ -32,6 +31,8 @@ use crate::runtime::state_log::{RestoredState, StopSent};
 use crate::runtime::task::panic_message;
 use crate::runtime::worker::{Adoption, WorkerState};
 use crate::tree;
+use crate::util::sort::CollectMap;
+use crate::util::task::spawn;
 
 /// The daemon exits after this many panics within [`PANIC_PERIOD`].
 const MAX_PANICS: usize = 3;
@@ -188,7 +189,7 @@ impl Dispatcher {
         let memory: HashMap<&str, &adopt::SavedPath> =
             saved.paths.iter().map(|path| (path.path.as_str(), path)).collect();
         let mut hooks: BTreeMap<&str, &os::Found> =
-            os.found_hooks().map(|hook| (&*hook.path, hook)).collect();
+            os.found_hooks().map(|hook| (&*hook.path, hook)).collect_map();
 
         let mut mains = Vec::new();
         for main in &found {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::task::spawn;
 use woodward_engine::Time;
 
 use super::super::inbox::Inbox;
 use crate::os::clock;
+use crate::util::task::spawn;
 
 /// The timer is not reset for a deadline that moves later by at most this much.
 const SLACK: Duration = Duration::from_millis(20);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::disk::{Attempt, Outcome};
 use super::{Content, Data, Need};
+use crate::util::sort::StableSort;
 
 /// The most files that are written before a more urgent kind of data gets its turn.
 const BATCH_SIZE: usize = 32;
@@ -131,7 +132,7 @@ impl Files {
 
         let mut due: Vec<_> =
             self.entries.iter_mut().filter(|(_, it)| it.is_due && it.data == data).collect();
-        due.sort_by_key(|(_, entry)| entry.version);
+        due.stable_sort_by_key(|(_, entry)| entry.version);
 
         let begin = |(file, entry): (&PathBuf, &mut Entry)| {
             entry.is_due = false;

@@ -38,6 +38,7 @@ use tokio::time::timeout;
 use crate::record::Record;
 use crate::util::input::{self, READ_TIMEOUT, Silence, hang, limits};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 pub(crate) use data::Data;
 
 /// How long a write may take before the disk counts as hanging. A client gives up soon afterwards.
@@ -111,7 +112,7 @@ impl Durable {
             work: Notify::new(),
             progress: Notify::new(),
         });
-        let task = hang::Task(tokio::spawn(task::run(shared.clone())).abort_handle());
+        let task = hang::Task(spawn(task::run(shared.clone())).abort_handle());
 
         Durable { shared, _task: Arc::new(task) }
     }

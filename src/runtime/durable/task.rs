@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::disk::{Attempt, Outcome};
@@ -16,6 +15,7 @@ use super::watch::{Change, Watcher};
 use super::{Data, HANG_TIMEOUT, Need, Shared};
 use crate::util::input::hang;
 use crate::util::sync::Locked;
+use crate::util::task::spawn_blocking;
 
 /// The pause before a retry. It also lets a recursive delete finish before its files are written again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

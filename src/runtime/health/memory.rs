@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::OwnedTask;
@@ -14,6 +13,7 @@ use crate::plan::probe_options::MemoryMark;
 use crate::runtime::inbox::Input;
 use crate::runtime::view::HealthRecord;
 use crate::runtime::worker::{WorkerEvent, WorkerState};
+use crate::util::task::spawn_blocking;
 use crate::util::values::quantities::show_size;
 
 /// The state of one generation's memory mark.

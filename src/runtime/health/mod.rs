@@ -25,7 +25,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::{AbortHandle, spawn};
+use tokio::task::AbortHandle;
 use woodward_engine::view::State;
 use woodward_engine::{Engine, Gen, PathId, Time};
 
@@ -39,6 +39,8 @@ use crate::plan::{Check, Health};
 use crate::record::fact;
 use crate::record::format::rfc3339;
 use crate::util::secrets::hide;
+use crate::util::sort::StableSort;
+use crate::util::task::spawn;
 use schedule::Schedule;
 use watch::{StepContext, Watch, WatchAction};
 
@@ -434,7 +436,7 @@ fn first_dependency_in(engine: &Engine, path: PathId, which: &HashSet<PathId>) -
     if relied.is_empty() {
         return None;
     }
-    relied.sort();
+    relied.stable_sort();
     which
         .iter()
         .copied()

@@ -9,11 +9,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
-use tokio::task::spawn;
 
 use crate::plan::schedule::Schedule;
 use crate::plan::schedule::ledger::{Availability, Ledger};
 use crate::runtime::inbox::Inbox;
+use crate::util::task::spawn;
 
 /// The future result of a request to the store. The error is a clause for an event.
 pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;

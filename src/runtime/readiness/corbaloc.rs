@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
 use super::{NotReady, corba_call, net};
+use crate::util::task::boxed;
 
 /// GIOP message types.
 const LOCATE_REQUEST: u8 = 3;
@@ -32,7 +33,7 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     let mut asked = JoinSet::new();
     for address in addresses {
         let key = key.clone();
-        asked.spawn(async move { locate(&address, &key).await });
+        asked.spawn(boxed(async move { locate(&address, &key).await }));
     }
     while let Some(answer) = asked.join_next().await {
         match answer.unwrap_or_else(|error| Err(error.into())) {
@@ -52,7 +53,7 @@ pub(super) async fn call(reference: &str, operation: &str) -> Result<(), NotRead
     };
     let mut calls = JoinSet::new();
     for address in addresses {
-        calls.spawn(corba_call::call(address, key.clone(), operation.to_owned()));
+        calls.spawn(boxed(corba_call::call(address, key.clone(), operation.to_owned())));
     }
     let mut why = NotReady::new(format!("{reference}: no address"));
     while let Some(result) = calls.join_next().await {

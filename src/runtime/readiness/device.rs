@@ -19,6 +19,8 @@ use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use tokio::io::unix::AsyncFd;
 
+use crate::util::task::spawn_blocking;
+
 /// A device counts as present once nothing on its path has changed for this long. udev sets permissions and
 /// replaces links after the node has appeared, and a loose plug comes and goes several times.
 const QUIET_TIME: Duration = Duration::from_millis(250);
@@ -136,7 +138,7 @@ impl Watcher {
     async fn look(&mut self, path: &Path) -> io::Result<Result<String, &'static str>> {
         let inotify = self.inotify.clone();
         let path = path.to_owned();
-        let (names, found) = tokio::task::spawn_blocking(move || {
+        let (names, found) = spawn_blocking(move || {
             let mut names = Vec::new();
             let found = walk(&inotify, &path, &mut names);
             (names, found)

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use nix::unistd::{SysconfVar, sysconf};
 use tokio::sync::OwnedMutexGuard;
-use tokio::task::spawn_blocking;
 use woodward_engine::Time;
 
 use super::NotReady;
@@ -21,6 +20,7 @@ use crate::os::clock;
 use crate::record::format::about;
 use crate::safe_path;
 use crate::util::sync::Locked;
+use crate::util::task::spawn_blocking;
 
 /// How many bytes at the start of a file are searched for the text.
 const MAX_SEARCHED: u64 = 16 << 20;

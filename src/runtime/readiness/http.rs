@@ -8,11 +8,11 @@ use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::task::spawn;
 
 use super::{NotReady, net};
 use crate::plan::probe_options::HttpOptions;
 use crate::util::secrets::is_secret_header;
+use crate::util::task::spawn;
 
 /// The longest response head that is read.
 const MAX_HEAD: usize = 32 << 10;

@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use tokio::net::TcpStream;
-use tokio::task::spawn_blocking;
 use tokio_rustls::client::TlsStream;
 
 use crate::net::renewed::Reloadable;
@@ -16,6 +15,7 @@ use crate::net::tls::real::describe_handshake_error;
 use crate::net::tls::{Files, Tls};
 use crate::plan::probe_options::HttpOptions;
 use crate::util::sync::Locked;
+use crate::util::task::spawn_blocking;
 
 /// A client, or `None` until its CAs have been read. The lock is held while they are read for the first time.
 type Slot = Arc<tokio::sync::Mutex<Option<Arc<Reloadable<Tls>>>>>;

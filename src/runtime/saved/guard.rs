@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use tokio::task::{spawn, spawn_blocking};
-
 use super::{Decisions, files};
 use crate::record::format::is_within;
 use crate::runtime::Handle;
 use crate::runtime::durable::Data;
 use crate::runtime::inbox::Input;
+use crate::util::task::{spawn, spawn_blocking};
 
 impl Handle {
     fn running_trees(&self) -> BTreeSet<String> {

@@ -36,6 +36,7 @@ use crate::record::state::{self, Cause};
 use crate::util::atomic_file;
 use crate::util::report::{Code, Failure};
 use crate::util::secrets::hide_value;
+use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
 #[cfg(feature = "full")]
 pub(crate) use repair::forget_variables;
@@ -110,13 +111,13 @@ impl Known {
     /// that differs.
     fn describe_variables(&self, source: &Source, hide: impl Fn(&str) -> String) -> Vec<String> {
         let running: BTreeMap<&str, &str> =
-            source.vars.iter().map(|(name, value)| (&**name, &**value)).collect();
+            source.vars.iter().map(|(name, value)| (&**name, &**value)).collect_map();
         let saved: BTreeMap<&str, (&str, &Who)> = self
             .of(&source.id)
             .filter_map(|(key, saved)| {
                 Some((key.strip_prefix("var/")?, (saved.value.as_deref()?, &saved.who)))
             })
-            .collect();
+            .collect_map();
         let describe = |name: &str| {
             let shown = |value: &str| hide(&hide_value(name, value));
             let now = match running.get(name) {

@@ -15,6 +15,7 @@ use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::input::hang;
 use crate::util::report::{Code, Failure};
+use crate::util::task::spawn;
 use crate::util::values::shell_quote;
 
 /// How long a daemon that is starting may search the history. It is short because services are waiting for
@@ -116,7 +117,7 @@ impl Handle {
     /// good.
     pub(in crate::runtime) async fn tidy_saved(self) {
         self.review_saved();
-        tokio::spawn(self.clone().catch_up_with_files());
+        spawn(self.clone().catch_up_with_files());
 
         for path in &self.saved.ended {
             let subject = format!("stop/{path}");

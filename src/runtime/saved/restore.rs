@@ -2,17 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tokio::task::spawn_blocking;
-
 use super::Decision;
 use crate::runtime::boot::NextStart;
 use crate::runtime::{Handle, Who};
 use crate::util::report::Failure;
+use crate::util::sort::CollectMap;
+use crate::util::task::spawn_blocking;
 
 impl Handle {
     fn flags_in_effect(&self, tree: &str) -> BTreeMap<String, String> {
         let applied = self.applied.load();
-        applied.sources().iter().filter(|source| source.id == tree).flat_map(|it| it.vars.clone()).collect()
+        applied
+            .sources()
+            .iter()
+            .filter(|source| source.id == tree)
+            .flat_map(|it| it.vars.clone())
+            .collect_map()
     }
 
     /// Returns the variables of a tree whose running value is the saved one.

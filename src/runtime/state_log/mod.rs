@@ -36,12 +36,13 @@ use std::time::Duration;
 
 use crc32fast::hash as crc32;
 use nix::fcntl::{FallocateFlags, fallocate};
-use tokio::task::{AbortHandle, spawn};
+use tokio::task::AbortHandle;
 use woodward_engine::Time;
 
 use crate::os::{clock, run_state};
 use crate::record::Record;
 use crate::util::atomic_file;
+use crate::util::task::spawn;
 pub(super) use records::{
     LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath, StopSent,
 };

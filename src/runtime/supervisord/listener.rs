@@ -16,6 +16,7 @@ use super::protocol::{Protocol, State};
 use super::{Listener, Supervisord};
 use crate::plan::supervisord::{Level, Program, ResultHandler};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The pause after a rejected event or invalid output, which keeps a faulty listener from using up the CPU.
 const PENALTY: Duration = Duration::from_millis(50);
@@ -85,7 +86,7 @@ impl Supervisord {
         self.state.locked().listeners.insert(run.generation, listener);
 
         let connection = Connection { hub: self.clone(), run, log, protocol: Protocol::new(is_adopted) };
-        tokio::spawn(connection.serve(input, output));
+        spawn(connection.serve(input, output));
         Ok(())
     }
 }

@@ -26,6 +26,7 @@ use crate::plan::supervisord::{Level, Program};
 use crate::record::fact::Extras;
 use crate::record::{ProgramOutput, Record};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 pub(super) use listener::Run;
 use pool::{Notification, Pool};
 use process::{Input, Process, Report};
@@ -158,7 +159,7 @@ impl Supervisord {
         paths.iter().for_each(|path| self.remove_if_gone(state, path));
 
         if !state.pools.is_empty() && !std::mem::replace(&mut state.is_ticking, true) {
-            tokio::spawn(tick(Arc::downgrade(self)));
+            spawn(tick(Arc::downgrade(self)));
         }
     }
 
@@ -233,7 +234,7 @@ impl Supervisord {
             }
             What::Started => {
                 let startsecs = Duration::from_secs(tracked.process.program.startsecs);
-                tokio::spawn(await_uptime(Arc::downgrade(self), path.to_owned(), generation, startsecs));
+                spawn(await_uptime(Arc::downgrade(self), path.to_owned(), generation, startsecs));
                 Input::Spawned
             }
             What::Adopted => Input::Adopted,

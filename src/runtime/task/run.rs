@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, spawn};
+use tokio::task::AbortHandle;
 
 use super::{Body, Context, Notifier, TaskIdentity, Tasks, error_chain, panic_message};
 use crate::util::sync::Locked;
+use crate::util::task::{boxed, spawn};
 
 /// The state of a run, which its worker, its future and its threads share.
 #[derive(Clone, Debug)]
@@ -179,10 +180,10 @@ pub(in crate::runtime) fn start(
     let context = Context { identity, run: run.clone(), notifier };
     let future_guard = run.on_drop(|state| state.has_future = false);
     // Call the function inside the spawned task, so that a panic before it returns a future is also a crash.
-    let task = tasks.spawn(async move {
+    let task = tasks.spawn(boxed(async move {
         let _future_guard = future_guard;
         body(context).await
-    });
+    }));
     let handle = TaskHandle { run: run.clone(), abort: task.abort_handle() };
 
     // The guard also stops a task that is no longer supervised, because this runtime has shut down.

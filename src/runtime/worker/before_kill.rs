@@ -9,7 +9,6 @@ use nix::sys::stat::{Mode, fchmod};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::sync::mpsc;
-use tokio::task::spawn;
 
 use super::state::Goal;
 use super::{StartError, WorkerEvent, WorkerState};
@@ -17,6 +16,7 @@ use crate::os::ProcessEvent;
 use crate::plan::BeforeKill;
 use crate::record::format;
 use crate::runtime::command::to_engine_exit;
+use crate::util::task::spawn;
 
 /// How many bytes from the beginning of the output are kept. A stack dump begins with what matters most.
 const MAX_OUTPUT: usize = 16 << 10;

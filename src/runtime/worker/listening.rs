@@ -15,7 +15,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::{AbortHandle, spawn};
+use tokio::task::AbortHandle;
 use woodward_engine::spec::Status;
 use woodward_engine::{Exit, Time};
 
@@ -25,6 +25,7 @@ use super::state::{Goal, Outcome, Step, WorkerState};
 use crate::os::{SpawnError, clock, held_sockets};
 use crate::plan::sockets::FIRST;
 use crate::util::input::hang::{self, Task};
+use crate::util::task::spawn;
 
 /// A normal exit within this time of the start is reported to the supervisor if a client is still waiting.
 const MIN_RUN_TIME: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
-use tokio::task::{AbortHandle, spawn};
+use tokio::task::AbortHandle;
 use woodward_engine::Exit;
 
 use super::commands::ExtraVariables;
@@ -23,6 +23,7 @@ use crate::runtime::readiness::{
     poll_until_ready,
 };
 use crate::runtime::task::CHECK_PREFIX;
+use crate::util::task::spawn;
 use crate::util::values::durations;
 
 /// Starts a task that waits for the readiness condition and reports to the worker. Returns `None` for

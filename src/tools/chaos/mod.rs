@@ -28,6 +28,7 @@ use crate::record::why::Why;
 use crate::runtime::faults::{Done, Kind};
 use crate::runtime::view::{self, Row, State};
 use crate::util::report::{Code, Failure};
+use crate::util::sort::{CollectMap, StableSort};
 use invariants::InvariantChecker;
 use printer::ChaosPrinter;
 use schedule::{ChaosPlan, PlannedFault, schedule};
@@ -139,7 +140,7 @@ fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
         Some(schedule::Target { path, budget_owner, intensity: limit.intensity, period: limit.period })
     };
     let mut targets: Vec<_> = rows.iter().filter(wanted).filter_map(target).collect();
-    targets.sort_by(|one, other| one.path.cmp(&other.path));
+    targets.stable_sort_by(|one, other| one.path.cmp(&other.path));
     targets
 }
 
@@ -281,7 +282,7 @@ impl ChaosRun<'_> {
             Ok(done) => {
                 self.printer.fault_injected(at - self.started_at, planned, &done);
                 let services = self.rows.iter().filter(|row| row.kind == view::Kind::Service);
-                let generations_before = services.map(|row| (row.path.clone(), row.generation)).collect();
+                let generations_before = services.map(|row| (row.path.clone(), row.generation)).collect_map();
                 let branch = self.branch(&planned.path);
                 if planned.kind != Kind::Daemon {
                     self.affected.insert((*n, branch.clone()), None);

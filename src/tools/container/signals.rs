@@ -8,7 +8,6 @@ use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
 use super::{Container, RUNTIME_TIMEOUT};
 use crate::os::container::{announce, find_by_id};
@@ -16,6 +15,7 @@ use crate::os::sidecar;
 use crate::plan::container::Engine;
 use crate::tools::systemd::attend::exit_by_signal;
 use crate::util::report::print_stderr;
+use crate::util::task::{boxed, spawn_blocking};
 
 /// Blocks all signals that can be forwarded, and returns a channel that receives them. See
 /// [`Container::supervise`] for `deadline`.
@@ -37,10 +37,10 @@ pub(super) fn receive_signals(
         loop {
             let signal = signals.wait();
             if let Some((_, time)) = deadline.filter(|(stop, _)| signal == Ok(*stop)) {
-                runtime.spawn(async move {
+                runtime.spawn(boxed(async move {
                     tokio::time::sleep(time).await;
                     exit_by_signal(Signal::SIGKILL as i32)
-                });
+                }));
             }
             match signal {
                 Ok(signal) if sender.send(signal).is_ok() => {}

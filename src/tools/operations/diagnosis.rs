@@ -28,6 +28,7 @@ use crate::record::{LAST_LINES, Line, history_tail};
 use crate::runtime::readiness::probed_address;
 use crate::runtime::view::{Row, State};
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sort::StableSort;
 
 /// A start that takes longer than this is examined, and then again at this interval.
 const SLOW: Duration = Duration::from_secs(3);
@@ -384,7 +385,7 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
     }
 
     let mut found: Vec<_> = last.into_values().collect();
-    found.sort_by_key(|(first, _)| *first);
+    found.stable_sort_by_key(|(first, _)| *first);
     found.into_iter().filter_map(|(_, failure)| failure).collect()
 }
 

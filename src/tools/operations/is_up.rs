@@ -21,6 +21,7 @@ use crate::ui::page;
 use crate::ui::style::Style;
 use crate::ui::wait::WaitMonitor;
 use crate::util::report::{Code, Failure};
+use crate::util::sort::StableSort;
 use crate::util::values::durations::compact;
 
 /// The time between two checks of whether a daemon that cannot be reached has exited for good.
@@ -316,7 +317,7 @@ impl UpCheck {
         let mut missing: Vec<&String> =
             self.up.missing.iter().filter(|path| !above.contains(path.as_str())).collect();
         // The hint names the first path, so causes go before the services that are on their way up.
-        missing.sort_by_cached_key(|path| match rows.get(path.as_str()).map(|status| status.row.state) {
+        missing.stable_sort_by_key(|path| match rows.get(path.as_str()).map(|status| status.row.state) {
             Some(State::Waiting) => 2,
             Some(State::Starting | State::Stopping) => 1,
             _ => 0,

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use http::Method;
 use tokio::sync::mpsc::{self, Sender};
-use tokio::task::spawn;
 use tokio::time::{sleep, timeout};
 
 use crate::control::client::{self, Client, Endpoint, encode};
@@ -21,6 +20,7 @@ use crate::runtime::verdict::{Proof, Uptimes, Verdict, is_below_any};
 use crate::runtime::view::{Kind, State};
 use crate::ui::wait::WaitMonitor;
 use crate::util::report::Code;
+use crate::util::task::spawn;
 
 /// How often things are checked that nothing announces, such as the status of an older daemon.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -25,10 +25,11 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{SigSet, Signal, raise};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 
 use crate::os::sidecar::{self, Manager, Process};
 use crate::util::report::{Code, Failure};
+use crate::util::task::spawn_blocking;
 use crate::util::values::quantities;
 
 /// How often to poll a unit that has no main process, or that an operator has stopped.

@@ -31,6 +31,7 @@ use crate::units::{self, Mode, Options, Scope, Section};
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::diagnostic::Severity;
 use crate::util::report::{Code, print_stderr};
+use crate::util::sort::StableSort;
 
 /// The program name under which woodward acts as a generator.
 pub const NAME: &str = "woodward-generator";
@@ -72,7 +73,7 @@ pub fn run(args: &Args) -> ExitCode {
         settings => installed_tree_files(&settings.unwrap_or_default().trees).unwrap_or_default(),
     };
     // A new file, such as a copy, must not take the unit names of a tree that may be running.
-    trees.sort_by_key(|file| !saved.contains_key(file));
+    trees.stable_sort_by_key(|file| !saved.contains_key(file));
 
     let release = systemctl::host_release();
     let mut code = Code::Done;

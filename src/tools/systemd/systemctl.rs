@@ -6,6 +6,7 @@ use std::process::Command;
 
 use crate::units::{Release, Scope};
 use crate::util::report::{Code, Failure};
+use crate::util::sort::StableSort;
 use std::collections::BTreeSet;
 
 /// A systemd instance, or the unit directories below another root where systemd is not running.
@@ -188,7 +189,7 @@ pub(crate) fn slices_of<'t>(units: impl IntoIterator<Item = &'t str>) -> Vec<Str
         }
     }
     let mut slices: Vec<String> = slices.into_iter().collect();
-    slices.sort_by_key(|slice| std::cmp::Reverse(slice.len()));
+    slices.stable_sort_by_key(|slice| std::cmp::Reverse(slice.len()));
     slices
 }
 

@@ -15,6 +15,7 @@ use crate::tree;
 use crate::units::manifest::{self, File, Found, HandsOff, KeptOptions, Manifest, Step, Stored, What};
 use crate::util::atomic_file::{Access, Staged, hidden_temporary};
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sort::CollectMap;
 
 /// The hint for recovering from a lost manifest.
 pub const LOST_MANIFEST_HINT: &str =
@@ -71,7 +72,10 @@ impl UnitDir {
     /// Returns the files that the manifest lists for a tree, as far as they exist.
     pub(crate) fn texts(&self, tree: &str) -> UnitTexts {
         let names = self.manifest.trees.get(tree).into_iter().flat_map(|owned| owned.files.keys());
-        names.map(|name| (name.clone(), self.read_text(name))).filter(|(_, text)| !text.is_empty()).collect()
+        names
+            .map(|name| (name.clone(), self.read_text(name)))
+            .filter(|(_, text)| !text.is_empty())
+            .collect_map()
     }
 
     /// Returns the steps needed to replace the tree's current files with `files`.

@@ -6,6 +6,7 @@ use super::environment::{EnvSource, Environment};
 use crate::plan::credentials::VARIABLE;
 use crate::tree::expansion::variables::{Variables, quoted};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
+use crate::util::sort::StableSort;
 use crate::util::values::encoding;
 
 fn pairs(settings: &DecodedTable) -> &[(String, String)] {
@@ -19,7 +20,7 @@ fn pairs(settings: &DecodedTable) -> &[(String, String)] {
 pub fn read(settings: &DecodedTable) -> Vec<(String, PathBuf)> {
     let mut all: Vec<_> =
         pairs(settings).iter().map(|(name, source)| (name.clone(), encoding::to_path(source))).collect();
-    all.sort();
+    all.stable_sort();
     all
 }
 

@@ -22,6 +22,7 @@ use crate::tree::syntax::decoded::TypedValue;
 use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::source::Span;
+use crate::util::sort::CollectMap;
 use crate::util::values::encoding;
 
 /// The source of an environment variable.
@@ -194,7 +195,8 @@ impl Environments {
         self.inherited.take_if(|(last, _)| *last != selection);
         let (_, environment) = self.inherited.get_or_insert_with(|| {
             let selected = own.iter().filter(|(name, _)| selection.contains(name));
-            let inherited = Rc::new(selected.map(|(name, value)| (name.clone(), value.clone())).collect());
+            let inherited =
+                Rc::new(selected.map(|(name, value)| (name.clone(), value.clone())).collect_map());
             (selection, Environment { inherited, ..Environment::default() })
         });
         environment.clone()

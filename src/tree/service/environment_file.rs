@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::util::input::limits::ERRORS;
+use crate::util::sort::CollectMap;
 
 /// The result of parsing an environment file.
 #[derive(Debug, Default, PartialEq)]
@@ -69,7 +70,7 @@ pub(crate) fn read_values(bytes: &[u8]) -> Result<BTreeMap<String, String>, Stri
     let parsed = parse(&text);
     match parsed.errors.into_iter().next() {
         Some(error) => Err(error),
-        None => Ok(parsed.pairs.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()),
+        None => Ok(parsed.pairs.into_iter().filter_map(|(name, value)| Some((name, value?))).collect_map()),
     }
 }
 

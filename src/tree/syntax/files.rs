@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::safe_path;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input::{self, hang};
+use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 use crate::util::values::encoding::{from_path, to_path};
 
@@ -205,7 +206,7 @@ impl Files {
         };
 
         layers.retain(|path| is_toml(path));
-        layers.sort();
+        layers.stable_sort();
         whole(layers)
     }
 

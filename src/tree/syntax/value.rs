@@ -10,6 +10,7 @@ use toml::de::{DeTable, DeValue};
 use crate::tree::keys::ServiceKey;
 use crate::util::diagnostic::source::{FileId, Span};
 use crate::util::diagnostic::{self, Report};
+use crate::util::sort::StableSort;
 use crate::util::values::encoding;
 
 /// A TOML value and its position.
@@ -269,7 +270,7 @@ impl Converter<'_> {
                 TableEntry { key_span, key, value: self.value(value) }
             })
             .collect();
-        entries.sort_by_key(|entry| entry.key_span.start);
+        entries.stable_sort_by_key(|entry| entry.key_span.start);
         Table { span: span(self.file, range), entries, overlays: Vec::new() }
     }
 

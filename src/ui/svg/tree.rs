@@ -10,6 +10,7 @@ use woodward_engine::spec::{Child, Exhausted, Kind, Order, Restart, Strategy, Su
 use super::{MARGIN, Picture, small_width, text_width};
 use crate::plan::{Plan, outline};
 use crate::record::format::span;
+use crate::util::sort::StableSort;
 
 const BOX_HEIGHT: usize = 38;
 const ROW_HEIGHT: usize = 46;
@@ -141,7 +142,7 @@ impl Layout {
         let waves = outline::waves(supervisor);
         let is_template = supervisor.strategy == Strategy::SimpleOneForOne;
         let mut order: Vec<usize> = (0..children.len()).collect();
-        order.sort_by_key(|at| waves[*at]);
+        order.stable_sort_by_key(|at| waves[*at]);
 
         let mut indexes = vec![0; children.len()];
         for &at in &order {

@@ -13,6 +13,7 @@ use crate::record::format::{is_within, leaf, parent};
 use crate::record::problems::OpenProblem;
 use crate::record::state::ChildState;
 use crate::runtime::view::Kind;
+use crate::util::sort::StableSort;
 
 /// The number of rows or lines that Page Up and Page Down move by.
 const PAGE: usize = 20;
@@ -205,7 +206,7 @@ impl Board {
         problems.retain(|child| {
             child.verdict.condition == Condition::Failed || !explained.contains(&*child.row.path)
         });
-        problems.sort_by_key(|child| Reverse(child.verdict.condition.urgency()));
+        problems.stable_sort_by_key(|child| Reverse(child.verdict.condition.urgency()));
         problems
     }
 
@@ -217,7 +218,7 @@ impl Board {
         let mut shown: Vec<&ChildRow> = all.into_iter().filter(wanted).collect();
         let by = |shown: &mut Vec<&ChildRow>, value: fn(&ChildRow) -> f64| {
             shown.retain(|child| child.row.kind != Kind::Supervisor);
-            shown.sort_by(|a, b| value(b).total_cmp(&value(a)));
+            shown.stable_sort_by(|a, b| value(b).total_cmp(&value(a)));
         };
         match self.sort {
             Sort::Tree if self.problems_only => {}

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use hyper::Method;
 use tokio::runtime::{Builder, Runtime};
-use tokio::task::{JoinHandle, spawn};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::board::ChildRow;
@@ -19,6 +19,7 @@ use crate::os::clock;
 use crate::record::condition::{Fault, Report, Status};
 use crate::record::problems::{OpenProblem, ProblemList};
 use crate::util::report::Code;
+use crate::util::task::spawn;
 
 /// A daemon's status and usage, the time of the response in microseconds, and its open problems.
 type PollResult = Result<((Report, Vec<ChildUsage>, u64), ProblemList), Problem>;

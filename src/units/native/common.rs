@@ -1,6 +1,7 @@
 //! The lines that all native units have in common, and their order.
 
 use crate::units::{Options, Section, Unit};
+use crate::util::sort::StableSort;
 
 /// Adds `Description=` and `SourcePath=`.
 pub fn add_description(unit: &mut Unit, text: &str, options: &Options) {
@@ -35,5 +36,5 @@ const LEADING_KEYS: &[&str] = &[
 pub fn sort_lines(unit: &mut Unit) {
     let rank = |key: &str| LEADING_KEYS.iter().position(|leading| *leading == key).unwrap_or(usize::MAX);
 
-    unit.lines.sort_by_key(|line| (line.section, rank(line.key)));
+    unit.lines.stable_sort_by_key(|line| (line.section, rank(line.key)));
 }

@@ -20,6 +20,7 @@ use woodward_engine::spec::{Order, Strategy};
 use super::common;
 use super::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::{Options, Section, Unit};
+use crate::util::sort::StableSort;
 
 /// The number of children in one row of a long list.
 const ROW_LENGTH: usize = 32;
@@ -217,6 +218,6 @@ fn successors(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
         }
     }
     found.retain(|&at| !layout.is_template(at));
-    found.sort();
+    found.stable_sort();
     found
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::Loaded;
 use super::specifiers::Percent;
 use crate::tree::write::HOST;
+use crate::util::sort::CollectMap;
 
 /// The host and manager that load the units. Specifiers with an unknown value are absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +43,7 @@ pub const OF_ONE_HOST: &str = "aABmMoqvwW";
 
 impl Default for Host {
     fn default() -> Host {
-        let specifiers = SYSTEM_SPECIFIERS.iter().map(|(c, value)| (*c, (*value).to_owned())).collect();
+        let specifiers = SYSTEM_SPECIFIERS.iter().map(|(c, value)| (*c, (*value).to_owned())).collect_map();
         // This is systemd's default locale.
         let locale = vec![("LANG".to_owned(), "C.UTF-8".to_owned())];
         Host { program: "/usr/bin/woodward".to_owned(), specifiers, locale }

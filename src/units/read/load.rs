@@ -12,6 +12,7 @@ use super::quoting::{self, Command, Escapes, Problem, Word};
 use super::specifiers::Name;
 use super::text::{self, Assignment};
 use crate::util::diagnostic::{Diagnostic, Severity};
+use crate::util::sort::StableSort;
 
 /// The contents of the unit directories, held in memory.
 #[derive(Clone, Debug, Default)]
@@ -127,7 +128,7 @@ impl SearchPath {
             matches!(there, Some(Entry::Link(target)) if file_name(target) == full)
         });
         unit.aliases.extend(links.map(|(_, name)| name.clone()));
-        unit.aliases.sort();
+        unit.aliases.stable_sort();
         unit.aliases.dedup();
 
         for (path, bytes) in self.drop_ins(&unit) {

@@ -10,6 +10,7 @@ pub use source::Place;
 use source::{Sources, Span};
 
 use crate::util::input::limits::{self, Exceeded};
+use crate::util::sort::StableSort;
 use crate::util::values::encoding;
 
 /// The longest line that is quoted in a diagnostic. Every error on a line holds its own copy of that line.
@@ -221,7 +222,7 @@ impl Report {
 
     /// Returns the source files and all diagnostics, sorted by file and position.
     pub fn finish(mut self) -> (Sources, Vec<Diagnostic>) {
-        self.diagnostics.sort_by_key(|(span, _)| *span);
+        self.diagnostics.stable_sort_by_key(|(span, _)| *span);
         (self.sources, self.diagnostics.into_iter().map(|(_, d)| d).collect())
     }
 

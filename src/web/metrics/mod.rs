@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde::de::DeserializeOwned;
-use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::is_unsupported;
@@ -32,6 +31,7 @@ use crate::record::problems::OpenProblem;
 use crate::record::tally::Restarted;
 use crate::record::view::{Health, Kind, Row, State};
 use crate::runtime::changes::Listed;
+use crate::util::task::spawn;
 pub(crate) use write::Format;
 use write::{MetricType, MetricsWriter};
 

@@ -21,6 +21,7 @@ use crate::units::read::{Loaded, UnitGraph};
 use crate::units::{self, manifest, names};
 use crate::util::report::{self, Code, Failure, print_stderr};
 use crate::util::secrets::hide;
+use crate::util::sort::CollectMap;
 
 /// Show the tree key and rule behind each line of a unit
 ///
@@ -159,7 +160,7 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
     let (reading, plan) = read_tree(&asked.tree, &how)?;
     let options = asked.render_options(how);
     let chosen: BTreeMap<String, String> =
-        marked.into_iter().filter_map(|marked| marked.supervised).collect();
+        marked.into_iter().filter_map(|marked| marked.supervised).collect_map();
     let rendering = units::auto::as_chosen(&plan, &options, &chosen)
         .map_err(|error| Failure::new(Code::Config, error.to_string()))?;
 

@@ -10,6 +10,7 @@ use crate::units::manifest::KeptOptions;
 use crate::units::supervised::RunCommand;
 use crate::units::{Release, names};
 use crate::util::report::{Failure, print_stderr};
+use crate::util::sort::StableSort;
 
 // The flags that drop options. A doc comment here would replace the help text of the commands.
 #[derive(clap::Args, Default)]
@@ -118,7 +119,7 @@ impl RenderArgs {
         }
 
         let mut accept = [&kept.accept[..], &self.accept[..]].concat();
-        accept.sort();
+        accept.stable_sort();
         accept.dedup();
 
         let env = kept.env.iter().map(|(name, value)| format!("{name}={value}"));

@@ -16,6 +16,7 @@ use crate::units::template::{self, Instances};
 use crate::units::{self, Deviation, Mode, Options, Release, Scope};
 use crate::util::diagnostic::Severity;
 use crate::util::report::{Code, Failure};
+use crate::util::sort::StableSort;
 
 /// The tree to render and the options for rendering it.
 #[derive(clap::Args, Clone)]
@@ -238,7 +239,7 @@ fn prefix(text: &str) -> Result<String, String> {
 pub fn strict_failure(rendered: &Rendered, strict: bool) -> Option<Failure> {
     let unaccepted = rendered.rendering.unaccepted(&rendered.options);
     let mut names: Vec<&str> = unaccepted.map(|deviates| deviates.deviation.name()).collect();
-    names.sort();
+    names.stable_sort();
     names.dedup();
     if !strict || names.is_empty() {
         return None;

@@ -12,6 +12,7 @@ use crate::units::Mode;
 use crate::units::forecast::pools;
 use crate::units::manifest::{self, File, Step, What};
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sort::CollectMap;
 
 /// The new units of a tree, beside those that are installed.
 pub(super) struct Update {
@@ -46,7 +47,7 @@ impl Update {
         let steps = place.steps(&rendered.plan.tree.id, &files)?;
         let existing = steps.iter().filter(|step| step.what != What::New);
         let mut old: UnitTexts =
-            existing.map(|step| (step.name.clone(), place.read_text(&step.name))).collect();
+            existing.map(|step| (step.name.clone(), place.read_text(&step.name))).collect_map();
 
         // Without files in this directory, the services may run from the units of a package or the generator.
         let tree = &rendered.plan.tree.id;
@@ -117,7 +118,7 @@ impl Update {
         Request {
             scope: self.asked.scope(),
             old: self.old.clone(),
-            new: self.files.iter().map(|file| (file.name.clone(), file.text.clone())).collect(),
+            new: self.files.iter().map(|file| (file.name.clone(), file.text.clone())).collect_map(),
             extent,
             pools: pools(&self.rendered.plan.tree),
             variables: self.variables.clone(),

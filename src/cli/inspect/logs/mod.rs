@@ -27,6 +27,7 @@ use crate::record::log_search::filter::Filter;
 use crate::record::log_search::search::{Cursor, FoundLine, Search, StreamKey};
 use crate::record::stores::Store;
 use crate::util::report::{self, Code, Failure, print_stderr};
+use crate::util::sort::StableSort;
 use paths::{Query, ResolvedScope, Scope};
 use printer::Printer;
 
@@ -134,7 +135,7 @@ fn from_daemons(
     let key = |line: &Line| (line.path.clone(), line.stream.clone());
     let seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
     // The lines of each daemon are in order already.
-    memory.sort_by_key(|line| line.at);
+    memory.stable_sort_by_key(|line| line.at);
 
     if has_others || filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
         let mut stores = others.stores;

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::sync::mpsc::unbounded_channel;
-use tokio::task::spawn;
 use tokio::time::{Instant, timeout_at};
 use woodward_engine::cluster::{Answer, Transaction};
 
 use super::gateway::{self, TxnResponse};
 use super::member::{Member, Pool};
 use super::{Shared, credentials};
+use crate::util::task::spawn;
 
 /// Sends a heartbeat and returns the result within two heartbeat intervals.
 pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction) -> Answer {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::task::{JoinSet, spawn};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{Shared, User};
@@ -21,6 +21,7 @@ use crate::net::renewed::Reloadable;
 use crate::net::tls::{Files, Tls, TlsError};
 use crate::settings;
 use crate::util::sync::Locked;
+use crate::util::task::{boxed, spawn};
 
 /// The interval at which the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -151,13 +152,13 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
         let new = candidate.value.clone();
         let old = tls.current();
         let timeout = shared.request_timeout();
-        asked.spawn(async move {
+        asked.spawn(boxed(async move {
             let Err(why) = member.accepts_certificates(&new, timeout).await else { return Ok(()) };
             // A member that also fails with the old certificates is down, which does not count as a
             // rejection.
             let refuses = member.accepts_certificates(&old, timeout).await.is_ok();
             Err((refuses, format!("{}: {why}", member.name)))
-        });
+        }));
     }
 
     let mut taken = 0;

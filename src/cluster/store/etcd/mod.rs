@@ -42,7 +42,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::task::{JoinSet, spawn};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use woodward_engine::cluster::{Answer, Key, Name, Transaction};
 
@@ -56,7 +56,9 @@ use super::codec::Prefix;
 use super::{Later, Seat, Snapshot, Store, StoreError, Watched};
 use crate::net::http::Place;
 use crate::net::tls::{self, TlsError};
+use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
+use crate::util::task::{boxed, spawn};
 
 /// After a confirmed restore, revisions continue this far above the highest one that the confirming node has
 /// seen. No other node can be that far ahead.
@@ -303,7 +305,7 @@ impl Shared {
     fn members_by_preference(&self) -> Vec<(usize, Arc<Member>)> {
         let last = self.preferred_member.load(Ordering::Relaxed);
         let mut all: Vec<_> = self.members.iter().cloned().enumerate().collect();
-        all.sort_by_cached_key(|(at, member)| (!member.is_healthy(), *at != last, *at));
+        all.stable_sort_by_key(|(at, member)| (!member.is_healthy(), *at != last, *at));
         all
     }
 
@@ -348,7 +350,7 @@ impl Shared {
         let until = Instant::now() + self.request_timeout();
         let mut asked = JoinSet::new();
         for member in self.members.iter().cloned() {
-            asked.spawn(async move { (member.identify(until).await, member) });
+            asked.spawn(boxed(async move { (member.identify(until).await, member) }));
         }
 
         let mut answers: Vec<(u64, Arc<Member>)> = Vec::new();
@@ -370,7 +372,7 @@ impl Shared {
         }
 
         let mut clusters: Vec<u64> = answers.iter().map(|(cluster, _)| *cluster).collect();
-        clusters.sort();
+        clusters.stable_sort();
         clusters.dedup();
         let of = self.members.len();
         let members = "members";
@@ -406,7 +408,7 @@ impl Shared {
             let mut asked = JoinSet::new();
             for member in &this.members {
                 let member = member.clone();
-                asked.spawn(async move { member.status(until).await });
+                asked.spawn(boxed(async move { member.status(until).await }));
             }
 
             let mut newest = Status::default();
@@ -529,7 +531,7 @@ impl Shared {
                 Err(nonsense) => tracing::warn!("{nonsense}"),
             }
         }
-        entries.sort_by(|one: &(Key, _, _), other| one.0.cmp(&other.0));
+        entries.stable_sort_by(|one: &(Key, _, _), other| one.0.cmp(&other.0));
         Ok(Snapshot { revision: base.to_cluster(answer.header.revision), entries })
     }
 

@@ -24,6 +24,7 @@ use super::fault::Fault;
 use super::gateway::{self, Batch, ChangeKind, RevisionOffset, WatchLine};
 use super::member::Member;
 use crate::cluster::store::Watched;
+use crate::util::sort::StableSort;
 
 /// The first delay before another member is tried. It doubles up to [`MAX_RETRY_DELAY`] as long as no change
 /// arrives.
@@ -68,7 +69,7 @@ pub(super) async fn run(
     loop {
         // The member that has just failed is tried last.
         let mut members = shared.members_by_preference();
-        members.sort_by_key(|(at, _)| failed == Some(*at));
+        members.stable_sort_by_key(|(at, _)| failed == Some(*at));
         let Some((at, member)) = members.into_iter().next() else { return };
 
         let before = last_forwarded;

@@ -35,7 +35,6 @@ use std::time::Duration;
 
 use nix::sys::stat::fstat;
 use tokio::io::{Interest, unix::AsyncFd};
-use tokio::task::spawn;
 
 use super::cgroup_cache::CachedCgroup;
 use crate::os::process::process_tree;
@@ -43,6 +42,7 @@ use crate::os::stage::is_warden;
 use crate::plan::resources::without_leaf;
 use crate::util::mounts;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The leaf cgroup for a cgroup's own processes once it has enabled controllers for its children.
 const LEAF: &str = "aside";

@@ -23,11 +23,12 @@ use std::time::Duration;
 
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
-use tokio::task::{AbortHandle, spawn};
+use tokio::task::AbortHandle;
 
 use crate::os::Os;
 use crate::plan::WorkerPlan;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 use message::Message;
 use names::NotifyAddresses;
 

@@ -25,7 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::task::spawn;
 use woodward_engine::Time;
 use woodward_engine::cluster::Term;
 use woodward_keeper::wire::lease::GROUPS;
@@ -36,6 +35,7 @@ use crate::os::cgroups::tree_group::TreeGroup;
 use crate::os::keeper::client::Client;
 use crate::os::keeper::socket::Descriptor;
 use crate::os::process::process_tree;
+use crate::util::task::spawn;
 pub use error::LeaseError;
 use renewal::encode_renewals;
 pub use renewal::{Place, Renewal, Unit};

@@ -21,6 +21,7 @@ use crate::os::cgroups::tree_group::TreeGroup;
 use crate::os::keeper::client::Client;
 use crate::os::process::process_tree;
 use crate::plan::ChildPath;
+use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
 
 /// If a timer fires this much too late, this process was stalled. It then waits once more before it blames
@@ -86,7 +87,7 @@ impl LeaseTracker {
             state: Mutex::new(TrackerState {
                 status: standing.unwrap_or_default(),
                 hold: Duration::MAX,
-                groups: bound.iter().map(|(name, _)| (name.clone(), of_tree(name))).collect(),
+                groups: bound.iter().map(|(name, _)| (name.clone(), of_tree(name))).collect_map(),
                 keeper_lost: false,
                 events,
                 receiver: Some(receiver),

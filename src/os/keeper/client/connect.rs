@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{Notify, mpsc};
-use tokio::task::spawn;
 use woodward_keeper::drain::Turn;
 use woodward_keeper::wire::{self, Order, Records, Report};
 
@@ -21,6 +20,7 @@ use crate::os::keeper::slots::{Slot, SlotState, Table};
 use crate::os::keeper::socket::{Descriptor, malformed, receive, set_nonblocking};
 use crate::os::{Found, Role, hosted, lease};
 use crate::plan::ChildPath;
+use crate::util::task::spawn;
 
 impl Client {
     /// Reads the snapshot, kills processes that the keeper does not know, and starts the reader task.

@@ -4,7 +4,6 @@
 use std::io;
 use std::sync::Arc;
 
-use tokio::task::spawn;
 use woodward_keeper::image::Step;
 use woodward_keeper::wire::{self, Order, State};
 
@@ -16,6 +15,7 @@ use crate::os::stage::Outcome;
 use crate::os::{ExitStatus, ProcessEvent, Role, SpawnError};
 use crate::plan::KillMode;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The state of a start whose process was killed before its first instruction.
 const KILLED_ON_ENTRY: State = State::Failed { step: Step::Cgroup as u8, errno: wire::KILLED_ON_ENTRY };

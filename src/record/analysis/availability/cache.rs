@@ -11,8 +11,6 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 
 use memchr::memmem::Finder;
 
-use tokio::task::spawn_blocking;
-
 use super::WINDOWS;
 use super::timeline::{TimelineBuilder, Timelines};
 use crate::os::clock;
@@ -21,7 +19,9 @@ use crate::record::history_tail::{self, BLOCK_SIZE, Files, Mark};
 use crate::record::kinds::EventKind;
 use crate::record::steady::steady;
 use crate::record::{Record, TIMEOUT, history, other_histories};
+use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
+use crate::util::task::spawn_blocking;
 
 /// The timelines up to a position in the history.
 pub(in crate::record) struct Cache {
@@ -125,7 +125,7 @@ fn advance(
         let builder = builder.get_or_insert_with(|| {
             let mut before = elsewhere();
             before.retain(|earlier| earlier.at < fact.at.min(now));
-            before.sort_by_key(|earlier| earlier.at);
+            before.stable_sort_by_key(|earlier| earlier.at);
             let mut builder = TimelineBuilder::new(before.first().unwrap_or(&fact).at);
             before.iter().for_each(|earlier| builder.handle_event(earlier));
             builder

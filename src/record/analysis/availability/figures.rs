@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::timeline::{Cause, Condition, Span};
 use super::{Figures, GOALS, Share};
+use crate::util::sort::StableSort;
 
 /// Sums the spans between `since` and `until`.
 pub(super) fn summarize(path: &str, spans: &[Span], since: u64, until: u64) -> Figures {
@@ -71,7 +72,7 @@ fn rank_causes(shares: CauseTotals<'_>) -> Vec<Share> {
         ms,
     };
     let mut ranked: Vec<Share> = shares.into_iter().map(share).collect();
-    ranked.sort_by_key(|share| std::cmp::Reverse((share.times, share.ms)));
+    ranked.stable_sort_by_key(|share| std::cmp::Reverse((share.times, share.ms)));
     ranked
 }
 
@@ -88,7 +89,7 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = &'a [Span]>) ->
         }
         steps.extend(before.map(|last| (last.until, before, None)));
     }
-    steps.sort_by_key(|(at, ..)| *at);
+    steps.stable_sort_by_key(|(at, ..)| *at);
 
     let mut present: [Vec<&Span>; 5] = Default::default();
     let mut merged: Vec<Span> = Vec::new();

@@ -14,6 +14,7 @@ use crate::record::problems::{OpenProblem, ProblemList};
 use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted};
 use crate::record::view::Row;
 use crate::record::waits::{OpenWait, Protection};
+use crate::util::sort::StableSort;
 
 /// A child with its verdict.
 #[derive(Clone, Copy)]
@@ -269,7 +270,7 @@ impl Report {
     /// Returns the operations that wait for busy services, oldest first.
     pub(crate) fn waits(&self) -> Vec<&OpenWait> {
         let mut waits: Vec<&OpenWait> = self.externals.values().flat_map(|fields| &fields.waits).collect();
-        waits.sort_by(|one, other| (&one.since, &one.id).cmp(&(&other.since, &other.id)));
+        waits.stable_sort_by(|one, other| (&one.since, &one.id).cmp(&(&other.since, &other.id)));
         waits
     }
 

@@ -13,7 +13,6 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use crate::os::clock;
 use crate::record::fact::FactLine;
@@ -22,7 +21,9 @@ use crate::record::state::ChildState;
 use crate::record::steady::steady;
 use crate::record::view::State;
 use crate::record::{Line, Record, TIMEOUT, other_histories};
+use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
+use crate::util::task::spawn_blocking;
 use builder::Builder;
 use window::Window;
 
@@ -149,7 +150,7 @@ impl Incidents {
     /// Combines the incidents of two daemons.
     pub(crate) fn merge(mut self, other: Incidents) -> Incidents {
         self.incidents.extend(other.incidents);
-        self.incidents.sort_by_key(|incident| incident.began);
+        self.incidents.stable_sort_by_key(|incident| incident.began);
         Incidents {
             since: self.since.min(other.since),
             until: self.until.max(other.until),

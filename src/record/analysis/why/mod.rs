@@ -33,6 +33,7 @@ use crate::record::meaning::{Command, Failure, Meaning};
 use crate::record::state::{self, ChildState, Moment, RootCause, older};
 use crate::record::typed::{Event, Restart, TreeOutcome};
 use crate::record::view::Row;
+use crate::util::sort::StableSort;
 
 /// The number of output lines that are shown for the child that exited.
 const LAST_LINES: usize = crate::record::output::last_lines::COUNT;
@@ -339,7 +340,7 @@ impl<'a> Chain<'a> {
         let goes = |fact: &&&FactLine| fact.event() == Event::DraggedAlong { with };
         let mut names: Vec<&str> = later.filter(goes).map(|fact| leaf(&fact.path)).collect();
         // List the queried child first.
-        names.sort_by_key(|name| (*name != leaf(self.path), *name));
+        names.stable_sort_by_key(|name| (*name != leaf(self.path), *name));
         names.dedup();
         match names.as_slice() {
             [] => count_siblings(restart),

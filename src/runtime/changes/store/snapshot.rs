@@ -13,6 +13,7 @@ use crate::tree::files::{Files, Seen};
 use crate::tree::{self, environment_file};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::secrets::hide_value;
+use crate::util::sort::{CollectMap, StableSort};
 use crate::util::values::encoding::{from_bytes, from_path, to_path};
 use crate::util::values::fnv1a;
 
@@ -50,13 +51,13 @@ impl Snapshot {
 
     /// Returns the variables by name. The last of several values applies.
     pub(in crate::runtime) fn vars(&self) -> BTreeMap<&String, &String> {
-        self.source.vars.iter().map(|(name, value)| (name, value)).collect()
+        self.source.vars.iter().map(|(name, value)| (name, value)).collect_map()
     }
 
     /// Returns the contents by path, without the limits of `woodward set`, which belong to no revision.
     pub(in crate::runtime) fn files(&self) -> BTreeMap<&str, &[u8]> {
         let overrides = from_path(&set::layer_of(&self.source.file));
-        self.seen.contents().filter(|(path, _)| *path != overrides).collect()
+        self.seen.contents().filter(|(path, _)| *path != overrides).collect_map()
     }
 
     /// Returns the converted text of a `supervisord.conf` without the part that is new at each start.
@@ -80,7 +81,7 @@ impl Snapshot {
         }
 
         let mut parts: Vec<u64> = files.values().map(|content| fnv1a(content.iter().copied())).collect();
-        parts.sort_unstable();
+        parts.stable_sort();
         parts.extend(vars.iter().map(|(name, value)| fnv1a(format!("{name}={value}").bytes())));
         let places = files.iter().flat_map(|(path, content)| path.bytes().chain(content.iter().copied()));
         format!("{:016x}-{:016x}", fnv1a(parts.iter().flat_map(|part| part.to_le_bytes())), fnv1a(places))
@@ -100,7 +101,7 @@ impl Snapshot {
 
         let shared = self.files().into_iter().filter(|(path, _)| is_shared(&to_path(path)));
         let mut parts: Vec<u64> = shared.map(|(_, content)| fnv1a(content.iter().copied())).collect();
-        parts.sort_unstable();
+        parts.stable_sort();
 
         fnv1a(parts.iter().flat_map(|part| part.to_le_bytes()))
     }

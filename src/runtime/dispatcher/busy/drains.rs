@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::task::spawn;
 use tokio::time::timeout;
 use woodward_engine::{Gen, Time};
 
@@ -17,6 +16,7 @@ use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
 use crate::runtime::inbox::Input;
 use crate::runtime::worker::{WorkerEvent, run_busy_command};
 use crate::util::input::hang::Task;
+use crate::util::task::spawn;
 
 /// How long a command may take, unless the probe has a longer timeout.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn;
 use woodward_engine::Input as EngineInput;
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Gen, Time, Verb};
@@ -21,6 +20,7 @@ use crate::runtime::Impact;
 use crate::runtime::busy::wait::{Service, Step};
 use crate::runtime::busy::{Cancellation, Interruption, Operation, Proceeding, Update, cancelled};
 use crate::runtime::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
+use crate::util::task::spawn;
 
 /// How often a restart that waits for its pool is examined. No event marks the end of a minimum uptime.
 const POOL_RECHECK: Duration = Duration::from_secs(1);

@@ -16,6 +16,7 @@ use crate::record::kinds::EventKind;
 use crate::runtime::busy::wait::{Service, Wait};
 use crate::runtime::dispatcher::gates::Gate;
 use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
+use crate::util::sort::StableSort;
 
 /// The timeouts are postponed by this much more than the wait, so that a late turn cannot kill the service.
 const MARGIN: Duration = Duration::from_secs(60);
@@ -169,7 +170,7 @@ impl Dispatcher {
 
         // One service can guard several signals.
         for planned in &mut operations {
-            planned.awaited.sort_by(|one, other| one.path.cmp(&other.path));
+            planned.awaited.stable_sort_by(|one, other| one.path.cmp(&other.path));
             planned.awaited.dedup_by(|one, other| one.path == other.path);
         }
         self.busy.operations = operations;

@@ -3,13 +3,12 @@
 
 use std::sync::Arc;
 
-use tokio::task::spawn;
-
 use super::WorkerState;
 use crate::os::SpawnError;
 use crate::os::credentials::{self, Secrets};
 use crate::plan::credentials::VARIABLE;
 use crate::util::input::hang::{self, Task};
+use crate::util::task::spawn;
 use crate::util::values::encoding;
 
 /// How far the credentials of a start have come.

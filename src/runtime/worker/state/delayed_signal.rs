@@ -4,9 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn;
-
 use super::{Goal, MainProcess, Step, WorkerState};
+use crate::util::task::spawn;
 
 impl WorkerState {
     /// Continues a stop whose command has succeeded.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::WorkerState;
 use crate::runtime::supervisord::Run;
 use crate::runtime::worker::listening::Descriptors;
+use crate::util::task::spawn;
 
 /// The longest time for which a listener's stop signal waits for it to process the buffered events.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,7 +54,7 @@ impl WorkerState {
 
         let timeout = self.child.shutdown.map_or(DRAIN_TIMEOUT, |time| DRAIN_TIMEOUT.min(time / 2));
         let worker = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let _ =
                 tokio::time::timeout(timeout, worker.context.supervisord.drained(worker.generation.0)).await;
             worker.signal_after(Some(Duration::ZERO));

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use ractor::{ActorId, ActorRef, ActorRuntime};
 use tokio::net::unix::pipe;
-use tokio::task::{AbortHandle, spawn};
+use tokio::task::AbortHandle;
 use woodward_engine::{Exit, Fate, Gen, Incident, Time};
 
 use super::listening::{Lazy, SlowSockets};
@@ -53,6 +53,7 @@ use crate::runtime::readiness::{ATTEMPT_TIMEOUT, FileStamp};
 use crate::runtime::running_plan::WorkerRef;
 use crate::runtime::task::{TaskHandle, Tasks};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 pub(in crate::runtime) use adoption::Adoption;
 pub(in crate::runtime) use timeouts::ProbeStart;
 

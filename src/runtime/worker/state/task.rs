@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn;
 use woodward_engine::{Exit, Reason};
 
 use super::{MainProcess, WorkerState};
 use crate::runtime::health::WatchdogMessage;
 use crate::runtime::task::{self, Body, Notifier, TaskIdentity};
 use crate::runtime::worker::{StartError, WorkerEvent};
+use crate::util::task::spawn;
 
 /// How long an aborted task may take to reach an `.await` before it is abandoned.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);

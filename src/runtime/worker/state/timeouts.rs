@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::task::spawn;
 use woodward_engine::{QUEUE_STALL, Time};
 
 use super::{Helper, Step, WorkerState};
 use crate::os::clock;
 use crate::runtime::worker::WorkerEvent;
+use crate::util::task::spawn;
 
 /// A launch that takes less than this has not waited for other launches.
 const NORMAL_LAUNCH: Duration = Duration::from_millis(5);

@@ -52,6 +52,7 @@ use crate::units::native::gate::{Admission, GAVE_UP};
 use crate::units::native::waits::Rule;
 use crate::units::service::COPIES_PREFIX;
 use crate::util::report::{print_stderr, print_stderr_raw};
+use crate::util::sort::{CollectMap, StableSort};
 use waiting::Outcome;
 
 /// Tools are called by their absolute paths, because `PATH` here is the service's.
@@ -549,7 +550,7 @@ impl Supervisor {
             after.iter().filter(|other| units.contains(*other)).count()
         };
         let mut units: Vec<&String> = units.iter().collect();
-        units.sort_by_cached_key(|unit| Reverse(behind(unit)));
+        units.stable_sort_by_key(|unit| Reverse(behind(unit)));
         units
     }
 
@@ -638,7 +639,7 @@ const STATE_PROPERTIES: &[&str] = &[
 
 /// Parses the `systemctl show` output for one unit into its name and state.
 fn parse_unit_state(text: &str) -> Option<(String, Look)> {
-    let properties: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect();
+    let properties: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect_map();
     let value = |key: &str| properties.get(key).copied().unwrap_or_default();
     let list = |key: &str| value(key).split_whitespace().map(str::to_owned).collect();
     let micros = |key: &str| value(key).parse::<u64>().unwrap_or_default();

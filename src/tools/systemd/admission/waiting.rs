@@ -21,6 +21,7 @@ use super::{Supervisor, TIMEOUT_MARGIN, extend_start_timeout, kept_down, sleep_u
 use crate::os::clock;
 use crate::units::native::waits::{Rule, Wait};
 use crate::util::report::print_stderr;
+use crate::util::sort::CollectMap;
 
 /// The shortest and the longest interval between two queries of systemd.
 pub(super) const FIRST_INTERVAL: Duration = Duration::from_millis(20);
@@ -224,7 +225,7 @@ impl Supervisor {
         }
         let parse = |text: &str| {
             let pairs = text.lines().filter_map(|line| line.split_once('='));
-            let state = UnitState(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
+            let state = UnitState(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect_map());
             (state.get("Id").to_owned(), state)
         };
         self.show(units, PROPERTIES).split("\n\n").map(parse).collect()

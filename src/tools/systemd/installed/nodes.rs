@@ -7,6 +7,7 @@ use crate::units::Mode;
 use crate::units::forecast::{Model, is_job};
 use crate::units::native::reserved_variables;
 use crate::units::read::Loaded;
+use crate::util::sort::StableSort;
 
 /// A supervisor or service of an installed tree.
 pub(crate) struct Node {
@@ -54,7 +55,7 @@ pub(super) fn of(model: &Model) -> Vec<Node> {
 
     for (index, (path, mut names)) in units_by_path(model).into_iter().enumerate() {
         // The names of the auxiliary services extend the name of the child's own service.
-        names.sort_by_key(|name| (!name.ends_with(".service"), name.len()));
+        names.stable_sort_by_key(|name| (!name.ends_with(".service"), name.len()));
         let Some(unit) = model.unit(&names[0]) else { continue };
         let above = parent(&path).map_or(Some(Default::default()), |above| supervisors.get(above).cloned());
         let Some((mut position, state_directory)) = above else { continue };
@@ -76,7 +77,7 @@ pub(super) fn of(model: &Model) -> Vec<Node> {
         nodes.push((position, node));
     }
 
-    nodes.sort_by(|(one, _), (other, _)| one.cmp(other));
+    nodes.stable_sort_by(|(one, _), (other, _)| one.cmp(other));
     nodes.into_iter().map(|(_, node)| node).collect()
 }
 

@@ -26,13 +26,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::task::spawn;
 
 use crate::os::sidecar::{self, Manager, Passing, Process, Side, State};
 use crate::plan::probe_options::{HttpOptions, ProbeOptions, check_header};
 use crate::plan::{Check, Health, Probe};
 use crate::runtime::readiness::FileStamp;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::task::spawn;
 use crate::util::values::quantities;
 use probe::Prober;
 

@@ -15,6 +15,7 @@ use super::group::Group;
 use super::worker::ServiceImporter;
 use super::{Left, socket, timer};
 use crate::tree::write::list;
+use crate::util::sort::CollectMap;
 
 type Units = BTreeSet<usize>;
 type Relation = BTreeMap<usize, Units>;
@@ -77,7 +78,7 @@ impl<'g> Activation<'g> {
         };
         let triggers: BTreeMap<usize, usize> = (0..graph.units.len())
             .filter_map(|at| Some((at, trigger_of(at).filter(|service| members.contains(service))?)))
-            .collect();
+            .collect_map();
         let is_target = |at: usize| graph.units[at].loaded.name.kind == "target";
         let is_own = |at: usize| {
             members.contains(&at) || triggers.contains_key(&at) || is_target(at) && graph.units[at].asked

@@ -18,6 +18,7 @@ use crate::tree::write::{Node, string, table};
 use crate::units::native::UP;
 use crate::units::native::followers::RESTART_WITH;
 use crate::units::readiness::{DEVICE, EXTERNAL};
+use crate::util::sort::StableSort;
 use crate::util::values::durations::show;
 
 /// Returns a unit's path in its tree, or `None` if woodward did not generate it.
@@ -76,7 +77,7 @@ impl Tree<'_> {
             .collect();
         // Use the order of the anchor's `Wants=`. Other children, such as socket-activated ones, go last.
         let wanted: Vec<usize> = graph.edges_from(at, &["Wants"]).filter_map(|edge| edge.to).collect();
-        children.sort_by_cached_key(|(path, at)| {
+        children.stable_sort_by_key(|(path, at)| {
             (wanted.iter().position(|w| w == at).unwrap_or(usize::MAX), path.clone())
         });
         let members: Vec<usize> = children.iter().map(|(_, at)| *at).collect();

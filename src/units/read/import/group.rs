@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::graph::UnitGraph;
+use crate::util::sort::CollectMap;
 
 /// The effects of one unit's crash.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,7 +126,7 @@ pub fn after(graph: &UnitGraph, members: &[usize]) -> BTreeMap<usize, BTreeSet<u
         found.remove(&late);
         found
     };
-    members.iter().map(|late| (*late, one(*late))).collect()
+    members.iter().map(|late| (*late, one(*late))).collect_map()
 }
 
 /// Sorts members into start order, keeping the given order where possible. A cycle is broken at the first
@@ -146,8 +147,8 @@ pub fn in_order(members: &[usize], after: &BTreeMap<usize, BTreeSet<usize>>) -> 
 /// Partitions the members into groups whose crashes restart or stop one another, in start order.
 pub fn groups(graph: &UnitGraph, members: &[usize]) -> Vec<Group> {
     let after = after(graph, members);
-    let fates: BTreeMap<usize, Fates> = members.iter().map(|at| (*at, crash(graph, *at))).collect();
-    let mut of: BTreeMap<usize, usize> = members.iter().map(|at| (*at, *at)).collect();
+    let fates: BTreeMap<usize, Fates> = members.iter().map(|at| (*at, crash(graph, *at))).collect_map();
+    let mut of: BTreeMap<usize, usize> = members.iter().map(|at| (*at, *at)).collect_map();
     for (at, fate) in &fates {
         for other in fate.restarted.iter().chain(&fate.lost) {
             if let (Some(from), Some(to)) = (of.get(other).copied(), of.get(at).copied()) {

@@ -11,6 +11,7 @@ use super::super::{Loaded, keys};
 use super::Left;
 use crate::units::native::spelled::EDITED;
 use crate::util::diagnostic::{Diagnostic, Severity};
+use crate::util::sort::StableSort;
 
 /// The consumed keys of one unit, and what is reported about it.
 pub struct Ledger<'u> {
@@ -111,7 +112,7 @@ impl<'u> Ledger<'u> {
         }
 
         let mut lines: Vec<&Assignment> = effective.into_values().flatten().collect();
-        lines.sort_by_cached_key(|a| (a.file.name.clone(), a.key_at));
+        lines.stable_sort_by_key(|a| (a.file.name.clone(), a.key_at));
         for line in lines {
             self.leave(line, why(line));
         }

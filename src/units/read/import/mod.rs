@@ -27,6 +27,7 @@ use super::text::Assignment;
 use crate::util::diagnostic::Place;
 
 use crate::tree::write::{self, Node, string, table};
+use crate::util::sort::CollectMap;
 use activation::Activation;
 use group::{Group, Strategy};
 use ledger::Ledger;
@@ -220,7 +221,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
     let mut after = group::after(graph, members);
     activation.drop_idle_waits(&mut after);
     let groups = group::groups(graph, members);
-    let names: BTreeMap<usize, String> = members.iter().map(|at| (*at, stem(graph, *at))).collect();
+    let names: BTreeMap<usize, String> = members.iter().map(|at| (*at, stem(graph, *at))).collect_map();
 
     let mut root = Node { id: root_id(graph, members), ..Node::default() };
     root.comments = vec![

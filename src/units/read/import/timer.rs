@@ -9,6 +9,7 @@ use super::ledger::{Ledger, no_equivalent};
 use super::{Left, relations};
 use crate::plan::schedule::Calendar;
 use crate::tree::write::{list, string, table};
+use crate::util::sort::StableSort;
 use crate::util::values::durations::show;
 use crate::util::values::quantities;
 
@@ -165,7 +166,7 @@ impl Timers {
         }
 
         let times = timers.choose_times(&calendars, intervals, delays);
-        pairs.sort();
+        pairs.stable_sort();
         pairs.dedup_by_key(|(key, _)| *key);
         pairs.extend(overlap.map(|overlap| ("overlap", string(overlap))));
         timers.schedule = times.map(|times| table([times].into_iter().chain(pairs)));

@@ -7,6 +7,7 @@ use super::super::graph::{DEPENDENCIES, Edge, Service, UnitGraph};
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::{Findings, Level, Pitfall};
+use crate::util::sort::StableSort;
 
 const BINDS_TO_LOSES: Pitfall = Pitfall {
     name: "binds-to-loses",
@@ -250,7 +251,7 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         .edges_from(at, &["PartOf", "Requires", "BindsTo", "Requisite"])
         .filter_map(|edge| Some((edge.to?, edge)))
         .collect();
-    providers.sort_by_key(|(to, _)| *to);
+    providers.stable_sort_by_key(|(to, _)| *to);
     providers.dedup_by_key(|(to, _)| *to);
 
     let restarts = |to: usize| {

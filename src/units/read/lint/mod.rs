@@ -20,6 +20,7 @@ use std::fmt;
 use super::graph::{Unit, UnitGraph};
 use super::text::Assignment;
 use crate::util::diagnostic::{Diagnostic, Severity};
+use crate::util::sort::StableSort;
 
 /// The severity of a pitfall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +96,7 @@ pub fn sort(graph: &UnitGraph, found: &mut Vec<Finding>) {
         let place = finding.said.place.as_ref();
         place.map(|place| (place.file.clone(), place.line, place.column))
     };
-    found.sort_by_cached_key(|f| (graph.find(&f.unit), place(f), f.pitfall.level, f.pitfall.name));
+    found.stable_sort_by_key(|f| (graph.find(&f.unit), place(f), f.pitfall.level, f.pitfall.name));
     found.dedup();
 }
 

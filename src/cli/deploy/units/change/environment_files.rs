@@ -14,6 +14,7 @@ use crate::units::forecast::{Model, is_job};
 use crate::units::native::reserved_variables::PREFIX;
 use crate::units::read::Loaded;
 use crate::util::report::Failure;
+use crate::util::sort::CollectMap;
 
 /// The variables that systemd or a shell wrapper gives a service, apart from those with one of
 /// [`ADDED_PREFIXES`].
@@ -85,13 +86,14 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
     // exited, or has overwritten its environment, it counts as outdated.
     let running = fs::read(format!("/proc/{}/environ", state.get("MainPID"))).unwrap_or_default();
     let running = String::from_utf8_lossy(&running);
-    let running: BTreeMap<&str, &str> = running.split('\0').filter_map(|pair| pair.split_once('=')).collect();
+    let running: BTreeMap<&str, &str> =
+        running.split('\0').filter_map(|pair| pair.split_once('=')).collect_map();
 
     let wanted: BTreeMap<String, String> = files
         .iter()
         .filter_map(|file| environment_file::values_of(&safe_path::read(file.as_ref()).ok()?))
         .flatten()
-        .collect();
+        .collect_map();
     let words = ["Environment", "PassEnvironment"].into_iter().flat_map(|key| unit.words("Service", key));
     let name_of = |word: &str| Some(word.strip_prefix(PREFIX).unwrap_or(word).split('=').next()?.to_owned());
     let of_unit: BTreeSet<String> = words.filter_map(|(_, word)| name_of(&word.text)).collect();

@@ -29,6 +29,7 @@ use crate::units::Scope;
 use crate::units::forecast::{Because, Forecast, What, forecast_with_pending};
 use crate::units::supervised::has_migration;
 use crate::util::report::Failure;
+use crate::util::sort::CollectMap;
 pub(super) use progress::Progress;
 use recovery::Recovery;
 use supervised::Supervised;
@@ -106,7 +107,7 @@ impl<'r> Change<'r> {
         let before = if is_running { old.known_records()? } else { Vec::new() };
 
         let mut change = Change {
-            before: before.into_iter().map(|child| (child.path.clone(), child)).collect(),
+            before: before.into_iter().map(|child| (child.path.clone(), child)).collect_map(),
             active: running.iter().map(|unit| unit.get("Id").to_owned()).collect(),
             request,
             manager,

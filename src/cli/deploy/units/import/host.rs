@@ -6,6 +6,7 @@ use std::path::Path;
 
 use crate::units::Scope;
 use crate::units::read::Host;
+use crate::util::sort::CollectMap;
 
 /// Returns the specifier values and the locale of this host, for the system manager or the caller's user
 /// manager.
@@ -100,5 +101,5 @@ fn read_assignments(first: &str, second: &str) -> BTreeMap<String, String> {
     let text = [first, second].into_iter().map(Path::new).find_map(|path| fs::read_to_string(path).ok());
     let text = text.unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.split_once('='));
-    pairs.map(|(name, value)| (name.to_owned(), value.trim_matches(['"', '\'']).to_owned())).collect()
+    pairs.map(|(name, value)| (name.to_owned(), value.trim_matches(['"', '\'']).to_owned())).collect_map()
 }

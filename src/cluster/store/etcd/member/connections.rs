@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use tokio::net::lookup_host;
-use tokio::task::spawn;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Member, Pool, RETRY_DELAY};
@@ -21,6 +20,7 @@ use crate::cluster::store::etcd::gateway::{RANGE, RangeResponse, STATUS};
 use crate::net::http::{self, Connection};
 use crate::net::tls::Tls;
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// The maximum number of idle connections in each pool.
 const MAX_IDLE: usize = 2;

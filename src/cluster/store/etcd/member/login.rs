@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use tokio::task::spawn;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Deadlines, LOGIN_TIMEOUT, Member, Pool, RETRY_DELAY};
@@ -11,6 +10,7 @@ use crate::cluster::store::etcd::credentials::Login;
 use crate::cluster::store::etcd::fault::{Fault, RequestError};
 use crate::cluster::store::etcd::gateway::{self, ErrorResponse, LoginResponse, Unchecked};
 use crate::util::sync::Locked;
+use crate::util::task::spawn;
 
 /// A login that etcd refused.
 #[derive(Clone)]

@@ -24,6 +24,7 @@ use crate::record::meaning::{BLAME_DELAY, Command, Failure, Meaning};
 use crate::record::state::ChildState;
 use crate::record::typed::{Event, RevisionCause};
 use crate::record::view::{self, State};
+use crate::util::sort::StableSort;
 
 /// How long a service must stay up until its next failure is a new incident, in milliseconds. A command that
 /// was given at most this long before a failure is listed with the failure.
@@ -558,7 +559,7 @@ impl Builder {
         };
 
         let complete = |Draft { mut incident, affected, down, changed, .. }| {
-            incident.actions.sort_by_key(|action| action.at);
+            incident.actions.stable_sort_by_key(|action| action.at);
             let ended = (down == 0).then_some(changed);
             Incident {
                 ended,
@@ -571,7 +572,7 @@ impl Builder {
         };
 
         let mut incidents: Vec<Incident> = self.drafts.into_iter().filter(is_wanted).map(complete).collect();
-        incidents.sort_by_key(|incident| incident.began);
+        incidents.stable_sort_by_key(|incident| incident.began);
         incidents
     }
 }
