@@ -112,6 +112,21 @@ impl Engine {
         }
     }
 
+    /// Lets the next incarnation of the supervisor at `path` start its parked descendants, because an
+    /// operator's restart usually follows a repair. What an operator has stopped or held stays down.
+    pub(crate) fn retry_parked_below(&mut self, path: PathId) {
+        for below in self.paths.all_below(path) {
+            if self.paths[below].is_held_itself() {
+                continue;
+            }
+            if self.paths[below].parked().is_some() {
+                self.paths.stick(below, |sticky| sticky.parked = None);
+                self.record_path_fact(below, What::StartedByHand);
+            }
+            self.retry_parked_below(below);
+        }
+    }
+
     /// Collects the children below `path` that are stopped, parked or failed, in the order of the plan.
     fn collect_kept_down(&self, path: PathId, into: &mut Vec<PathId>) {
         for below in self.paths.all_below(path) {

@@ -403,6 +403,7 @@ impl Engine {
             Verb::Restart { only } if self.refuses_restart(to, only) => Some(Reply::Error(ErrorKind::Held)),
             Verb::Restart { only } => match self.child[child_index].state {
                 ChildStatus::Parked => {
+                    self.retry_parked_below(to);
                     self.child[child_index].incident = self.current_incident;
                     self.record_fact(child_index, What::StartedByHand);
                     self.add_operator_start(child_index, id);
@@ -412,6 +413,7 @@ impl Engine {
                 _ => {
                     if self.child[child_index].is_supervisor() {
                         self.reset_backoff(child_index);
+                        self.retry_parked_below(to);
                     }
                     self.add_waiter(child_index, id, WaitKind::OperatorStart);
                     self.restart_by_operator(node_index, child_index, only);

@@ -653,6 +653,23 @@ fn a_child_stays_parked_when_its_supervisor_restarts() {
 }
 
 #[test]
+fn an_operators_restart_of_a_supervisor_retries_its_parked_children() {
+    check(
+        "supervisor t
+         supervisor t/s
+         worker t/s/a limit=0,60,park
+         worker t/s/b limit=0,60,park
+         worker t/s/c",
+        "boot => open t, open s, start s/a, start s/b, start s/c, ready s, ready t, reply ok
+         s/a exit 1 => limit s/a, parked s/a
+         s/b exit 1 => limit s/b, parked s/b
+         s/b: stop => reply ok
+         s: restart => restart s 0, ask s/c 5000
+         s/c exit 0 => close s, open s, start s/a, start s/c, ready s, reply ok",
+    );
+}
+
+#[test]
 fn a_parked_root_stays_down_until_start() {
     check(
         "supervisor t intensity=0 exhausted=park

@@ -225,7 +225,16 @@ impl<'a> Forest<'a> {
         let limit = own.or_else(|| self.nodes[(*parent)?].row.limit)?;
         let many = limit.intensity.clamp(MIN_RESTARTS, MANY_RESTARTS);
         let is_recent = row.age(self.now) < STABLE_AFTER;
-        (limit.used >= many && row.restarts >= many && is_recent).then(|| {
+        // The restarts that came before an operator's repair are still counted, but they have ended.
+        let is_repaired = match row.cause() {
+            Some(Cause::Started { .. } | Cause::Restarted { .. } | Cause::Applied { .. }) => true,
+            Some(Cause::StartedWith { path } | Cause::RestartedWith { path }) => {
+                format::is_within(&row.path, path)
+            }
+            _ => false,
+        };
+
+        (limit.used >= many && row.restarts >= many && is_recent && !is_repaired).then(|| {
             let period = span(Duration::from_secs(limit.period.into()));
             let used = limit.used;
             let allowed = limit.intensity;

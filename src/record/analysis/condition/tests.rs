@@ -82,6 +82,9 @@ fn frequent_restarts_degrade_until_the_service_has_been_up_for_a_minute() {
     assert_eq!(of(service(3, 59_000)), [Degraded, Degraded]);
     assert_eq!(of(service(3, 60_000)), [Healthy, Healthy]);
     assert_eq!(of(service(1, 0)), [Healthy, Healthy]);
+
+    let repaired = Row { reason: Some("restarted by ana".to_owned()), ..service(3, 0) };
+    assert_eq!(of(repaired), [Healthy, Healthy]);
 }
 
 #[test]
