@@ -138,14 +138,6 @@ pub const WORKER: &[Key] = &[
     key("environment", Kind::Environment, "", "Environment variables of the service.")
         .means(Apply::Restart, Unit::InFile, Container::Inside)
         .sample("{ A = 'b' }"),
-    key(
-        "environment_file",
-        Kind::Paths,
-        "",
-        "Files of environment variables. A leading - marks a file as optional.",
-    ).path(PathUse::Guarded)
-    .means(Apply::Restart, Unit::InFile, Container::Inside)
-    .sample("'${dir}/env'"),
     key("console", Kind::Boolean, "false", "Run the service on a pseudo-terminal, for woodward attach.")
         .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
         .sample("true"),
@@ -336,6 +328,15 @@ pub const INHERITED: &[Key] = &[
     )
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("'open'"),
+    key(
+        "environment_file",
+        Kind::Paths,
+        "",
+        "Files of environment variables. A leading - marks a file as optional.",
+    )
+    .path(PathUse::Guarded)
+    .means(Apply::Restart, Unit::InFile, Container::Inside)
+    .sample("'${dir}/env'"),
     key(
         "pass_environment",
         Kind::BooleanOrNames,

@@ -4,7 +4,7 @@
 //!
 //! 1. The environment of woodward.
 //! 2. For each supervisor from the root down, its `environment_file` and then its `environment`.
-//! 3. The service's own `environment_file` and `environment`.
+//! 3. The service's `environment_file`, which may come from `[defaults]`, and its `environment`.
 //!
 //! Files are read together with the tree, not at each start, so `plan` shows exactly what will run.
 
@@ -130,6 +130,13 @@ impl EnvironmentKeys {
             file: table.get("environment_file").cloned(),
             table: table.get("environment").cloned(),
         }
+    }
+
+    /// Like [`EnvironmentKeys::from_table`], for a service. Its own `environment_file` replaces that of the
+    /// `defaults`.
+    pub(super) fn of_service(own: &Table, defaults: &Table) -> EnvironmentKeys {
+        let file = own.get("environment_file").or_else(|| defaults.get("environment_file")).cloned();
+        EnvironmentKeys { file, ..EnvironmentKeys::from_table(own) }
     }
 }
 

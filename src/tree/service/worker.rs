@@ -116,7 +116,7 @@ pub fn worker(
     }
 
     plan.schedule = schedule::read(&mut reader.vars, own, &settings, &path, mode);
-    let own_says = EnvironmentKeys::from_table(own);
+    let own_says = EnvironmentKeys::of_service(own, &level.defaults);
     let says = level.environments.iter().chain([&own_says]);
     plan.environment_files =
         reader.environments.describe_files(&mut reader.vars, says, &context, &environment);
@@ -248,7 +248,7 @@ fn build_environment(
     let oneself = settings.text("user").is_some_and(|user| reader.own_environment.get("USER") == Some(&user));
     let selection = Selection { passes, drops_login: has_user, drops_session: has_user && !oneself };
     let mut environment = reader.environments.inherit(&reader.own_environment, selection);
-    for says in level.environments.iter().chain([&EnvironmentKeys::from_table(own)]) {
+    for says in level.environments.iter().chain([&EnvironmentKeys::of_service(own, &level.defaults)]) {
         reader.environments.add(&mut environment, &mut reader.vars, says, context);
     }
     environment
