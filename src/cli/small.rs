@@ -20,6 +20,7 @@ mod inspect {
     pub(super) mod logs;
     pub(super) mod revisions;
     pub(super) mod status;
+    mod successor;
     pub(super) mod why;
 }
 mod running {

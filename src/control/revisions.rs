@@ -94,6 +94,34 @@ pub(super) async fn list<H: DaemonApi>(
     Ok(json(StatusCode::OK, &all))
 }
 
+/// `GET /v1/changed-code?path=`.
+pub(super) async fn changed_code<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let asked = params.take("path");
+    params.finish()?;
+
+    let top = super::server::resolve_one_or_all(&server.daemon, asked)?;
+    Ok(json(StatusCode::OK, &server.daemon.handle()?.changed_code(&top).await))
+}
+
+/// `POST /v1/save-variables?tree=`.
+#[cfg(feature = "full")]
+pub(super) async fn save_variables<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let name = params.take("tree");
+    let who = peer.requester(&mut params);
+    params.finish()?;
+
+    let tree = resolve_tree(&server.daemon, name.as_deref())?;
+    let names = server.daemon.handle()?.save_running_variables(&tree, &who).await.map_err(problem)?;
+    Ok(json(StatusCode::OK, &names))
+}
+
 /// `POST /v1/rollback?tree=&to=&environment=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
 pub(super) async fn roll_back<H: DaemonApi>(
     State(server): State<ServerState<H>>,

@@ -141,6 +141,7 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
         ("POST", ["", "v1", "waits", "follow"]) => waits::follow(state, ConnectInfo(peer), params).await,
         ("GET", ["", "v1", "settings"]) => queries::settings(state, params).await,
         ("GET", ["", "v1", "revisions"]) => revisions::list(state, params).await,
+        ("GET", ["", "v1", "changed-code"]) => revisions::changed_code(state, params).await,
         ("POST", ["", "v1", "rollback"]) => revisions::roll_back(state, ConnectInfo(peer), params).await,
         ("GET", ["", "v1", "programs"]) => programs::list(state, params).await,
         ("POST", ["", "v1", "programs"]) => programs::change(state, ConnectInfo(peer), params).await,

@@ -2,7 +2,7 @@
 //! crash events have their last lines.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -73,6 +73,42 @@ pub(crate) fn find(
     let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
     lines.stable_sort_by_key(|line| line.at);
     (stores, lines)
+}
+
+/// Returns where the output is stored of the services that a daemon's `history` names, and that are not among
+/// its `current` ones.
+pub(crate) fn of_former_services(history: &[FactLine], current: &[Store]) -> Vec<Store> {
+    let paths: HashSet<&str> = current.iter().map(|store| store.path.as_str()).collect();
+    let trees: HashSet<&str> = paths.iter().map(|path| ChildPath::new(path).tree()).collect();
+    let is_former = |path: &str| !paths.contains(path) && trees.contains(ChildPath::new(path).tree());
+    let starts = history.iter().filter(|fact| fact.started_pid().is_some() && is_former(&fact.path));
+    let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
+
+    let journal_uid = current.iter().find_map(|store| store.journal_uid);
+    let detached_log = current.iter().find_map(|store| store.detached_log.clone());
+    let mut files: HashSet<&Path> =
+        current.iter().filter_map(|it| Some(it.file.as_ref()?.name.as_path())).collect();
+
+    let store_of =
+        |start: &'_ FactLine| Store { path: start.path.clone(), opened: u64::MAX, ..Store::default() };
+    let mut stores = Vec::new();
+    for start in last_starts.into_values() {
+        match log_of(start) {
+            // A file that another service has taken over is searched already.
+            Some((name, _)) if !files.insert(Path::new(name)) => {}
+            Some((name, stamp)) => {
+                let file = StoredFile {
+                    name: name.into(),
+                    stamp: stamp.to_owned(),
+                    writers: 1,
+                    ..StoredFile::default()
+                };
+                stores.push(Store { file: Some(file), ..store_of(start) });
+            }
+            None => stores.push(Store { journal_uid, detached_log: detached_log.clone(), ..store_of(start) }),
+        }
+    }
+    stores
 }
 
 /// Returns the log file of a `started` event, and the format of its timestamps.

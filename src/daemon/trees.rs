@@ -42,7 +42,8 @@ pub(crate) fn plans(trees: &Trees) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failu
 
 /// Returns the options for reading the files, apart from the variables.
 pub(crate) fn options(trees: &Trees) -> Options {
-    let options = Options::of_this_process();
+    let mut options = Options::of_this_process();
+    options.environment.extend(crate::settings::boot::environment(&trees.files));
     Options { init: options.init || trees.init, at: trees.at.clone(), ..options }
 }
 

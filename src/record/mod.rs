@@ -65,6 +65,8 @@ use crate::util::sync::Locked;
 use crate::util::task::{spawn, spawn_blocking};
 pub(crate) use destinations::journal::severity;
 use destinations::sinks::Sinks;
+#[cfg(feature = "full")]
+pub(crate) use destinations::sinks::is_journal_unreadable;
 pub(crate) use destinations::supervisord::ProgramOutput;
 use events::event_store::EventStore;
 use fact::FactLine;

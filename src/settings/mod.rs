@@ -14,6 +14,7 @@
 //! All sources are read and checked before anything starts, and every unknown key and invalid value is
 //! reported with its position. The keeper, which is the parent of all other processes, reads no settings.
 
+pub(crate) mod boot;
 pub mod file;
 pub(crate) mod headers;
 #[cfg(feature = "config")]

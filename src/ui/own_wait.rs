@@ -30,6 +30,8 @@ const MAX_EMPTY_RESPONSES: u32 = 3;
 
 /// The socket and the ID of the wait that this process has caused.
 static OWN_WAIT: Mutex<Option<(PathBuf, String)>> = Mutex::new(None);
+/// What an interrupt prints if there is no such wait.
+static INTERRUPT_TEXT: Mutex<Option<String>> = Mutex::new(None);
 
 /// The line on standard error by which a command under `-H` names its wait to the bridge.
 #[derive(Serialize, Deserialize)]
@@ -103,7 +105,6 @@ fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bo
 
 /// Makes Ctrl-C, SIGTERM and `--timeout` cancel this wait before they terminate the process.
 pub(crate) fn cancel_on_interrupt(socket: &Path, id: &str) {
-    static CATCHING: Once = Once::new();
     *OWN_WAIT.locked() = Some((socket.to_owned(), id.to_owned()));
 
     if std::env::var_os(client::REQUESTER_VARIABLE).is_some()
@@ -111,6 +112,22 @@ pub(crate) fn cancel_on_interrupt(socket: &Path, id: &str) {
     {
         say(&line, false);
     }
+
+    catch_interrupts();
+}
+
+/// Makes Ctrl-C and SIGTERM print `text` if they find no wait to cancel, so that an operation that goes on
+/// does not look cancelled.
+pub(crate) fn report_at_interrupt(text: String) {
+    // Under `-H`, the bridge reports an interrupt.
+    if std::env::var_os(client::REQUESTER_VARIABLE).is_none() {
+        *INTERRUPT_TEXT.locked() = Some(text);
+        catch_interrupts();
+    }
+}
+
+fn catch_interrupts() {
+    static CATCHING: Once = Once::new();
 
     CATCHING.call_once(|| {
         let caught = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM])
@@ -136,7 +153,7 @@ fn cancel_at_signal(signals: SignalPipe) {
         match result {
             Some(Ok(())) => say("the operation was cancelled", false),
             Some(Err(failure)) => say(&failure.render(), false),
-            None => {}
+            None => INTERRUPT_TEXT.locked().iter().for_each(|text| say(text, false)),
         }
         // If the signal is ignored, the command goes on to report the outcome.
         let _ = Signal::try_from(i32::from(number)).and_then(raise);

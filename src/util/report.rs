@@ -156,12 +156,20 @@ pub(crate) fn print_unfiltered(text: &str) {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => {}
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => OUTPUT_CLOSED.store(true, Ordering::Relaxed),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe || is_hangup(&error) => {
+            OUTPUT_CLOSED.store(true, Ordering::Relaxed)
+        }
         Err(error) => {
             print_stderr(format_args!("cannot write to standard output: {error}"));
             std::process::exit(Code::Failed.number().into());
         }
     }
+}
+
+/// Returns whether a write to standard output has failed because its terminal was closed.
+fn is_hangup(error: &std::io::Error) -> bool {
+    let is_device = |output: nix::sys::stat::FileStat| output.st_mode & libc::S_IFMT == libc::S_IFCHR;
+    error.raw_os_error() == Some(libc::EIO) && nix::sys::stat::fstat(std::io::stdout()).is_ok_and(is_device)
 }
 
 /// Returns whether [`print()`] has found that the reader of standard output has gone away.

@@ -98,7 +98,7 @@ fn the_files_of_other_tools_get_an_import_command_that_works() {
 #[test]
 fn commands_that_people_guess_get_a_useful_hint() {
     let bed = Bed::new();
-    for (word, hint) in [("deploy", "woodward apply"), ("jobs", "scheduled jobs"), ("enable", "at boot")] {
+    for (word, hint) in [("deploy", "woodward apply"), ("jobs", "scheduled jobs")] {
         check(&bed, &[word], 64, &[hint]);
     }
 }

@@ -3,6 +3,7 @@
 mod acting;
 mod asking;
 mod causes;
+mod code;
 mod conditions;
 mod control_sequences;
 mod detached;

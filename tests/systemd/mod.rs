@@ -1,5 +1,6 @@
 //! Tests of woodward under a real systemd, which runs in throwaway namespaces.
 
+mod enable;
 mod journal;
 mod journey;
 mod packages;

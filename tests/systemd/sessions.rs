@@ -8,10 +8,10 @@ use crate::support::bed::repository;
 const SESSION: &str = "/run/user/4711";
 const TREE: &str = "/etc/woodward/trees/t.toml";
 /// Runs a command as cron does: without a session and without `XDG_RUNTIME_DIR`.
-const CRON: &str = "cd /; runuser -u ana --";
+pub(super) const CRON: &str = "cd /; runuser -u ana --";
 
 /// Boots with logind and the user `ana`.
-fn with_a_user() -> Systemd {
+pub(super) fn with_a_user() -> Systemd {
     let bed = Systemd::up(&two_service_tree(), unchanged);
     bed.sh("useradd -m -u 4711 ana && mkdir -p /etc/systemd/logind.conf.d \
          && printf '[Login]\\nUserStopDelaySec=0\\nKillUserProcesses=no\\n' >/etc/systemd/logind.conf.d/test.conf \

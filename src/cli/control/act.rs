@@ -6,8 +6,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use http::Method;
+use nix::sys::signal::{SigSet, Signal};
 
-use super::selection::Selection;
+use super::selection::{Selection, is_pattern};
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Shown, Step};
@@ -16,6 +17,7 @@ use crate::control::waiting::describe;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::format::is_within;
+use crate::record::state::{Cause, ChildState};
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::view::State;
 use crate::ui::own_wait;
@@ -23,6 +25,10 @@ use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::Style;
 use crate::ui::wait::{self, Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
+use crate::util::values::shell_quote;
+
+/// A message names at most this many paths.
+const MAX_NAMED: usize = 8;
 
 /// The options shared by the commands that act on children.
 #[cfg_attr(feature = "full", derive(clap::Args))]
@@ -164,6 +170,13 @@ fn followers(client: &Client, endpoint: &Endpoint, path: &str, list: &str) -> Ve
 pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
     let subject =
         if request.selection.all { "all trees".to_owned() } else { request.selection.paths.join(", ") };
+    // This command sends one request after the other, so a closed terminal must not end it halfway. The
+    // threads of the monitor inherit the blocked signal.
+    let paths = &request.selection.paths;
+    let is_series = request.selection.all || paths.len() > 1 || paths.iter().any(|path| is_pattern(path));
+    if is_series {
+        let _ = SigSet::from(Signal::SIGHUP).thread_block();
+    }
     let wait = WaitMonitor::start(&format!("{} {subject}", request.command), &args.timeout);
     let client = args.target.client()?;
 
@@ -175,7 +188,14 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
     // Cached per daemon, because a preview reads the whole tree file.
     let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, Problem>> = HashMap::new();
 
-    for (endpoint, path) in locate_here(&client, request)? {
+    let mut unsaved_stops = Vec::new();
+
+    let located = locate_here(&client, request)?;
+    for (at, (endpoint, path)) in located.iter().cloned().enumerate() {
+        if is_series {
+            own_wait::report_at_interrupt(describe_rest(request.command, &path, &located[at + 1..]));
+        }
+
         // Skip a child that was already restarted together with an earlier path.
         let mut above = ChildPath::new(&path).with_ancestors();
         if request.command == "restart" && above.any(|path| restarted.contains(path)) {
@@ -187,8 +207,19 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
         if ended.is_ok() && ["start", "restart"].contains(&request.command) && !args.no_wait && !args.json {
             let forecasts =
                 forecasts.entry(&endpoint.socket).or_insert_with(|| preview_apply(&client, endpoint));
-            unapplied_changes_hint(forecasts, &path)
+            let is_known = |path: &str| {
+                client.locate(path).is_ok_and(|(it, found)| it.socket == endpoint.socket && found == path)
+            };
+            unapplied_changes_hint(forecasts, &path, &is_known)
                 .inspect(|hint| report::print(&format!("hint: {hint}\n")));
+        }
+
+        if ended.is_ok()
+            && request.command == "stop"
+            && !args.json
+            && is_undone_by_boot(&client, endpoint, &path)
+        {
+            unsaved_stops.push(path.clone());
         }
 
         match ended {
@@ -205,7 +236,43 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
         }
     }
 
+    if !unsaved_stops.is_empty() {
+        let paths =
+            if unsaved_stops.len() > MAX_NAMED { "PATH".to_owned() } else { shell_quote(&unsaved_stops) };
+        report::print(&format!(
+            "hint: a reboot ends this stop; to keep it, run woodward stop --save {paths}\n"
+        ));
+    }
+
+    let is_open_ended = request.query.iter().all(|(name, _)| name != "for");
+    if request.command == "hold" && is_open_ended && succeeded && !args.json {
+        report::print("hint: the hold lasts until woodward release, or until a reboot\n");
+    }
+
     skipped.filter(|_| !succeeded && worst == Code::Done).map_or(Ok(worst), Err)
+}
+
+/// Describes what an interrupt leaves undone while the request for `path` is under way.
+fn describe_rest(command: &str, path: &str, rest: &[(&Endpoint, String)]) -> String {
+    let mut text = format!("interrupted; the {command} of {path} goes on");
+    if !rest.is_empty() {
+        let named: Vec<&str> = rest.iter().take(MAX_NAMED).map(|(_, path)| path.as_str()).collect();
+        text += &format!(", but none was requested for {}", named.join(", "));
+    }
+    if rest.len() > MAX_NAMED {
+        text += &format!(" and {} more", rest.len() - MAX_NAMED);
+    }
+    text
+}
+
+/// Returns whether the next boot would start a child that has just been stopped.
+fn is_undone_by_boot(client: &Client, endpoint: &Endpoint, path: &str) -> bool {
+    let rows = client.status(endpoint, path).unwrap_or_default().rows;
+    let is_unsaved = |row: &ChildState| matches!(row.cause(), Some(Cause::Stopped { saved: false, .. }));
+
+    cfg!(feature = "full")
+        && !path.contains('#')
+        && rows.first().is_some_and(|row| is_unsaved(row) && !row.manual)
 }
 
 /// Sends the request for one path. Returns the other children that it restarts, and the outcome.
@@ -269,8 +336,12 @@ fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, 
 }
 
 /// Returns a hint if the tree file has changes for `path` that are not applied yet. A start or restart uses
-/// the applied configuration, not the file.
-fn unapplied_changes_hint(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<String> {
+/// the applied configuration, not the file. `is_known` returns whether the running tree has a path.
+fn unapplied_changes_hint(
+    forecasts: &Result<Vec<Forecast>, Problem>,
+    path: &str,
+    is_known: &dyn Fn(&str) -> bool,
+) -> Option<String> {
     let tree = ChildPath::new(path).tree();
     let forecasts = match forecasts {
         Err(problem) if problem.code == Code::Config.number() => {
@@ -282,7 +353,20 @@ fn unapplied_changes_hint(forecasts: &Result<Vec<Forecast>, Problem>, path: &str
         is_within(&path_of.path, path) && (path_of.what != What::Stay || !path_of.changed.is_empty())
     };
     let forecast = forecasts.iter().find(|forecast| forecast.tree == tree)?;
-    let differing: Vec<&PathForecast> = forecast.paths.iter().filter(differs).collect();
+
+    // An apply also retries parked services and restarts their groups, for which nothing need have changed.
+    let is_edit = |it: &PathForecast| match it.what {
+        _ if !it.changed.is_empty() => true,
+        What::Start => it.with.is_none() && !is_known(&it.path),
+        what => what == What::Stop,
+    };
+    if !forecast.paths.iter().any(is_edit) {
+        return None;
+    }
+
+    let is_retry = |it: &PathForecast| it.what == What::Start && !is_edit(it);
+    let differing: Vec<&PathForecast> =
+        forecast.paths.iter().filter(differs).filter(|it| !is_retry(it)).collect();
     let first = differing.first()?;
     let key = first.changed.first().map(|changed| match &changed.place {
         Some(place) => format!(" ({}, {place})", changed.change.key),
@@ -293,5 +377,7 @@ fn unapplied_changes_hint(forecasts: &Result<Vec<Forecast>, Problem>, path: &str
         more => format!(" and {more} more"),
     };
     let whose = format!("{}{}{more}", first.path, key.unwrap_or_default());
-    Some(format!("the tree file has unapplied changes for {whose}; run woodward apply"))
+    Some(format!(
+        "the tree file has unapplied changes for {whose}; run woodward apply, which alone rereads tree files and environment files"
+    ))
 }

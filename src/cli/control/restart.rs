@@ -6,6 +6,11 @@ use super::act::{ChildRequest, RequestArgs, flags, preview, send_request};
 use super::selection::Selection;
 
 /// Restart services; does not count toward the restart limit
+///
+/// Restarting a supervisor also retries the parked services below it.
+///
+/// A restart loads new programs and scripts, but keeps the configuration. To
+/// load an edited tree file or environment file, use `woodward apply`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]

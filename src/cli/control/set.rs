@@ -58,11 +58,17 @@ fn set(args: &Args) -> Result<Code, Failure> {
     if let Some(text) = &args.message {
         uri.push_str(&format!("&text={}", encode(text)));
     }
-    send_and_follow(
+    let code = send_and_follow(
         &client,
         vec![endpoint],
         &uri,
         &Output { json: args.json, wait: true, several_trees: false },
         &wait,
-    )
+    )?;
+
+    let overrides = args.values.iter().any(|(_, value)| !value.is_empty());
+    if code == Code::Done && overrides && !args.save && !args.dry_run && !args.json {
+        report::print("hint: a reboot undoes this change; to keep it, repeat the command with --save\n");
+    }
+    Ok(code)
 }

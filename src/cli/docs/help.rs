@@ -8,7 +8,7 @@ use crate::util::report::Code;
 
 /// The headings of `woodward --help`, each with its commands.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run", &["run", "apply", "revisions", "rollback", "shutdown", "upgrade"]),
+    ("Run", &["run", "apply", "revisions", "rollback", "shutdown", "upgrade", "enable", "disable"]),
     (
         "Inspect",
         &["status", "why", "incidents", "logs", "events", "top", "web", "availability", "metrics", "is-up"],
@@ -47,6 +47,9 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("shutdown", "Shut down the daemon that runs the tree shop", "shop"),
     ("upgrade", "Switch to the binary that you have just installed", ""),
     ("upgrade", "Switch to a particular binary", "/opt/woodward/bin/woodward"),
+    ("upgrade", "Reread the settings after an edit of woodward.toml", ""),
+    ("enable", "Start a tree at every boot", "shop.toml"),
+    ("disable", "No longer start it at boot", "shop"),
     ("status", "Show all services", ""),
     ("status", "Show one service in detail", "shop/web"),
     ("status", "Refresh every second", "--watch"),

@@ -13,13 +13,8 @@ const FOREIGN_COMMANDS: &[(&str, &str)] = &[
     ("clean", "woodward forget TREE"),
     ("daemon-reload", "woodward apply FILE"),
     ("deploy", "woodward apply FILE"),
-    ("disable", "woodward stop --save PATH, or set `enabled = false` in the tree file"),
     ("down", "woodward stop PATH, or woodward shutdown to stop everything"),
     ("drain", "woodward cluster drain NODE"),
-    (
-        "enable",
-        "woodward start PATH undoes stop --save; to start the trees in /etc/woodward/trees at boot, run systemctl enable woodward",
-    ),
     ("exit", "woodward shutdown"),
     ("failover", "woodward cluster move GROUP"),
     ("jobs", "woodward status shows scheduled jobs, and woodward start PATH runs one now"),

@@ -117,19 +117,32 @@ impl Output<'_> {
 
         // The stream begins with the events in memory, so nothing that happened in the meantime is missed.
         let key = |fact: &FactLine| (fact.seq, fact.at, fact.path.clone());
-        let seen: HashSet<(u64, u64, String)> = facts.iter().map(key).collect();
+        let mut seen: HashSet<(u64, u64, String)> = facts.iter().map(key).collect();
         let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
-        let requests = queries.iter().map(|(endpoint, paths)| {
-            let path = if let [path] = &paths[..] { encode(path) } else { String::new() };
-            (*endpoint, format!("/v1/events?path={path}&follow=true"))
-        });
+        let mut followed = super::successor::Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
+        // A new daemon repeats the recent events of its predecessor.
+        let mut resume_at = 0;
 
-        let closed =
+        let result = loop {
+            let mut latest = (resume_at, Vec::new());
+            let requests = queries.iter().map(|(endpoint, paths)| {
+                let path = if let [path] = &paths[..] { encode(path) } else { String::new() };
+                (*endpoint, format!("/v1/events?path={path}&follow=true"))
+            });
+
+            let closed =
             client.stream_for(self.filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
                 match serde_json::from_str::<FactLine>(text) {
-                    Ok(fact) if seen.contains(&key(&fact)) || !paths::contains(&paths, &fact.path) => {}
-                    Ok(fact) if self.is_shown(&fact) => report::print(&self.format(&fact)),
-                    Ok(_) => {}
+                    Ok(fact) if fact.at < resume_at || seen.contains(&key(&fact)) => {}
+                    Ok(fact) => {
+                        if paths::contains(&paths, &fact.path) && self.is_shown(&fact) {
+                            report::print(&self.format(&fact));
+                        }
+                        if fact.at > latest.0 {
+                            latest = (fact.at, Vec::new());
+                        }
+                        latest.1.push(key(&fact));
+                    }
                     Err(_) => {
                         let Dropped { dropped } =
                             serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
@@ -143,7 +156,14 @@ impl Output<'_> {
                 Ok(())
             });
 
-        let Some(result) = closed else { return Ok(()) };
+            let Some(result) = closed else { return Ok(()) };
+            if !followed.await_successor(client) {
+                break result;
+            }
+            resume_at = latest.0;
+            seen.extend(latest.1);
+        };
+
         result?;
         Err(Failure::new(
             Code::TryAgain,

@@ -8,6 +8,7 @@ pub(super) mod logs;
 pub(super) mod metrics;
 pub(super) mod revisions;
 pub(super) mod status;
+mod successor;
 #[cfg(feature = "top")]
 pub(super) mod top;
 #[cfg(feature = "web")]

@@ -8,6 +8,7 @@ use crate::control::client::{Client, Endpoint, encode};
 use crate::control::target::{self, Target, warn_if_silent};
 use crate::os::clock;
 use crate::record::format::{self, printable};
+use crate::runtime::changed_code::ChangedCode;
 use crate::runtime::changes::machine::Stage;
 use crate::runtime::changes::{Listed, stored_revisions};
 use crate::ui::page::columns;
@@ -138,6 +139,8 @@ fn when(revision: &Listed) -> String {
 
 fn state(revision: &Listed) -> &'static str {
     match revision.state {
+        Stage::Live if revision.crash_loop.is_some() => "live, in a crash loop",
+        Stage::Replaced if revision.crash_loop.is_some() => "replaced after a crash loop",
         Stage::Failed if revision.served => "failed, then served",
         state => state.name(),
     }
@@ -235,4 +238,21 @@ pub(in crate::cli) fn in_effect(client: &Client, endpoint: &Endpoint, path: Opti
     });
     let text: String = lines.collect();
     if text.is_empty() { text } else { Style::for_stdout().for_locale(&format!("\n{text}")) }
+}
+
+/// Returns a note for each change on disk that the `selected` services at and below `top` have not loaded.
+/// The notes are not wrapped, because they end with a command.
+pub(in crate::cli) fn changed_code_notes(
+    client: &Client,
+    endpoint: &Endpoint,
+    top: &str,
+    selected: &dyn Fn(&String) -> bool,
+) -> String {
+    let query = if top.is_empty() { String::new() } else { format!("?path={}", encode(top)) };
+    let mut all: Vec<ChangedCode> =
+        client.get(endpoint, &format!("/v1/changed-code{query}")).unwrap_or_default();
+    all.iter_mut().for_each(|changed| changed.paths.retain(selected));
+
+    let note = |changed: &ChangedCode| format!("note: {}\n", printable(&changed.describe()));
+    all.iter().filter(|changed| !changed.paths.is_empty()).map(note).collect()
 }

@@ -10,13 +10,14 @@ use std::process::ExitCode;
 use super::logs::paths::{ResolvedScope, Scope};
 use crate::cli::control::selection::is_pattern;
 use crate::cli::deploy::cluster;
-use crate::control::client::{Client, Endpoint};
+use crate::control::client::{Client, Endpoint, encode};
 use crate::control::offline::{self, LastKnown, MAX_TREE_AGE};
 use crate::control::target::{self, Target};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::condition::{Condition, Report};
-use crate::record::format::printable;
+use crate::record::fact::FactLine;
+use crate::record::format::{is_within, printable};
 use crate::record::problems::ProblemList;
 use crate::record::waits::OpenWait;
 use crate::ui::page::{Page, clause, columns, page};
@@ -213,6 +214,7 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
 
             lists.push(client.problems_beside(endpoint, "", &report));
             pages.extend(report.waits().into_iter().map(|wait| waits::describe(wait, "")));
+            pages.extend(changed_code(client, endpoint, ""));
             pages.extend(runbooks(&report));
             pages.extend(storage_warnings(client, endpoint));
         }
@@ -226,11 +228,32 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
         everything.extend(merged(absent.iter().filter(is_reported).map(last_known_json)));
         return json(&everything);
     }
+    absent.iter_mut().for_each(|last| add_time_in_running_daemon(client, last));
     pages.extend(absent.iter().filter_map(|last| absent_tree_note(last, silent)));
 
     lists.extend(absent.iter().map(LastKnown::problems));
     pages.extend(draw_problems(args, &ProblemList::merge(lists)));
     Ok(pages.join("\n"))
+}
+
+/// Corrects when a tree was last seen, if it has been removed from a daemon that is still running. The history
+/// of such a daemon is not among those of the absent trees.
+fn add_time_in_running_daemon(client: &Client, last: &mut LastKnown) {
+    let Some(tree) = last.rows.first().map(|root| root.path.clone()) else { return };
+
+    for endpoint in client.endpoints() {
+        if client
+            .get::<serde_json::Value>(endpoint, &format!("/v1/revisions?tree={}", encode(&tree)))
+            .is_err()
+        {
+            continue;
+        }
+        let latest =
+            |events: Vec<FactLine>| events.iter().rfind(|it| is_within(&it.path, &tree)).map(|it| it.at);
+        let recent = latest(client.get(endpoint, "/v1/events").unwrap_or_default());
+        let seen = recent.or_else(|| latest(super::events::read_history(client, endpoint)));
+        last.last_seen = last.last_seen.max(seen.unwrap_or(0));
+    }
 }
 
 /// Returns the ids of all running trees.
@@ -308,11 +331,17 @@ fn details(
     let problems = draw_problems(args, &client.problems_beside(endpoint, path, report));
     let sections = waits_around(client, endpoint, report)
         .into_iter()
+        .chain(changed_code(client, endpoint, path))
         .chain(storage_warnings(client, endpoint))
         .chain(problems);
     let warnings = sections.fold(String::new(), |text, section| text + "\n" + &section);
 
     Ok(away + &detail::format_detail(&shown, report.iter().next(), &subtree, looks) + &revision + &warnings)
+}
+
+fn changed_code(client: &Client, endpoint: &Endpoint, top: &str) -> Option<String> {
+    Some(super::revisions::changed_code_notes(client, endpoint, top, &|_| true))
+        .filter(|text| !text.is_empty())
 }
 
 /// Describes the operations on a subtree that wait, and the other operations that its services delay.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::cli::deploy::cluster::locate_remote;
+use crate::cli::inspect::revisions::changed_code_notes;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Step};
 use crate::control::waiting::describe;
@@ -44,6 +45,14 @@ pub(in crate::cli) fn send_and_follow(
     output: &Output,
     wait: &WaitMonitor,
 ) -> Result<Code, Failure> {
+    if !uri.contains("dry_run=true") {
+        own_wait::report_at_interrupt(
+            "interrupted, but the change is not cancelled: the daemon goes on with it\n\
+             hint: see its outcome with woodward revisions, and go back with woodward rollback"
+                .to_owned(),
+        );
+    }
+
     let mut worst = Code::Done;
     for endpoint in endpoints {
         let mut follower = Follower::new(endpoint, uri, output, wait);
@@ -192,6 +201,12 @@ impl<'a> Follower<'a> {
     fn print_summaries(&mut self, client: &Client) {
         let endpoint = self.endpoint;
         let is_text = !self.output.json;
+        for forecast in self.forecasts.iter().filter(|_| is_text && self.uri.contains("dry_run=true")) {
+            let stays =
+                |path: &String| forecast.paths.iter().all(|it| it.path != *path || it.what == What::Stay);
+            wait::print(&changed_code_notes(client, endpoint, &forecast.tree, &stays));
+        }
+
         let digest = self.forecasts.last().and_then(|last| last.digest.as_ref());
         if let Some(digest) = digest.filter(|_| is_text && self.uri.starts_with("/v1/apply")) {
             wait::print(&format!("to apply exactly this, add --expect {digest}\n"));

@@ -2,6 +2,8 @@
 
 pub(super) mod apply;
 pub(super) mod command;
+pub(super) mod disable;
+pub(super) mod enable;
 mod follow;
 pub(super) mod rollback;
 pub(super) mod run;

@@ -21,6 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Switch to a new woodward binary without stopping services
+///
+/// The new daemon rereads the settings. So this command also loads an edited
+/// woodward.toml, even if the binary is the same.
 #[derive(clap::Args)]
 pub struct Args {
     /// The new binary [default: the binary that runs this command]

@@ -75,6 +75,8 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/upgrade", post(upgrade::upgrade::<H>))
         .route("/v1/apply", post(apply::apply::<H>))
         .route("/v1/revisions", get(revisions::list::<H>))
+        .route("/v1/changed-code", get(revisions::changed_code::<H>))
+        .route("/v1/save-variables", post(revisions::save_variables::<H>))
         .route("/v1/rollback", post(revisions::roll_back::<H>))
         .route("/v1/programs", get(programs::list::<H>).post(programs::change::<H>))
         .route("/v1/set", post(apply::set::<H>))

@@ -80,6 +80,15 @@ impl Engine {
         })
     }
 
+    /// Returns whether an apply has started a path, and none of its processes has since been ready for long
+    /// enough to end the trial.
+    #[doc(hidden)]
+    pub fn is_on_apply_trial(&self, id: PathId) -> bool {
+        self.paths[id].child.is_some_and(|child_index| {
+            self.is_on_trial(child_index) && !self.child[child_index].history.trial_by_operator
+        })
+    }
+
     pub(crate) fn is_parked_on_trial(&self, child_index: ChildIndex) -> bool {
         self.child[child_index].state == ChildStatus::Parked && self.is_on_trial(child_index)
     }

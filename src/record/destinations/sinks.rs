@@ -60,6 +60,24 @@ pub(in crate::record) struct Sinks {
     pub(super) supervisord: supervisord::Destinations,
 }
 
+/// Returns whether this user could not read its own records. A volatile journal has no files for single users.
+pub(crate) fn is_journal_unreadable() -> bool {
+    let is_denied = |directory: &std::path::PathBuf| {
+        let access = nix::unistd::access(&directory.join("system.journal"), nix::unistd::AccessFlags::R_OK);
+        // The directory of a journal namespace has its name as an extension.
+        directory.extension().is_none() && access == Err(nix::errno::Errno::EACCES)
+    };
+
+    !nix::unistd::geteuid().is_root()
+        && crate::util::input::list("/run/log/journal".as_ref()).unwrap_or_default().iter().any(is_denied)
+}
+
+/// Returns whether systemd has connected standard error to the journal.
+fn is_in_unit() -> bool {
+    let errors = nix::sys::stat::fstat(io::stderr()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
+    errors.is_ok_and(|errors| std::env::var("JOURNAL_STREAM").is_ok_and(|stream| stream == errors))
+}
+
 impl Sinks {
     /// Starts the threads for the console and, if they are in use, the journal and the history.
     pub(in crate::record) fn start(
@@ -74,6 +92,12 @@ impl Sinks {
 
         let unsent = Arc::new(AtomicU64::new(0));
         let wanted = match settings.journal {
+            // The output of a unit would end up in the journal in any case.
+            settings::Journal::Auto
+                if places.journal == std::path::Path::new(crate::record::JOURNAL) && !is_in_unit() =>
+            {
+                places.journal.exists() && !is_journal_unreadable()
+            }
             settings::Journal::Auto => places.journal.exists(),
             settings::Journal::On => true,
             settings::Journal::Off => false,

@@ -57,6 +57,9 @@ pub(crate) struct ChildState {
     pub is_outdated: bool,
     /// Whether the service was parked while no apply had it on trial. Only its own daemon knows this.
     pub is_parked_without_trial: bool,
+    /// Whether an apply has started the service, and no earlier process has run steadily since. Only its own
+    /// daemon knows this.
+    pub is_on_trial: bool,
     /// Whether it is a supervisor that a sibling names in `restart_with`. Only its own daemon knows this.
     pub is_followed: bool,
 }
@@ -161,6 +164,7 @@ impl ChildState {
             is_temporary: false,
             is_outdated: false,
             is_parked_without_trial: false,
+            is_on_trial: false,
             is_followed: false,
         }
     }

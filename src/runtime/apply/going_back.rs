@@ -31,7 +31,10 @@ fn describe(revision: &Revision, snapshot: &Snapshot) -> String {
     let mut parts = vec![format_vars(snapshot.vars().into_iter())];
     parts.extend(revision.origin.message.iter().map(|message| format!("\"{message}\"")));
     parts.push(format!("by {}", revision.origin.by));
-    parts.extend((!revision.has_served()).then(|| "never live".to_owned()));
+    parts.extend(match &revision.crash_loop {
+        Some(path) => Some(format!("{path} never ran steadily")),
+        None => (!revision.has_served()).then(|| "never live".to_owned()),
+    });
     parts.retain(|part| !part.is_empty());
     format!("revision {} ({})", revision.number, parts.join(", "))
 }

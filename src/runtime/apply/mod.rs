@@ -13,6 +13,7 @@
 mod batch;
 pub(super) mod digest;
 mod going_back;
+mod hidden_edits;
 mod next_start;
 mod proposal;
 mod result;

@@ -367,7 +367,10 @@ fn read_proposal(
     }
 
     let source = Source { id, file: file.clone(), vars: options.vars.clone() };
-    let warnings = reading.diagnostics.iter().map(boot::one_line).collect();
+    let mut warnings: Vec<String> = reading.diagnostics.iter().map(boot::one_line).collect();
+    if let Some(of_tree) = of_tree.filter(|_| running.iter().all(|old| old.version != plan.version)) {
+        warnings.extend(super::hidden_edits::describe(applied, of_tree, &source, &options, vars));
+    }
     Ok(Proposal {
         is_from_disk: true,
         warnings,

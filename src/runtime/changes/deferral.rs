@@ -10,6 +10,7 @@ use super::machine::Phase;
 use super::{Changes, Following, Refusal, Terms, Update};
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
+use crate::record::state::{Cause, ChildState, Moment};
 use crate::record::waits::{WaitKind, WaitState};
 use crate::runtime::Who;
 use crate::runtime::apply::{Batch, Operation, Refused, Wanted};
@@ -32,6 +33,10 @@ pub(crate) struct SavedChange {
     keeps_environment: bool,
     /// The identities of its configurations. It must not apply files that were edited while it waited.
     identities: Vec<String>,
+    /// For an automatic rollback, the generations that the failed revision has started. Their work does not
+    /// delay it.
+    #[serde(default)]
+    pub(in crate::runtime) not_awaited: Vec<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -149,6 +154,7 @@ impl Changes {
             rollout: terms.rollout.clone(),
             keeps_environment: terms.keeps_environment,
             identities: batch.identities(),
+            not_awaited: self.started_by_failed_revision(id),
         };
 
         let stopped = self.applier().stopped_by(batch).await?;
@@ -165,6 +171,26 @@ impl Changes {
         self.follow_deferral(id, batch, &mut deferral).await?;
         self.progress.with_pending(id, |pending| pending.deferral = Some(deferral));
         Ok(())
+    }
+
+    /// Returns the generations that the revision has started which the change `id` rolls back.
+    fn started_by_failed_revision(&self, id: u64) -> Vec<u64> {
+        let stored = self.revisions.stored();
+        let reverted = stored.change(id).and_then(|change| change.reverts.as_ref());
+        let Some((tree, failed)) =
+            reverted.and_then(|(tree, number)| Some((tree, stored.revision(tree, *number)?)))
+        else {
+            return Vec::new();
+        };
+
+        let view = self.runtime.states();
+        let now = Moment::now();
+        let is_its_own = |child: &ChildState| {
+            (child.is_on_trial || matches!(child.cause(), Some(Cause::Applied { .. })))
+                && !child.is_outdated
+                && child.entered.is_some_and(|entered| now.to_wall(entered) >= failed.origin.at)
+        };
+        view.within(tree).filter(|child| is_its_own(child)).map(|child| child.generation).collect()
     }
 
     /// Passes the events of a wait to the client until it is over, or until the change is cancelled or

@@ -52,6 +52,9 @@ pub(crate) struct Listed {
     /// Whether its services have run, even if they failed at first.
     #[serde(default)]
     pub served: bool,
+    /// The service that went into a crash loop without ever having run steadily.
+    #[serde(default)]
+    pub crash_loop: Option<String>,
     /// Whether a plain rollback would change the tree to this revision.
     #[serde(default)]
     pub rollback_target: bool,
@@ -99,6 +102,7 @@ fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
         rolled_back_by: revision.rolled_back_by,
         fallback: revision.fallback,
         served: revision.has_served(),
+        crash_loop: revision.crash_loop.clone(),
         rollback_target: target.is_some_and(|target| target.number == number),
         rollout: origin.rollout,
         notices: Vec::new(),

@@ -531,7 +531,16 @@ impl Changes {
 
         let Some(follower) = pending.follower else { return };
         notices.into_iter().for_each(|notice| drop(follower.send(Update::Event(notice))));
+        for part in change.parts.iter().filter(|part| part.role == Role::Removes && part.is_switched) {
+            if let Some(text) = self.revisions.return_at_next_start(&part.tree).await {
+                let _ = follower.send(Update::Event(notice(&part.tree, text)));
+            }
+        }
         for outcome in result.iter().flatten().filter(|outcome| outcome.failure.is_none()) {
+            for changed in self.runtime.changed_code(&outcome.tree).await {
+                let _ = follower.send(Update::Event(notice(&outcome.tree, changed.describe())));
+            }
+
             let revision = outcome.revision.and_then(|number| machine.revision(&outcome.tree, number));
             let Some(revision) = revision else { continue };
             // An apply has just read the files on disk.

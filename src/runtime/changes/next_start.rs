@@ -14,6 +14,7 @@ use crate::runtime::applied::Applied;
 use crate::runtime::boot::NextStart;
 use crate::runtime::set;
 use crate::safe_path;
+use crate::settings::boot;
 use crate::tree::files::Files;
 use crate::tree::{self, Options};
 use crate::util::input::hang;
@@ -91,6 +92,31 @@ fn differing_files(running: &Snapshot) -> Option<String> {
 }
 
 impl Revisions {
+    /// Returns a sentence if the next start would bring back a tree that has been removed.
+    pub(super) async fn return_at_next_start(&self, tree: &str) -> Option<String> {
+        let command = self.applied.load().start_command()?.clone();
+        let tree = tree.to_owned();
+
+        let find = move || {
+            let find_in =
+                |files: Vec<std::path::PathBuf>| files.into_iter().find(|it| boot::tree_of(it) == tree);
+            let installed = command.directory.clone().or_else(boot::directory);
+            if let Some(entry) = installed.and_then(|directory| find_in(boot::entries(&directory))) {
+                return Some(format!(
+                    "the next boot will start {tree} again from {}; to prevent that, run woodward disable {tree}",
+                    entry.display()
+                ));
+            }
+
+            let file = find_in(command.files_now())?;
+            Some(format!(
+                "the next start will run {tree} again, unless you take {} out of the files of woodward run",
+                file.display()
+            ))
+        };
+        tokio::time::timeout(TIMEOUT, hang::in_background("next start", &[], find)).await.ok()?
+    }
+
     /// Returns a sentence for each way in which the next start of a tree would differ from what runs. `stage`
     /// is that of the revision in effect.
     pub(super) async fn next_start(&self, tree: &str, stage: Stage, compares_files: bool) -> Vec<String> {
@@ -104,13 +130,13 @@ impl Revisions {
         let compare = move || {
             let (running, next, command, saved) = &*inputs;
             let mut all = Vec::new();
-            if command.reads(&running.source.file) {
+            if command.reads(&running.source.file) || boot::entry_of_file(&running.source.file).is_some() {
                 all.extend(differing_variables(&applied, running, next, stage));
                 all.extend(compares_files.then(|| differing_files(running)).flatten());
             } else {
                 let file = running.source.file.display();
                 all.push(format!(
-                    "the next start will not read {file}; to keep it, add it to the files of woodward run, or write include = \"{file}\" into a file in the `trees` directory"
+                    "the next start will not read {file}; to keep it, add it to the files of woodward run, or run woodward enable {file}"
                 ));
             }
 

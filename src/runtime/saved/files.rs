@@ -64,7 +64,7 @@ pub(super) async fn check(directory: &Path) -> Result<(), Failure> {
     })
 }
 
-fn require_disk(directory: &Path) -> io::Result<()> {
+pub(super) fn require_disk(directory: &Path) -> io::Result<()> {
     // The disk may have been full when woodward started.
     atomic_file::create_directory(directory, 0o700)?;
     if statfs(directory)?.filesystem_type() == TMPFS_MAGIC {

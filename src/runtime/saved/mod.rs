@@ -40,6 +40,8 @@ use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
 #[cfg(feature = "full")]
 pub(crate) use repair::forget_variables;
+#[cfg(feature = "full")]
+pub(crate) use variables::{store_variables, stored_variables};
 
 /// The end of the name of a tree's file in the state directory.
 pub(crate) const SUFFIX: &str = ".saved.json";
@@ -297,7 +299,7 @@ fn variables<'d>(decisions: impl Iterator<Item = (&'d String, &'d Decision)>) ->
 }
 
 /// Returns the variables of both lists. Those of `upper` take precedence.
-pub(super) fn overlay(lower: &[(String, String)], upper: Vec<(String, String)>) -> Vec<(String, String)> {
+pub(crate) fn overlay(lower: &[(String, String)], upper: Vec<(String, String)>) -> Vec<(String, String)> {
     let mut all = lower.to_vec();
     for (name, value) in upper {
         match all.iter_mut().rfind(|(known, _)| *known == name) {

@@ -12,7 +12,8 @@ use crate::runtime::changes::release::BY_THE_CLUSTER;
 use crate::runtime::changes::{Following, Terms};
 use crate::runtime::inbox::Input;
 use crate::runtime::{Handle, Who};
-use crate::util::report::Failure;
+use crate::util::atomic_file;
+use crate::util::report::{Code, Failure};
 
 /// The pause between two attempts to read a group's decisions.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,7 +30,63 @@ fn parse(entries: Vec<(String, Vec<u8>)>) -> Result<Decisions, String> {
     entries.into_iter().map(parse).collect()
 }
 
+/// Returns the saved variables of a tree from the `state` directory.
+pub(crate) fn stored_variables(state: &Path, tree: &str) -> Vec<(String, String)> {
+    variables(files::read(state, tree).unwrap_or_default().iter()).into_iter().collect()
+}
+
+/// Saves variables of a tree that is not running.
+pub(crate) fn store_variables(
+    state: Option<&Path>,
+    tree: &str,
+    vars: &[(String, String)],
+) -> Result<(), Failure> {
+    let store = || {
+        let state = state.ok_or_else(|| std::io::Error::other("there is no state directory"))?;
+        files::require_disk(state)?;
+
+        let who = Who { by: "woodward enable".to_owned(), text: None };
+        let mut decisions = files::read(state, tree)?;
+        decisions.extend(
+            vars.iter()
+                .map(|(name, value)| (format!("var/{name}"), Decision::new(Some(value.clone()), &who))),
+        );
+        atomic_file::replace(
+            &files::file(state, tree),
+            files::encode(&decisions).unwrap_or_default(),
+            atomic_file::PRIVATE,
+        )
+    };
+
+    store().map_err(|error| cannot_save(Failure::new(Code::Failed, error.to_string()).hint(files::HINT)))
+}
+
 impl Handle {
+    /// Saves the variables with which a tree runs, and returns the names of those that were not saved yet.
+    pub(crate) async fn save_running_variables(&self, tree: &str, who: &Who) -> Result<Vec<String>, Failure> {
+        let Some(mut source) = self.sources_of(None).into_iter().find(|source| source.id == tree) else {
+            return Ok(Vec::new());
+        };
+        let saved = self.variables_as_saved(tree);
+        source.vars.retain(|(name, _)| !saved.contains(name));
+        let names: Vec<String> = source.vars.iter().map(|(name, _)| name.clone()).collect();
+        if names.is_empty() {
+            return Ok(names);
+        }
+
+        // A value that is meant for this node must not reach the others.
+        if let Ok(Storage::Cluster(_)) = self.storage(tree) {
+            let why =
+                format!("all nodes of the failover group {tree} would get this node's {}", names.join(", "));
+            return Err(cannot_save(Failure::new(Code::Failed, why)).hint(
+                "save them with woodward apply --var --save, or set WOODWARD_VAR_NAME instead of --var",
+            ));
+        }
+        self.check_saving_variables(Some(&source.file)).await?;
+        self.save_variables(tree, &source.vars, who).await?;
+        Ok(names)
+    }
+
     /// Returns the directory for what has to survive a reboot, if there is one.
     pub(crate) fn durable_directory(&self) -> Option<&Path> {
         self.saved.directory.as_deref()

@@ -24,7 +24,9 @@ use crate::plan::Plan;
 use crate::record::console::LOG;
 use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, is_within, printable};
+use crate::record::state::{Cause, ChildState};
 use crate::record::typed::Notice;
+use crate::record::view::State;
 use crate::runtime::verdict::Proof;
 use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
@@ -33,6 +35,8 @@ use crate::util::report::{self, Code, Failure};
 const EXIT_TIME: Duration = Duration::from_millis(500);
 /// The number of log lines shown if woodward has already exited.
 const MAX_LOG_LINES: usize = 20;
+/// The number of services whose early crashes are named.
+const MAX_CRASHES: usize = 10;
 
 /// The log file of a woodward that is starting.
 struct Log<'a> {
@@ -114,6 +118,7 @@ fn wait_and_report(
     diagnosis: &mut Diagnosis,
     monitor: &WaitMonitor,
 ) -> Result<Code, Failure> {
+    let began = crate::os::clock::wall();
     let target = Target::at(places.socket.clone());
     let runs =
         format!("woodward is running in the background, pid {pid}; its log is {}\n", log.path.display());
@@ -158,11 +163,38 @@ fn wait_and_report(
             Err(failure)
         }
         (None, Ok(is_certain)) => {
-            let up = if is_certain { "everything is up" } else { "everything has started" };
+            let up = match (report_crashes(&target, began), is_certain) {
+                (true, _) => "everything is running now, but not without a failure",
+                (false, true) => "everything is up",
+                (false, false) => "everything has started",
+            };
             report::print(&format!("{up}; {runs}"));
             Ok(Code::Done)
         }
     }
+}
+
+/// Names the services that are up only after a restart, and returns whether there are any.
+fn report_crashes(target: &Target, since: u64) -> bool {
+    let Ok(client) = target.client() else { return false };
+    let reports = client.endpoints().iter().filter_map(|endpoint| client.status(endpoint, "").ok());
+    let has_crashed = |child: &ChildState| {
+        child.state == State::Up
+            && child.pid.is_some()
+            && child.cause().is_some_and(Cause::is_failure)
+            // A service that was taken over may have crashed long ago.
+            && from_rfc3339(&child.since).is_some_and(|up| up >= since)
+    };
+    let crashed: Vec<ChildState> = reports.flat_map(|report| report.rows).filter(has_crashed).collect();
+
+    for child in crashed.iter().take(MAX_CRASHES) {
+        let why = printable(child.reason.as_deref().unwrap_or_default());
+        report::print_stderr(format_args!("warning: {} has already been restarted: {why}", child.path));
+    }
+    if let Some(first) = crashed.first() {
+        report::print_stderr(format_args!("hint: woodward why {}", first.path));
+    }
+    !crashed.is_empty()
 }
 
 /// Repeats the daemon's notes about trees that differ from their last live revision.

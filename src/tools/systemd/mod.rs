@@ -5,6 +5,7 @@
 
 pub mod admission;
 pub mod attend;
+pub(crate) mod boot_unit;
 pub(crate) mod credentials;
 pub mod directories;
 pub(crate) mod environment;

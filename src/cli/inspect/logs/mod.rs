@@ -15,6 +15,7 @@ use http::Method;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::events::read_history;
+use super::successor::Followed;
 use crate::control::client::{Client, encode};
 use crate::control::comes_after;
 use crate::control::message::Dropped;
@@ -132,8 +133,7 @@ fn from_daemons(
 
     let mut memory: Vec<Line> =
         answers.into_iter().flatten().filter(|line| paths::contains(&paths, &line.path)).collect();
-    let key = |line: &Line| (line.path.clone(), line.stream.clone());
-    let seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
+    let mut seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
     // The lines of each daemon are in order already.
     memory.stable_sort_by_key(|line| line.at);
 
@@ -150,7 +150,18 @@ fn from_daemons(
             }
         }
 
-        let histories = || queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect();
+        // Only the history knows the services that an apply has removed from a supervisor, or renamed.
+        let read_histories =
+            || queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect::<Vec<_>>();
+        let has_supervisor =
+            paths.is_empty() || paths.iter().any(|path| stores.iter().all(|it| it.path != *path));
+        let known = (has_supervisor && filter.is_set()).then(read_histories);
+        for history in known.iter().flatten() {
+            let former = stored_output::of_former_services(history, &stores);
+            stores.extend(former.into_iter().filter(|store| paths::contains(&paths, &store.path)));
+        }
+
+        let histories = || known.unwrap_or_else(read_histories);
         let search = Search::new(filter, &stores, memory, histories).with_cursors(others.cursors);
         print(args, filter, search, &mut printer, true);
     } else {
@@ -166,34 +177,81 @@ fn from_daemons(
         std::thread::spawn(follow);
     }
 
-    // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
-    let requests = queries
-        .iter()
-        .map(|(endpoint, paths)| (*endpoint, format!("{}&n={ALL_LINES}&follow=true", uri("logs", paths))));
-    let closed = client.stream_for(filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
-        match serde_json::from_str::<Line>(text) {
-            Ok(line) => {
-                let is_new = seen.get(&key(&line)).is_none_or(|last| comes_after(&line, last));
-                if is_new && paths::contains(&paths, &line.path) && filter.accepts(line.at, &line.text) {
-                    printer.line(&line);
-                    printer.flush();
-                }
-            }
-            Err(_) => {
-                let Dropped { dropped } =
-                    serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
-                let note =
-                    format!("({dropped} lines were dropped here, because this client read them too slowly)");
-                report::print(&format!("{}\n", if args.json { text } else { &note }));
-            }
+    let mut followed = Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
+    let mut show = |line: &Line| {
+        if paths::contains(&paths, &line.path) && filter.accepts(line.at, &line.text) {
+            printer.line(line);
+            printer.flush();
         }
-        report::exit_if_output_closed();
-        Ok(())
-    });
+    };
 
-    let Some(result) = closed else { return Ok(()) };
-    result?;
-    Err(Failure::new(Code::TryAgain, "cannot keep following the logs: the daemon closed the connection"))
+    loop {
+        // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
+        let requests = queries.iter().map(|(endpoint, paths)| {
+            (*endpoint, format!("{}&n={ALL_LINES}&follow=true", uri("logs", paths)))
+        });
+        let mut latest = seen.clone();
+        let closed =
+            client.stream_for(filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
+                match serde_json::from_str::<Line>(text) {
+                    Ok(line) if seen.get(&key(&line)).is_none_or(|last| comes_after(&line, last)) => {
+                        show(&line);
+                        latest.insert(key(&line), line);
+                    }
+                    Ok(_) => {}
+                    Err(_) => {
+                        let Dropped { dropped } =
+                            serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+                        let note = format!(
+                            "({dropped} lines were dropped here, because this client read them too slowly)"
+                        );
+                        report::print(&format!("{}\n", if args.json { text } else { &note }));
+                    }
+                }
+                report::exit_if_output_closed();
+                Ok(())
+            });
+
+        let Some(result) = closed else { return Ok(()) };
+        if !followed.await_successor(client) {
+            result?;
+            return Err(Failure::new(
+                Code::TryAgain,
+                "cannot keep following the logs: the daemon closed the connection",
+            ));
+        }
+
+        seen.clear();
+        for (endpoint, selected) in queries {
+            let lines: Vec<Line> =
+                client.get(endpoint, &format!("{}&n={ALL_LINES}", uri("logs", selected)))?;
+            missed_lines(&lines, &latest).for_each(&mut show);
+            seen.extend(lines.into_iter().map(|line| (key(&line), line)));
+        }
+    }
+}
+
+fn key(line: &Line) -> StreamKey {
+    (line.path.clone(), line.stream.clone())
+}
+
+/// Returns the `lines` of a new daemon that follow the `latest` ones of its predecessor. A new daemon numbers
+/// the lines again, and after a crash it does not know their times.
+fn missed_lines<'l>(lines: &'l [Line], latest: &HashMap<StreamKey, Line>) -> impl Iterator<Item = &'l Line> {
+    let mut last_shown = HashMap::new();
+    for (at, line) in lines.iter().enumerate() {
+        let was_shown = latest.get(&key(line)).is_some_and(|last| match line.at {
+            0 => line.text == last.text,
+            time => time < last.at || time == last.at && line.text == last.text,
+        });
+        if was_shown {
+            last_shown.insert(key(line), at);
+        }
+    }
+
+    let is_missed =
+        move |(at, line): &(usize, &Line)| last_shown.get(&key(line)).is_none_or(|last| at > last);
+    lines.iter().enumerate().filter(is_missed).map(|(_, line)| line)
 }
 
 /// Encodes paths for a request, unless there are too many.

@@ -103,6 +103,9 @@ pub(crate) struct Revision {
     /// Whether its services were seen running although it did not go live, for example after a retry.
     #[serde(default)]
     pub has_recovered: bool,
+    /// A service that it has started, and that went into a crash loop without ever having run steadily.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crash_loop: Option<String>,
     /// The variables whose value in this revision was also the saved one.
     #[serde(default)]
     pub saved_variables: BTreeSet<String>,
@@ -111,7 +114,8 @@ pub(crate) struct Revision {
 impl Revision {
     /// Returns whether its services have run, whatever its first outcome was.
     pub(crate) fn has_served(&self) -> bool {
-        matches!(self.stage, Stage::Live | Stage::Replaced) || self.has_recovered
+        (matches!(self.stage, Stage::Live | Stage::Replaced) || self.has_recovered)
+            && self.crash_loop.is_none()
     }
 
     pub(crate) fn took_effect(&self) -> bool {
@@ -253,6 +257,7 @@ impl Ledger {
             fallback: None,
             rolled_back_by: None,
             has_recovered: false,
+            crash_loop: None,
             saved_variables: BTreeSet::new(),
         };
         self.revisions.push(revision);
@@ -273,7 +278,7 @@ impl Ledger {
             Some(current.number)
         } else if current.has_served() {
             current.fallback.or(Some(current.number))
-        } else if current.stage == Stage::Failed && self.goes_back(current) {
+        } else if current.crash_loop.is_some() || current.stage == Stage::Failed && self.goes_back(current) {
             self.last_live().map(|served| served.number).or(current.fallback)
         } else if self.goes_back(current) {
             self.restored_by(current).or(current.fallback)

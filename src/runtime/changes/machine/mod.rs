@@ -191,6 +191,12 @@ pub(crate) enum Event {
         tree: String,
         number: u64,
     },
+    /// A service of the revision in effect is in a crash loop, and has never run steadily.
+    Looping {
+        tree: String,
+        number: u64,
+        path: String,
+    },
     /// These variables of the revision in effect have their saved values.
     Saved {
         tree: String,
@@ -306,7 +312,13 @@ impl Machine {
             Event::Recovered { tree, number } => {
                 let ledger = self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
                 if let Some(revision) = ledger.and_then(|ledger| ledger.get_mut(number)) {
-                    revision.has_recovered = true;
+                    (revision.has_recovered, revision.crash_loop) = (true, None);
+                }
+            }
+            Event::Looping { tree, number, path } => {
+                let ledger = self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
+                if let Some(revision) = ledger.and_then(|ledger| ledger.get_mut(number)) {
+                    revision.crash_loop = Some(path);
                 }
             }
             Event::Saved { tree, names } => {

@@ -42,7 +42,7 @@ impl Machine {
         // A release that never came up is not worth going back to, so an undo after several attempts restores
         // the last good one.
         let follows_failure = current.zip(new).is_some_and(|(current, new)| {
-            current.stage == Stage::Failed
+            (current.stage == Stage::Failed || current.crash_loop.is_some())
                 && !current.has_served()
                 && [current, new].iter().all(|it| it.configuration.cause == Cause::Apply)
         });

@@ -205,7 +205,11 @@ impl Dispatcher {
             let Some(id) = engine.path_of(*generation).filter(|_| !stops.is_empty()) else { return false };
             is_hit(engine.path(id)) || engine.relies_on(id).into_iter().any(|id| is_hit(engine.path(id)))
         };
-        self.busy.generations().filter(is_interrupted).collect()
+        let not_awaited = match &planned.interruption.operation {
+            Operation::Apply { change: Some(change), .. } => &change.not_awaited[..],
+            _ => &[],
+        };
+        self.busy.generations().filter(|it| !not_awaited.contains(&it.0) && is_interrupted(it)).collect()
     }
 
     fn services_of(&self, planned: &Planned) -> Vec<Service> {

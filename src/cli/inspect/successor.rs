@@ -1,0 +1,44 @@
+//! Lets a command that follows a stream outlast an upgrade or a crash of its daemons.
+
+use std::time::Duration;
+
+use crate::control::client::{Client, Endpoint};
+use crate::control::message::Daemon;
+use crate::daemon::existing::keeper_of;
+use crate::os::{self, clock};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The daemons that a command follows, each with its current PID and that of its keeper.
+pub(super) struct Followed<'c>(Vec<(&'c Endpoint, u32, i32)>);
+
+impl<'c> Followed<'c> {
+    pub(super) fn new(endpoints: impl Iterator<Item = &'c Endpoint>) -> Followed<'c> {
+        let with_pids = |it: &'c Endpoint| (it, it.daemon.pid, keeper_of(it.daemon.pid.cast_signed()));
+        Followed(endpoints.map(with_pids).collect())
+    }
+
+    /// Waits until a daemon has been replaced and all of them answer. Returns false if a woodward has exited.
+    pub(super) fn await_successor(&mut self, client: &Client) -> bool {
+        let deadline = clock::now() + TIMEOUT;
+        let mut is_replaced = false;
+
+        while clock::now() < deadline {
+            let mut all_answer = true;
+            for (endpoint, pid, keeper) in &mut self.0 {
+                if os::ends_within(*keeper, POLL_INTERVAL) {
+                    return false;
+                }
+                match client.get::<Daemon>(endpoint, "/v1") {
+                    Ok(daemon) => is_replaced |= std::mem::replace(pid, daemon.pid) != daemon.pid,
+                    Err(_) => all_answer = false,
+                }
+            }
+            if is_replaced && all_answer {
+                return true;
+            }
+        }
+        false
+    }
+}

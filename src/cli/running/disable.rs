@@ -1,0 +1,61 @@
+//! `woodward disable`: keeps a tree from starting at boot.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use super::enable::boot_directory;
+use crate::settings::boot;
+use crate::tools::systemd::boot_unit::{BootUnit, remove};
+use crate::tree::head::{follow_pointer, name_of};
+use crate::util::report::{self, Code, Failure};
+
+/// Keep a tree from starting at boot, without stopping it
+///
+/// To keep a single service down, use `woodward stop --save PATH`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// The ID of the tree, or its file
+    #[arg(value_name = "TREE")]
+    tree: PathBuf,
+}
+
+/// Runs the command.
+pub fn run(args: &Args) -> ExitCode {
+    report::end(disable(&args.tree).map(|()| Code::Done))
+}
+
+fn disable(given: &Path) -> Result<(), Failure> {
+    let directory = boot_directory()?;
+    let by_file = given.is_file().then(|| boot::entry_of_file(given)).flatten();
+    let is_named =
+        |entry: &PathBuf| [boot::tree_of(entry), name_of(entry)].iter().any(|it| Path::new(it) == given);
+
+    let Some(entry) = by_file.or_else(|| boot::entries(&directory).into_iter().find(is_named)) else {
+        let message = format!("cannot disable {}: {} has no such tree", given.display(), directory.display());
+        return Err(Failure::usage(message)
+            .hint("name an enabled tree; to keep a single service down, run woodward stop --save PATH"));
+    };
+    let tree = boot::tree_of(&entry);
+    let is_pointer = entry.is_symlink() || follow_pointer(&entry) != entry;
+
+    let own_unit = BootUnit::of(&entry).filter(|unit| !unit.is_shared());
+    if own_unit.is_none() && !is_pointer {
+        let message = format!("cannot disable {tree}: {} is the tree file itself", entry.display());
+        return Err(Failure::new(Code::Failed, message).hint("move that file out of its directory"));
+    }
+    if let Some(unit) = &own_unit
+        && unit.disable()?
+    {
+        report::print(&format!("disabled {}\n", unit.name));
+    }
+
+    // A running unit reads the file again if its keeper is killed, and when it stops.
+    if is_pointer && !own_unit.is_some_and(|unit| unit.is_active()) {
+        remove(&entry)?;
+        remove(&boot::environment_file(&entry))?;
+        report::print(&format!("removed {}\n", entry.display()));
+    }
+
+    report::print(&format!("{tree} will not start at boot; nothing was stopped\n"));
+    Ok(())
+}

@@ -1,0 +1,392 @@
+//! Tests what woodward reports and does when code is deployed without a change of the tree file.
+
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::process::Child;
+
+use super::check;
+use crate::support::bed::{Bed, kill, write_program};
+use crate::support::daemon::kill_the_daemon;
+
+const SLEEP: &str = "exec sleep 1000\n";
+
+fn start(bed: &mut Bed, tree: &str) {
+    bed.write("tree.toml", tree);
+    bed.run(&["tree.toml"]);
+    check(bed, &["is-up", "--wait", "1m"], 0, &[]);
+}
+
+/// Starts a client that writes all its output to the file `client`.
+fn in_background(bed: &Bed, args: &[&str]) -> Child {
+    let output = File::create(bed.path().join("client")).expect("the file can be created");
+    let errors = output.try_clone().expect("the descriptor can be duplicated");
+    bed.command().args(args).stdout(output).stderr(errors).spawn().expect("the client starts")
+}
+
+fn switch_link(bed: &Bed, target: &str) {
+    let temporary = bed.path().join("next");
+    symlink(target, &temporary)
+        .and_then(|()| fs::rename(temporary, bed.path().join("current")))
+        .expect("switched");
+}
+
+fn assert_nothing_changed(bed: &Bed) {
+    let status = check(bed, &["status"], 0, &[]);
+    assert!(!status.contains("before a change on disk"), "{status}");
+}
+
+#[test]
+fn a_switched_link_is_reported_until_the_restart_and_after_a_crash_of_the_daemon() {
+    let mut bed = Bed::new();
+    for release in ["1", "2"] {
+        fs::create_dir(bed.path().join(release)).expect("the directory can be created");
+        bed.write(&format!("{release}/app.sh"), SLEEP);
+    }
+    switch_link(&bed, "1");
+    start(
+        &mut bed,
+        "id = 't'\n[[child]]\nid = 'web'\nworking_directory = '${dir}/current'\ncommand = 'sh app.sh'",
+    );
+    let generation = bed.generation("t/web");
+
+    switch_link(&bed, "1");
+    bed.write("1/data", "");
+    assert_nothing_changed(&bed);
+
+    switch_link(&bed, "2");
+    kill_the_daemon(&bed);
+    let commands: [&[&str]; 4] =
+        [&["status"], &["status", "web"], &["apply", "--dry-run"], &["apply", "--rollback"]];
+    for command in commands {
+        check(&bed, command, 0, &["/current now resolves to ", "/2; ", "woodward restart t/web\n"]);
+    }
+    assert_eq!(bed.generation("t/web"), generation);
+
+    check(&bed, &["restart", "t/web"], 0, &[]);
+    assert_nothing_changed(&bed);
+}
+
+#[test]
+fn a_changed_program_script_directory_or_commit_is_reported_and_changed_data_is_not() {
+    let mut bed = Bed::new();
+    for directory in ["site", "site.new", "checkout/.git/logs"] {
+        fs::create_dir_all(bed.path().join(directory)).expect("the directory can be created");
+    }
+    for file in ["app.sh", "data", "checkout/.git/logs/HEAD"] {
+        bed.write(file, SLEEP);
+    }
+    write_program(&bed.path().join("tool"), &format!("#!/bin/sh\n{SLEEP}"));
+    start(
+        &mut bed,
+        r#"id = "t"
+        child = [
+          { id = "program", command = "${dir}/tool" },
+          { id = "script", command = "sh ${dir}/app.sh" },
+          { id = "reader", command = "tail -f ${dir}/data" },
+          { id = "moved", command = "sleep 1000", working_directory = "${dir}/site" },
+          { id = "pulled", command = "sh -c 'exec sleep 1000'", working_directory = "${dir}/checkout" },
+          { id = "database", command = "sleep 1000", working_directory = "${dir}/checkout" },
+        ]"#,
+    );
+    assert_nothing_changed(&bed);
+
+    for file in ["app.sh", "data", "checkout/.git/logs/HEAD"] {
+        bed.write(file, SLEEP);
+    }
+    write_program(&bed.path().join("tool"), &format!("#!/bin/sh\n{SLEEP}"));
+    for (from, to) in [("site", "site.old"), ("site.new", "site")] {
+        fs::rename(bed.path().join(from), bed.path().join(to)).expect("the directory can be renamed");
+    }
+
+    let status =
+        check(&bed, &["status"], 0, &["/tool has changed", "/site has been replaced", "another commit"]);
+    let mut named: Vec<&str> =
+        status.lines().filter_map(|line| Some(line.split_once("woodward restart t/")?.1)).collect();
+    named.sort_unstable();
+    assert_eq!(named, ["moved", "program", "pulled", "script"], "{status}");
+}
+
+#[test]
+fn restarting_a_tree_retries_its_parked_service_and_leaves_a_stopped_one_down() {
+    let mut bed = Bed::new();
+    bed.write("app.sh", SLEEP);
+    start(
+        &mut bed,
+        "id = 't'\norder = 'dependencies'\n[[child]]\nid = 'web'\ncommand = 'sh app.sh'\n\
+         [[child]]\nid = 'proxy'\nafter = ['web']\ncommand = 'sleep 1000'\n\
+         [[child]]\nid = 'off'\ncommand = 'sleep 1000'",
+    );
+    check(&bed, &["stop", "off"], 0, &["a reboot ends this stop", "woodward stop --save t/off"]);
+
+    bed.write("app.sh", "exit 1");
+    check(&bed, &["restart", "t"], 1, &["t/web"]);
+    bed.wait("web to be parked", |bed| bed.state("t/web") == "parked");
+
+    bed.write("app.sh", SLEEP);
+    check(&bed, &["restart", "t"], 0, &[]);
+    assert_eq!(["t/web", "t/proxy", "t/off"].map(|path| bed.state(path)), ["up", "up", "stopped"]);
+}
+
+#[test]
+fn a_parked_sibling_is_not_an_unapplied_change() {
+    let mut bed = Bed::new();
+    bed.write("app.sh", SLEEP);
+    let tree =
+        "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n[[child]]\nid = 'b'\ncommand = 'sh app.sh 1'";
+    start(&mut bed, tree);
+    bed.write("app.sh", "exit 1");
+    bed.write("tree.toml", &tree.replace("app.sh 1", "app.sh 2"));
+    check(&bed, &["apply"], 1, &[]);
+
+    let hint = "unapplied changes";
+    assert!(!check(&bed, &["restart", "a"], 0, &[]).contains(hint));
+    bed.write("tree.toml", &tree.replace("sleep 1000", "sleep 2000"));
+    check(&bed, &["restart", "a"], 0, &[hint]);
+}
+
+#[test]
+fn run_names_the_services_that_came_up_only_after_a_crash() {
+    let bed = Bed::new();
+    bed.write("app.sh", "[ -e ran ] && exec sleep 1000; touch ran; exit 3");
+    bed.write("tree.toml", "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sh app.sh'");
+
+    let output =
+        check(&bed, &["run", "-d", "tree.toml", "--state", "state"], 0, &["t/a has already been restarted"]);
+    assert!(!output.contains("everything is up"), "{output}");
+    check(&bed, &["shutdown"], 0, &[]);
+}
+
+#[test]
+fn a_rollback_passes_over_a_release_that_never_ran_steadily() {
+    let mut bed = Bed::new();
+    bed.write("v1.sh", SLEEP);
+    bed.write("v2.sh", "until [ -e loaded ]; do sleep 0.05; done; exit 1");
+    bed.write("v3.sh", "exit 1");
+    start(
+        &mut bed,
+        "id = 't'\nvars.release = 'v1'\n[[child]]\nid = 'a'\ncommand = 'sh ${release}.sh'\n\
+         backoff = false\nlimit = { intensity = 2, period = '10m' }",
+    );
+    check(&bed, &["apply", "--var", "release=v2", "--rollback"], 0, &[]);
+    bed.write("loaded", "");
+    bed.wait("the crash loop", |bed| bed.client_ok(&["revisions"]).contains("live, in a crash loop"));
+
+    kill_the_daemon(&bed);
+    check(&bed, &["apply", "--var", "release=v3", "--rollback"], 1, &["going back to revision 1"]);
+    assert!(bed.is_sleeping("t/a"));
+    check(&bed, &["revisions"], 0, &["replaced after a crash loop"]);
+}
+
+#[test]
+fn an_automatic_rollback_does_not_wait_for_the_work_of_the_failed_release() {
+    let mut bed = Bed::new();
+    bed.write("camera.sh", "[ $1 = 2 ] && touch exposing || rm -f exposing; exec sleep 1000");
+    bed.write("web.sh", "[ $1 = 1 ] && exec sleep 1000; until [ -e exposing ]; do sleep 0.05; done; exit 1");
+    start(
+        &mut bed,
+        "id = 't'\nvars.release = '1'\n\
+         [[child]]\nid = 'camera'\ncommand = 'sh camera.sh ${release}'\nbusy = { file = 'exposing', max = '1h' }\n\
+         [[child]]\nid = 'web'\ncommand = 'sh web.sh ${release}'",
+    );
+
+    check(&bed, &["apply", "--var", "release=2", "--rollback", "--timeout", "30s"], 1, &["rolled back"]);
+    check(&bed, &["is-up"], 0, &[]);
+}
+
+#[test]
+fn an_interrupted_apply_says_that_it_goes_on() {
+    let mut bed = Bed::new();
+    bed.write("ready1", "");
+    start(
+        &mut bed,
+        "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sleep 100${n}'\nready.exec = 'test -e ready${n}'",
+    );
+
+    let mut client = in_background(&bed, &["apply", "--var", "n=2"]);
+    bed.wait("the new process", |bed| bed.state("t/a") == "starting");
+    kill(client.id().cast_signed(), libc::SIGINT);
+    client.wait().expect("the client exits");
+    assert!(bed.read("client").contains("the change is not cancelled"), "{}", bed.read("client"));
+}
+
+#[test]
+fn a_series_of_restarts_outlasts_its_terminal_and_names_what_an_interrupt_leaves_out() {
+    let mut bed = Bed::new();
+    let ready = bed.write("ready", "");
+    start(
+        &mut bed,
+        "id = 't'\n[[child]]\nid = 'w${n}'\neach.n = 2\ncommand = 'sleep 1000'\nready.exec = 'test -e ready'",
+    );
+
+    for signal in [libc::SIGHUP, libc::SIGINT] {
+        let last = bed.generation("t/w1");
+        fs::remove_file(&ready).expect("the file exists");
+        let mut client = in_background(&bed, &["restart", "t/w*"]);
+        bed.wait("the first restart", |bed| bed.state("t/w0") == "starting");
+
+        kill(client.id().cast_signed(), signal);
+        if signal == libc::SIGHUP {
+            bed.write("ready", "");
+        }
+        client.wait().expect("the client exits");
+        assert_eq!(bed.generation("t/w1") > last, signal == libc::SIGHUP);
+    }
+    assert!(bed.read("client").contains("none was requested for t/w1"), "{}", bed.read("client"));
+}
+
+#[test]
+fn an_edit_that_an_override_hides_is_reported() {
+    let mut bed = Bed::new();
+    let tree = "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sleep 100${n}'";
+    start(&mut bed, tree);
+    check(&bed, &["apply", "--var", "n=2"], 0, &[]);
+
+    bed.write("tree.toml", &tree.replace("n = 1", "n = 3"));
+    check(&bed, &["apply"], 0, &["the edit of the variable n has no effect", "--unset n"]);
+    assert!(!check(&bed, &["apply"], 0, &[]).contains("no effect"));
+}
+
+#[test]
+fn a_service_can_do_without_the_environment_file_of_the_defaults() {
+    let mut bed = Bed::new();
+    bed.write("secrets", "KEY=first");
+    start(
+        &mut bed,
+        "id = 't'\ndefaults.environment_file = 'secrets'\n\
+         [[child]]\nid = 'web'\ncommand = ['sh', '-c', 'echo $KEY >key; exec sleep 1000']\n\
+         [[child]]\nid = 'redis'\ncommand = 'sleep 1000'\nenvironment_file = []",
+    );
+    let redis = bed.generation("t/redis");
+
+    bed.write("secrets", "KEY=second");
+    check(&bed, &["apply"], 0, &[]);
+    assert_eq!((bed.read("key").trim(), bed.generation("t/redis")), ("second", redis));
+}
+
+#[test]
+fn logs_and_events_follow_across_daemons_and_a_search_finds_a_renamed_service() {
+    let mut bed = Bed::new();
+    bed.write("input", "one\n");
+    let tree = "id = 't'\n[[child]]\nid = 'old'\ncommand = 'tail -f input'\noutput.file = '${dir}/old.log'";
+    start(&mut bed, tree);
+    let mut logs = in_background(&bed, &["logs", "-f"]);
+    let events = File::create(bed.path().join("events")).expect("the file can be created");
+    let mut events = bed.command().args(["events", "-f"]).stdout(events).spawn().expect("the client starts");
+
+    let mut input = "one\n".to_owned();
+    bed.wait("the first lines", |bed| {
+        bed.read("client").contains("one") && bed.read("events").contains("t/old")
+    });
+    for word in ["two", "three"] {
+        if word == "two" {
+            check(&bed, &["upgrade"], 0, &[]);
+        } else {
+            kill_the_daemon(&bed);
+        }
+        input += &format!("{word}\n");
+        let append = File::options().append(true).open(bed.path().join("input"));
+        std::io::Write::write_all(&mut append.expect("it exists"), format!("{word}\n").as_bytes())
+            .expect("written");
+        bed.wait("the next line", |bed| bed.read("client").contains(word));
+    }
+    let printed = bed.read("client");
+    assert!(printed.lines().map(|line| line.rsplit(' ').next()).eq(input.lines().map(Some)), "{printed}");
+
+    bed.write("tree.toml", &tree.replace("old", "new").replace("tail -f input", "sleep 1000"));
+    check(&bed, &["apply"], 0, &[]);
+    bed.wait("the event", |bed| bed.read("events").contains("t/new"));
+    kill_the_daemon(&bed);
+    check(&bed, &["logs", "t", "--grep", "two"], 0, &["t/old", "two"]);
+
+    check(&bed, &["shutdown"], 0, &[]);
+    for follower in [&mut logs, &mut events] {
+        assert_eq!(follower.wait().expect("the client exits").code(), Some(75));
+    }
+    let printed = bed.read("events");
+    assert_eq!(
+        printed.lines().filter(|line| line.contains("t/old") && line.contains("started")).count(),
+        1,
+        "{printed}"
+    );
+}
+
+#[test]
+fn enable_keeps_the_search_path_and_a_removal_names_the_file_that_undoes_it() {
+    let mut bed = Bed::new();
+    let top = bed.path().display().to_string();
+    bed.settings(&format!(
+        "trees = '{top}/trees'\nstate_directory = '{top}/kept'\nruntime_directory = '{top}/run'"
+    ));
+    fs::create_dir(bed.path().join("bin")).expect("the directory can be created");
+    write_program(&bed.path().join("bin/serve"), &format!("#!/bin/sh\necho $1 >$2\n{SLEEP}"));
+
+    for id in ["shop", "wiki"] {
+        let command = format!("serve ${{env.GREETING}} {top}/{id}.ran");
+        bed.write(
+            &format!("{id}.toml"),
+            &format!("id = '{id}'\n[[child]]\nid = 'web'\ncommand = '{command}'"),
+        );
+        check(&bed, &["enable", &format!("{id}.toml")], 78, &["GREETING"]);
+
+        let mut enable = bed.command();
+        enable.env("PATH", format!("{top}/bin:/usr/bin:/bin")).env("GREETING", "hello");
+        let output = enable.args(["enable", &format!("{id}.toml")]).output().expect("the client starts");
+        assert!(
+            output.status.success()
+                && String::from_utf8_lossy(&output.stderr).contains("no unit was enabled"),
+            "{output:?}"
+        );
+    }
+
+    bed.run::<&str>(&[]);
+    check(&bed, &["is-up", "--wait", "1m"], 0, &[]);
+    assert_eq!(bed.read("wiki.ran"), "hello\n");
+
+    check(
+        &bed,
+        &["apply", "--remove", "wiki"],
+        0,
+        &["the next boot will start wiki again", "woodward disable wiki"],
+    );
+    check(&bed, &["disable", "wiki"], 0, &["wiki will not start at boot"]);
+    check(&bed, &["disable", "wiki"], 64, &["has no such tree"]);
+    assert_eq!(fs::read_dir(bed.path().join("trees")).expect("the directory exists").count(), 2);
+}
+
+#[test]
+fn a_removed_tree_was_last_seen_at_its_removal() {
+    let mut bed = Bed::new();
+    for id in ["shop", "wiki"] {
+        bed.write(
+            &format!("{id}.toml"),
+            &format!("id = '{id}'\n[[child]]\nid = 'web'\ncommand = 'sleep 1000'"),
+        );
+    }
+    bed.run(&["wiki.toml"]);
+    bed.wait_until_up();
+    check(&bed, &["shutdown"], 0, &[]);
+    bed.wait_for_exit();
+
+    // Its own history now ends an hour ago.
+    let history = bed.path().join("state/wiki/history");
+    for file in fs::read_dir(history).expect("the history exists").flatten().map(|entry| entry.path()) {
+        let Ok(text) = fs::read_to_string(&file) else { continue };
+        let earlier = |line: &str| {
+            let mut event: serde_json::Value = serde_json::from_str(line).ok()?;
+            event["at"] = (event["at"].as_u64()? - 3_600_000).into();
+            Some(format!("{event}\n"))
+        };
+        text.lines()
+            .map(earlier)
+            .collect::<Option<String>>()
+            .inspect(|text| fs::write(&file, text).expect("written"));
+    }
+
+    bed.run(&["shop.toml"]);
+    bed.wait_until_up();
+    check(&bed, &["status", "--state", "state"], 0, &["wiki: not running, last seen 1h"]);
+    check(&bed, &["apply", "wiki.toml"], 0, &[]);
+    check(&bed, &["apply", "--remove", "wiki"], 0, &[]);
+    let status = check(&bed, &["status", "--state", "state"], 0, &["wiki: not running"]);
+    assert!(!status.contains("last seen 1h"), "{status}");
+}
