@@ -132,6 +132,10 @@ struct Checks {
     /// The last reading of the memory mark, if it was above the mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     above_memory_mark: Option<String>,
+    /// Since when checks have not succeeded, once they are enough for a verdict. Only its own daemon knows
+    /// this.
+    #[serde(skip)]
+    unhealthy_since: Option<woodward_engine::Time>,
 }
 
 fn is_zero(count: &u32) -> bool {
@@ -155,7 +159,7 @@ impl From<HealthRecord> for Checks {
 
 impl From<Health> for HealthRecord {
     fn from(health: Health) -> HealthRecord {
-        Checks { health, failing: 0, not_run: 0, why_not_run: None, above_memory_mark: None }.into()
+        Checks { health, ..Checks::default() }.into()
     }
 }
 
@@ -176,7 +180,7 @@ pub struct Health {
     pub last_failure: Option<Failure>,
     /// The pressure figures, if the service is starved and in its grace period.
     pub starved: Option<String>,
-    /// The path of a dependency that is down. Checks are suspended until it is up.
+    /// The path of a dependency that is down. Failed checks cause no restart until it is up.
     pub waits_for: Option<String>,
 }
 
@@ -186,7 +190,7 @@ impl Health {
     pub fn words(&self, zone: i32) -> String {
         let mut text = format!("{} of {}", self.good, self.asked);
         if let Some(other) = &self.waits_for {
-            text.push_str(&format!("; health not checked while {other} is not up"));
+            text.push_str(&format!("; not restarted for failed checks while {other} is down"));
         }
         if let Some(figures) = &self.starved {
             text.push_str(&format!("; starved, one grace period: {figures}"));
@@ -241,6 +245,21 @@ impl HealthRecord {
 
     pub(crate) fn set_above_memory_mark(&self, reading: Option<String>) {
         self.lock().above_memory_mark = reading;
+    }
+
+    pub(crate) fn unhealthy_since(&self) -> Option<woodward_engine::Time> {
+        self.lock().unhealthy_since
+    }
+
+    pub(crate) fn set_unhealthy_since(&self, since: Option<woodward_engine::Time>) {
+        self.lock().unhealthy_since = since;
+    }
+
+    /// Forgets the checks that have not succeeded, because a dependency is to blame.
+    pub(crate) fn forget_misses(&self) {
+        let mut checks = self.lock();
+        checks.failing = 0;
+        checks.not_run = 0;
     }
 
     /// Counts a check that woodward could not run.

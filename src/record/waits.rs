@@ -127,3 +127,9 @@ pub(crate) struct Protection {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resume_error: Option<String>,
 }
+
+impl Protection {
+    pub(crate) fn has_error(&self) -> bool {
+        self.probe_error.is_some() || self.drain_error.is_some() || self.resume_error.is_some()
+    }
+}

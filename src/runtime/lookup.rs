@@ -61,6 +61,11 @@ impl Handle {
         use super::view::State;
         use crate::record::state::Wanted;
 
+        // No event says that a service has become busy.
+        if self.plans.load().iter().any(|plan| plan.workers.iter().any(|worker| worker.busy.is_some())) {
+            return true;
+        }
+
         self.view.load().notable_rows().any(|child| {
             child.health.is_some()
                 || child.wanted != Wanted::Down && !matches!(child.state, State::Up | State::Done)

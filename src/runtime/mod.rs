@@ -299,6 +299,7 @@ impl Handle {
     ) -> Option<(
         Vec<crate::record::condition::Fault>,
         std::collections::HashMap<String, crate::record::condition::Condition>,
+        Vec<String>,
     )> {
         use crate::record::condition::{Condition, Conditions};
         let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
@@ -309,7 +310,11 @@ impl Handle {
             let condition = conditions.at(path).map_or(Condition::Healthy, |verdict| verdict.condition);
             (path.to_owned(), condition)
         };
-        Some((faults, view.all_paths().filter(|path| wanted(path)).map(with_condition).collect()))
+        let paths: Vec<&str> = view.all_paths().filter(|path| wanted(path)).collect();
+        let held = paths.iter().filter(|path| conditions.at(path).is_some_and(|it| it.is_held(path)));
+        let held = held.map(|path| path.to_string()).collect();
+
+        Some((faults, paths.into_iter().map(with_condition).collect(), held))
     }
 
     /// Returns by how many milliseconds the wall clock has been changed since the view was published, if it

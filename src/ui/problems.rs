@@ -91,8 +91,9 @@ fn describe_silence(silence: &Silence, place: &str, now: u64) -> String {
     let subject = if silence.path.is_empty() { "everything" } else { &silence.path };
     let left = remaining(silence.until.saturating_sub(now));
     let comment = silence.text.as_ref().map(|text| format!(": \"{text}\"")).unwrap_or_default();
+    let end = if silence.acknowledgement { " or until it recovers" } else { "" };
 
-    format!("{subject}{place} is silenced by {} for another {left}{comment}", silence.by)
+    format!("{subject}{place} is silenced by {} for another {left}{end}{comment}", silence.by)
 }
 
 impl Layout {
@@ -112,8 +113,13 @@ mod tests {
     #[test]
     fn a_problem_shows_its_cause_age_consequences_next_step_and_silence() {
         let text = Some("new disk".to_owned());
-        let silence =
-            Silence { path: "t/db".to_owned(), by: "ana".to_owned(), text, since: 0, until: 75_000 };
+        let silence = Silence {
+            path: "t/db".to_owned(),
+            by: "ana".to_owned(),
+            text,
+            until: 75_000,
+            ..Silence::default()
+        };
         let problem = OpenProblem {
             affected: (1..=7).map(|n| format!("t/w{n}")).collect(),
             silence: Some(silence.clone()),

@@ -105,13 +105,13 @@ fn health_checks_are_suspended_until_a_dependency_is_back() {
     assert!(bed.client(&["stop", "t/a"]).status.success());
     bed.wait("the checks of b to be suspended", |bed| bed.row("t/b")["health"]["waits_for"] == "t/a");
     assert_eq!(bed.row("t/b")["condition"], "degraded");
-    assert_eq!(bed.row("t/b")["condition_reason"], "Its health checks are suspended because t/a is stopped.");
+    assert_eq!(bed.row("t/b")["condition_reason"], "Its health checks fail because t/a is stopped.");
     assert!(bed.client(&["is-up", "t/b"]).status.success());
-    let asked = bed.row("t/b")["health"]["asked"].clone();
+    let good = bed.row("t/b")["health"]["good"].clone();
     let suspended = facts(&bed, "t/b", "suspended");
-    assert_eq!(suspended[0]["text"], "health checks are suspended while t/a is not up");
+    assert_eq!(suspended[0]["text"], "failed health checks do not restart it while t/a is down");
     assert!(bed.client(&["start", "t/a"]).status.success());
-    bed.wait("b to be checked again", |bed| bed.row("t/b")["health"]["asked"].as_u64() > asked.as_u64());
+    bed.wait("b to be checked again", |bed| bed.row("t/b")["health"]["good"].as_u64() > good.as_u64());
     let count = |kind| facts(&bed, "t/b", kind).len();
     assert_eq!((count("suspended"), count("resumed"), count("sick")), (1, 1, 0));
     assert_eq!(bed.row("t/b")["condition"], "healthy");

@@ -18,6 +18,7 @@ pub mod devices;
 mod drain;
 mod embedding_guide;
 mod evidence;
+mod excuses;
 mod exec;
 mod external;
 mod health;

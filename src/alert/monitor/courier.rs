@@ -143,8 +143,9 @@ impl Courier {
         if !attempt.reached.is_empty() {
             progress.partial.push((news_of(&attempt.items), attempt.reached));
         }
+        let why = error.to_string();
         let pause = if let DeliveryError::Busy(_, pause) = error { pause } else { Duration::ZERO };
-        ledger.refuse(now, pause.min(MAX_PAUSE).as_millis() as u64);
+        ledger.refuse(now, pause.min(MAX_PAUSE).as_millis() as u64, why);
 
         false
     }

@@ -55,6 +55,10 @@ pub(super) struct EventReader {
     unwritable: BTreeMap<(ProblemKind, String), String>,
     /// The jobs whose last run has failed, each with the description.
     failed_runs: BTreeMap<String, String>,
+    /// The jobs that have missed or skipped a run, and since when no run has made up for that.
+    behind: BTreeMap<String, u64>,
+    /// Those of the jobs that have succeeded since they last lost a run. A skip is shown for longer than that.
+    has_caught_up: BTreeSet<String>,
     /// The failed runs whose rows are gone with their tree before they could become problems.
     lost_runs: Vec<Finding>,
     /// The applied revision of each tree, unless it has become live.
@@ -147,6 +151,9 @@ impl EventReader {
 
     fn read_job(&mut self, kind: EventKind, event: &FactLine, now: u64, tracker: &mut Tracker) {
         let path = &event.path;
+        if matches!(kind, EventKind::JobMissed | EventKind::JobSkipped) && self.has_caught_up.remove(path) {
+            self.behind.remove(path);
+        }
 
         match kind {
             EventKind::JobMissed if matches!(event.event(), Event::JobMissed { planned: false, .. }) => {
@@ -158,7 +165,11 @@ impl EventReader {
             EventKind::JobFailed if !tracker.is_open(path) => {
                 self.failed_runs.insert(path.clone(), event.text.clone());
             }
-            EventKind::Done | EventKind::ProblemOpened => drop(self.failed_runs.remove(path)),
+            EventKind::Done => {
+                self.failed_runs.remove(path);
+                self.has_caught_up.extend(self.behind.remove(path).map(|_| path.clone()));
+            }
+            EventKind::ProblemOpened => drop(self.failed_runs.remove(path)),
             EventKind::TreeEnded => {
                 let lost = self.failed_runs.iter().filter(|(job, _)| is_within(job, path));
                 self.lost_runs.extend(lost.map(|(job, text)| lost_run(job, text)));
@@ -285,6 +296,21 @@ impl EventReader {
         }
 
         finding
+    }
+
+    /// Makes a missed or skipped run critical if no run has succeeded for as long as an outage may last.
+    pub(super) fn escalate_jobs(&mut self, survey: &mut Survey, now: u64) {
+        let earlier = std::mem::take(&mut self.behind);
+        let is_behind =
+            |it: &&mut Finding| matches!(it.kind, ProblemKind::JobMissed | ProblemKind::JobSkipped);
+
+        for finding in survey.faults.iter_mut().filter(is_behind) {
+            let since = earlier.get(&finding.path).copied().unwrap_or(now);
+            self.behind.insert(finding.path.clone(), since);
+            finding.fault.is_failure |=
+                now >= since + CRITICAL_AFTER && !self.has_caught_up.contains(&finding.path);
+        }
+        self.has_caught_up.retain(|path| self.behind.contains_key(path));
     }
 
     /// Adds what the events have shown to a survey.

@@ -99,6 +99,8 @@ pub(crate) struct Survey {
     pub groups: BTreeSet<String>,
     /// The failover groups that have given up on this node.
     pub given_up: Vec<String>,
+    /// The running services that do no work under a hold.
+    pub held: Vec<String>,
     /// Whether nothing is known about the cluster, because this node has not looked yet or is leaving.
     pub is_cluster_unknown: bool,
 }
@@ -108,6 +110,10 @@ impl Survey {
     pub(super) fn condition_after(&self, fault: &Finding) -> Option<Condition> {
         if fault.cluster.is_some() && self.is_cluster_unknown {
             return Some(Condition::Unknown);
+        }
+
+        if self.held.contains(&fault.key()) {
+            return Some(Condition::Stopped);
         }
 
         // The rows of a failover group disappear when it leaves this node.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::silences::Silences;
 use super::tracker::{Label, Phase, Problem, Tracker};
+use crate::record::condition::ProblemKind;
 use crate::record::problems::Severity;
 use crate::util::sort::StableSort;
 
@@ -96,6 +97,11 @@ pub(super) struct Ledger {
     ended: Vec<Ended>,
     /// The number of events that were given up and that no message has mentioned yet.
     pub lost: u64,
+    /// Since when every attempt has failed, and why the last one did.
+    pub failing: Option<(u64, String)>,
+    /// Whether the daemon is exiting.
+    #[serde(skip)]
+    pub is_last: bool,
     /// Whether the receiver groups alerts itself and lets them expire, as Alertmanager does.
     #[serde(skip)]
     pub renews: bool,
@@ -148,7 +154,9 @@ impl Ledger {
         let before = self.announced.get(key).cloned().flatten();
         // A receiver that lets alerts expire needs this node's alert, in case the other node is gone.
         let is_delegated = problem.is_delegated() || problem.was_announced_elsewhere && !self.renews;
-        let is_silenced = problem.is_open() && silences.covering(&problem.fault).is_some();
+        // No daemon will be left to announce the end of a tree when its silence is over.
+        let is_last_chance = self.is_last && problem.fault.kind == ProblemKind::TreeEnded && before.is_none();
+        let is_silenced = problem.is_open() && !is_last_chance && silences.covering(&problem.fault).is_some();
 
         let after = if problem.is_open() && !is_silenced && (!is_delegated || self.has_announced(key)) {
             Some(wanted(problem, before.as_ref())?)
@@ -273,6 +281,7 @@ impl Ledger {
     /// Notes that the channel has accepted a message.
     pub(super) fn accept(&mut self, now: u64, items: Vec<Item>) {
         self.failed = None;
+        self.failing = None;
         if items.iter().any(|item| !item.problem.is_event) {
             self.last_sent = Some(now);
             self.renewed = Some(now);
@@ -292,7 +301,8 @@ impl Ledger {
     }
 
     /// Notes a failed attempt. `pause` is the time for which the receiver wants no messages.
-    pub(super) fn refuse(&mut self, now: u64, pause: u64) {
+    pub(super) fn refuse(&mut self, now: u64, pause: u64, why: String) {
+        self.failing = Some((self.failing.as_ref().map_or(now, |(since, _)| *since), why));
         self.failed = Some((now, self.failed.map_or(1, |(_, attempts)| attempts.saturating_add(1))));
         self.paused_until = now + pause;
     }

@@ -49,6 +49,7 @@ fn headline(item: &Item) -> (String, String) {
         _ if problem.has_group_given_up => {
             ("has left this node, because its group gave up", EventKind::StoppedByHand)
         }
+        _ if problem.is_held => ("was put on hold", EventKind::Held),
         (Some(Condition::Stopped), _) => ("was stopped", EventKind::StoppedByHand),
         (Some(_), Some(details)) => return (details.recovery.clone(), details.recovery_kind.clone()),
         _ if fault.path.is_empty() => {

@@ -1,9 +1,14 @@
-//! The silences of one daemon, as a pure function of the operators' requests and the time.
+//! The silences of one daemon, as a pure function of the operators' requests, the problems and the time.
+//!
+//! A silence is an excuse, so it has a scope and an end (see `record/analysis/condition/excuses.rs`). Its
+//! scope is its path, and whatever the problems there kept down when it was set. If it names an open problem,
+//! it is an acknowledgement, and ends with that problem.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::tracker::{Phase, Tracker};
 use crate::plan::ChildPath;
 use crate::record::condition::Fault;
 use crate::record::format::is_within;
@@ -16,6 +21,9 @@ struct Timed {
     silence: Silence,
     /// The end in the tracker's time.
     deadline: u64,
+    /// The problems that were open when it was set, by their keys, each with the paths that it kept down.
+    #[serde(default)]
+    known: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// The silences by path.
@@ -23,10 +31,32 @@ struct Timed {
 pub(super) struct Silences(BTreeMap<String, Timed>);
 
 impl Silences {
-    /// Adds a silence, in place of an earlier one for the same path.
-    pub(super) fn add(&mut self, now: u64, silence: Silence) {
+    /// Adds a silence, in place of an earlier one for the same path, and returns it.
+    pub(super) fn add(&mut self, now: u64, mut silence: Silence, tracker: &Tracker) -> Silence {
+        let open = tracker.problems.values().filter(|problem| problem.phase == Phase::Active);
+        let mut known = BTreeMap::new();
+
+        for fault in open.chain(&tracker.unconfirmed).map(|problem| &problem.fault) {
+            let paths = [&fault.path, &fault.culprit];
+            if paths.iter().any(|path| is_within(path, &silence.path)) {
+                silence.acknowledgement |= !silence.path.is_empty() && paths.contains(&&silence.path);
+                known.insert(fault.key(), fault.affected.iter().cloned().collect());
+            }
+        }
+
         let deadline = now + silence.until.saturating_sub(silence.since);
-        self.0.insert(silence.path.clone(), Timed { silence, deadline });
+        self.0.insert(silence.path.clone(), Timed { silence: silence.clone(), deadline, known });
+        silence
+    }
+
+    /// Forgets the problems that are over. Removes and returns the acknowledgements that have none left.
+    pub(super) fn follow(&mut self, tracker: &Tracker) -> Vec<Silence> {
+        let is_listed = |key: &str| {
+            tracker.is_open(key) || tracker.unconfirmed.iter().any(|problem| problem.fault.key() == key)
+        };
+        self.0.values_mut().for_each(|timed| timed.known.retain(|key, _| is_listed(key)));
+
+        self.remove(|timed| timed.silence.acknowledgement && timed.known.is_empty())
     }
 
     /// Removes and returns the silences at and below `path`.
@@ -55,15 +85,21 @@ impl Silences {
         self.0.values().map(|timed| timed.deadline).min()
     }
 
-    /// Returns the longest silence that covers the path of a fault or its root cause.
+    /// Returns the longest silence at the path of a fault or of its root cause, unless the fault has spread
+    /// to a service that no silence covers.
     pub(super) fn covering(&self, fault: &Fault) -> Option<&Silence> {
-        let starts = [fault.path.as_str(), fault.culprit.as_str(), ""];
-        let paths = starts.into_iter().flat_map(|path| ChildPath::new(path).with_ancestors());
+        let own = || self.above(&fault.path).chain(self.above(&fault.culprit));
+        let is_known = |path| own().any(|timed| timed.known.values().any(|paths| paths.contains(path)));
 
-        paths
-            .filter_map(|path| self.0.get(path))
-            .max_by_key(|timed| timed.deadline)
-            .map(|timed| &timed.silence)
+        let longest = own().max_by_key(|timed| timed.deadline)?;
+        let is_contained =
+            fault.affected.iter().all(|path| self.above(path).next().is_some() || is_known(path));
+        is_contained.then_some(&longest.silence)
+    }
+
+    /// Yields the silences at and above `path`.
+    fn above<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a Timed> {
+        ChildPath::new(path).with_ancestors().chain([""]).filter_map(|path| self.0.get(path))
     }
 
     pub(super) fn all(&self) -> Vec<Silence> {

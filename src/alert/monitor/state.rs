@@ -1,14 +1,16 @@
 //! Everything that the monitor stores, and the list of problems that follows from it. There is no I/O here.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::finding::{Finding, Survey};
+use super::finding::{Advice, Finding, Survey};
 use super::ledger::Ledger;
 use super::silences::Silences;
 use super::tracker::{Phase, Problem, Tracker};
+use crate::record::condition::{Fault, ProblemKind};
 use crate::record::problems::{OpenProblem, ProblemList};
 use crate::util::sort::StableSort;
 
@@ -18,6 +20,8 @@ const MAX_WAITING_EVENTS: usize = 64;
 const EVENT_EXPIRES_AFTER: u64 = 86_400_000;
 /// How long a single event of a service stays on the list, so that monitoring that polls sees it too.
 const EVENT_IS_LISTED_FOR: u64 = 600_000;
+/// How long the deliveries through a channel must fail before the other channels are told.
+const CHANNEL_FAILS_FOR: u64 = 60_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct State {
@@ -34,7 +38,12 @@ pub(super) struct State {
 impl State {
     /// Updates the problems. Returns the name of a channel for each event that it will never get.
     pub(super) fn observe(&mut self, now: u64, survey: &Survey, is_last: bool) -> Vec<String> {
-        self.tracker.observe(now, survey, is_last);
+        self.ledgers.values_mut().for_each(|ledger| ledger.is_last = is_last);
+        let mut survey = Cow::Borrowed(survey);
+        if let Some(fault) = self.failing_channels(now) {
+            survey.to_mut().faults.push(fault);
+        }
+        self.tracker.observe(now, &survey, is_last);
 
         let mut losers = Vec::new();
         for (key, _) in self.tracker.events().filter(|(_, event)| now >= event.opened + EVENT_EXPIRES_AFTER) {
@@ -45,6 +54,37 @@ impl State {
 
         self.tracker.forget(now, |key| self.ledgers.values().any(|ledger| ledger.has_announced(key)));
         losers
+    }
+
+    /// Returns the fault of the channels that keep failing, if there is another channel to announce it. The
+    /// failing channels are owed that news too, so their retries show when they work again.
+    fn failing_channels(&mut self, now: u64) -> Option<Finding> {
+        let mut names = Vec::new();
+        let mut causes = Vec::new();
+
+        for (name, ledger) in self.ledgers.iter_mut().filter(|(_, ledger)| ledger.failing.is_some()) {
+            // Without a retry, nothing would ever show that the channel works.
+            if ledger.is_idle() {
+                ledger.failing = None;
+            }
+            if let Some((_, why)) =
+                ledger.failing.as_ref().filter(|(since, _)| now >= since + CHANNEL_FAILS_FOR)
+            {
+                names.push(name.clone());
+                causes.push(format!("Deliveries through {name} fail: {why}."));
+            }
+        }
+        if names.is_empty() || self.ledgers.len() < 2 {
+            return None;
+        }
+
+        let command = "woodward test-alert".to_owned();
+        let text = format!("Fix the channel, and check it with: {command}");
+        Some(Finding {
+            headline: Some(format!("Alerts cannot be delivered through {}", names.join(" and "))),
+            advice: Some(Advice { command, text }),
+            ..Fault::new("", ProblemKind::ChannelFailing, false, causes.join(" ")).into()
+        })
     }
 
     /// Owes each channel one message about an event that has no end, such as a failover. Returns the names of

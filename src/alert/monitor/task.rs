@@ -231,10 +231,10 @@ impl Task {
         let found = runtime.faults_and_conditions(|path| tracker.follows(path) || self.events.knows(path));
         // A node that has only ever been a standby has no rows, and never publishes a view.
         let is_standby = !self.cluster.groups.is_empty() && self.started.0.elapsed() >= TICK;
-        let (faults, conditions) = found.or_else(|| is_standby.then(Default::default))?;
+        let (faults, conditions, held) = found.or_else(|| is_standby.then(Default::default))?;
 
         let faults = faults.into_iter().map(Finding::from).collect();
-        let mut survey = Survey { faults, conditions, ..self.cluster.clone() };
+        let mut survey = Survey { faults, conditions, held, ..self.cluster.clone() };
         self.events.check_rollbacks(|tree| runtime.revisions().can_roll_back(tree));
         self.events.complete(&mut survey, is_last);
         self.events.retain(|path| survey.conditions.contains_key(path) || tracker.follows(path));
@@ -276,12 +276,19 @@ impl Task {
             self.announce(event);
         }
 
-        let Some(survey) = self.gather(is_last) else { return false };
+        let Some(mut survey) = self.gather(is_last) else { return false };
+        self.events.escalate_jobs(&mut survey, now);
         let losers = self.state.observe(now, &survey, is_last);
         self.courier.count_lost(&losers);
 
+        let settled = self.state.silences.follow(&self.state.tracker);
+        for silence in &settled {
+            let text = "the silence has ended with the problem that it acknowledged".to_owned();
+            self.record(note(Event::Plain(EventKind::SilenceEnded), &silence.path, text));
+        }
+
         let is_stale = !self.recorded.is_empty() && now >= self.state.now + SAVE_EVERY;
-        if self.record_changes() || is_stale || !expired.is_empty() {
+        if self.record_changes() || is_stale || !expired.is_empty() || !settled.is_empty() {
             self.save();
         }
 
@@ -363,9 +370,9 @@ impl Task {
             let text = format!("alerts silenced for {} by {who}", span(lasts));
             self.record(note(Event::Silenced { until: Some(until) }, &path, text).wanted_by(who));
 
-            let silence = Silence { path, by: who.by.clone(), text: who.text.clone(), since, until };
-            self.state.silences.add(now, silence.clone());
-            vec![silence]
+            let (by, text) = (who.by.clone(), who.text.clone());
+            let silence = Silence { path, by, text, since, until, acknowledgement: false };
+            vec![self.state.silences.add(now, silence, &self.state.tracker)]
         } else {
             let ended = self.state.silences.end(&path);
             for silence in &ended {

@@ -40,6 +40,8 @@ struct Night {
     stopped: Vec<&'static str>,
     given_up: Vec<String>,
     is_down: bool,
+    /// Whether the daemon is exiting.
+    is_last: bool,
     /// The channel rejects the messages of this kind.
     rejected: &'static str,
     sent: Vec<Notification>,
@@ -64,7 +66,9 @@ impl Night {
             self.reader.complete(&mut survey, false);
         }
         self.state.silences.expire(self.now, self.now);
-        self.state.observe(self.now, &survey, false);
+        self.reader.escalate_jobs(&mut survey, self.now);
+        self.state.observe(self.now, &survey, self.is_last);
+        self.state.silences.follow(&self.state.tracker);
 
         let ledger = self.state.ledgers.entry(CHANNEL.to_owned()).or_default();
         let items = ledger.begin(self.now, &self.state.tracker, &self.state.silences, false)?;
@@ -72,7 +76,7 @@ impl Night {
         let context = Context { node: "h", cluster: "h", wall: &|at| at, lines: &lines, runbook: &|_| None };
         let message = write(&items, self.now, &context);
         if self.is_down || message.kind == self.rejected {
-            ledger.refuse(self.now, 0);
+            ledger.refuse(self.now, 0, "it is down".to_owned());
             return None;
         }
 
@@ -105,7 +109,7 @@ impl Night {
     fn silence(&mut self, path: &str, time: u64) {
         let silence =
             Silence { path: path.to_owned(), since: self.now, until: self.now + time, ..Silence::default() };
-        self.state.silences.add(self.now, silence);
+        self.state.silences.add(self.now, silence, &self.state.tracker);
     }
 
     fn fail_over(&mut self, group: &str) {
@@ -145,16 +149,16 @@ impl Night {
 }
 
 /// A linear congruential generator, so that a seed gives the same night everywhere.
-struct Random(u64);
+pub(super) struct Random(pub u64);
 
 impl Random {
-    fn within(&mut self, range: Range<u64>) -> u64 {
+    pub(super) fn within(&mut self, range: Range<u64>) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         range.start + (self.0 >> 33) % (range.end - range.start)
     }
 
     /// Returns a duration that is as likely to be seconds as minutes or hours.
-    fn duration(&mut self) -> u64 {
+    pub(super) fn duration(&mut self) -> u64 {
         let longest = [5 * SECOND, MINUTE, 15 * MINUTE, 2 * HOUR][self.within(0..4) as usize];
         self.within(SECOND..longest)
     }
@@ -409,6 +413,81 @@ fn an_acknowledged_problem_is_announced_again_only_when_it_or_its_silence_ends()
 }
 
 #[test]
+fn an_acknowledgement_ends_with_its_problem_and_covers_only_what_was_down() {
+    let keeps_down = |paths: &[&str]| {
+        [Fault { affected: paths.iter().map(|it| it.to_string()).collect(), ..parked("t/a") }]
+    };
+    let mut night = Night::default();
+    night.ledger().repeat_every = Some(10 * MINUTE);
+
+    night.pass(MINUTE, &keeps_down(&["t/b"]));
+    night.silence("t/a", 8 * HOUR);
+    night.restart_daemon();
+    night.pass(HOUR, &keeps_down(&["t/b"]));
+    assert_eq!(night.subjects(), ["t/a is parked"]);
+
+    night.pass(MINUTE, &keeps_down(&["t/b", "t/c"]));
+    night.pass(MINUTE, &[]);
+    night.pass(MINUTE, &keeps_down(&[]));
+    assert_eq!(night.subjects()[1..], ["Still open: t/a is parked", "t/a is up again", "t/a is parked"]);
+}
+
+#[test]
+fn a_silence_hides_neither_a_failure_that_spreads_nor_the_exit_of_the_daemon() {
+    let gave_up = Fault { kind: ProblemKind::TreeEnded, culprit: "t/a".to_owned(), ..parked("t") };
+
+    for (silenced, is_last, count) in [("t/a", false, 1), ("t", false, 0), ("t", true, 1), ("", true, 1)] {
+        let mut night = Night { is_last, ..Night::default() };
+        night.ledger();
+        night.silence(silenced, HOUR);
+        night.pass(MINUTE, &[Fault { affected: vec!["t/b".to_owned()], ..gave_up.clone() }]);
+        assert_eq!(night.subjects(), ["t gave up"].repeat(count), "{silenced} {is_last}");
+    }
+}
+
+#[test]
+fn a_channel_that_keeps_failing_is_announced_through_the_others() {
+    let mut night = Night::default();
+    let webhook = |night: &mut Night, works: bool| {
+        let State { ledgers, tracker, silences, .. } = &mut night.state;
+        let ledger = ledgers.entry("webhook".to_owned()).or_default();
+        match ledger.begin(night.now, tracker, silences, false) {
+            Some(items) if works => ledger.accept(night.now, items),
+            Some(_) => ledger.refuse(night.now, 0, "410 Gone".to_owned()),
+            None => {}
+        }
+    };
+
+    for second in 0..2 * 3600 {
+        night.tick(&[parked("t/a")][..usize::from(second < 10)]);
+        webhook(&mut night, second > 3600);
+        if second == 1800 {
+            night.restart_daemon();
+        }
+    }
+
+    let failing = "Alerts cannot be delivered through webhook";
+    assert_eq!(night.subjects()[2..], [failing, &format!("Resolved: {failing}")]);
+    assert!(night.sent[2].text().contains("410 Gone"));
+}
+
+#[test]
+fn a_skipped_run_becomes_critical_unless_a_run_succeeds() {
+    for (succeeds, expected) in [(true, &["warning"][..]), (false, &["warning", "critical"])] {
+        let mut night = Night::default();
+        let skipped = [degraded("t/job", ProblemKind::JobSkipped)];
+
+        for _ in 0..3 {
+            night.event("t/job", "job_skipped", json!({}));
+            night.pass(4 * MINUTE, &skipped);
+            night.event("t/job", if succeeds { "done" } else { "started" }, json!({}));
+            night.pass(HOUR, &skipped);
+        }
+        assert_eq!(night.severities(), expected);
+    }
+}
+
+#[test]
 fn setting_the_clock_does_not_extend_a_silence() {
     for (now, wall) in [(HOUR, 0), (0, HOUR)] {
         let mut night = Night::default();
@@ -542,7 +621,7 @@ fn a_rejected_message_does_not_hold_up_the_others() {
 #[test]
 fn no_message_is_sent_during_the_pause_that_a_receiver_asks_for() {
     let mut night = Night::default();
-    night.ledger().refuse(0, 10 * MINUTE);
+    night.ledger().refuse(0, 10 * MINUTE, String::new());
     night.pass(9 * MINUTE, &[parked("t/a")]);
     assert!(night.sent.is_empty());
 

@@ -104,6 +104,9 @@ pub(super) struct Problem {
     /// Whether the fault is gone only because the service's failover group gave up on this node.
     #[serde(default)]
     pub has_group_given_up: bool,
+    /// Whether the fault is gone only because the service is held.
+    #[serde(default)]
+    pub is_held: bool,
     /// Whether this is a warning that another node has had the time to announce. A critical problem is taken
     /// over instead, because it needs reminders.
     #[serde(default)]
@@ -128,6 +131,7 @@ impl Problem {
             is_event: false,
             condition: None,
             has_group_given_up: false,
+            is_held: false,
             was_announced_elsewhere: false,
         }
     }
@@ -147,6 +151,7 @@ impl Problem {
                 format!("Recovering from: {}", self.fault.summary())
             }
             Phase::Recovering => match self.condition {
+                _ if self.is_held => format!("{} is held", self.fault.path),
                 Some(Condition::Starting) => format!("{} is not up yet", self.fault.path),
                 Some(Condition::Stopped) => format!("{} is stopped", self.fault.path),
                 _ => format!("{} is recovering", self.fault.path),
@@ -440,6 +445,7 @@ impl Tracker {
                 let is_covered = affected.contains(key)
                     || problem.label.kind == ProblemKind::CrashLoop && explained.contains(key);
                 problem.has_group_given_up = survey.given_up.iter().any(|group| is_within(key, group));
+                problem.is_held = survey.held.contains(key);
                 problem.miss(now, survey.condition_after(&problem.fault), is_covered);
             }
         }

@@ -14,9 +14,10 @@ use crate::util::values::quantities;
 
 /// Suppress alerts for a while, or acknowledge a problem
 ///
-/// A silence covers the problems at or below PATH, and those whose root cause is
-/// there. They stay in `status`, and supervision does not change. A problem that
-/// is still open when the silence ends is announced.
+/// A silence covers the problems at or below PATH, unless they spread to other
+/// services. They stay in `status`, and supervision does not change. A problem
+/// that is still open when the silence ends is announced. If PATH has an open
+/// problem, the silence acknowledges it, and also ends when it is resolved.
 #[derive(clap::Args)]
 pub struct Args {
     /// A service, supervisor or tree
@@ -103,8 +104,13 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
     for silence in &silences {
         let zone = clock::zone(silence.until);
         let until = format!("{} {}", format::day(silence.until, zone), format::clock(silence.until, zone));
-        let state =
-            if args.end { "the silence has ended".to_owned() } else { format!("silenced until {until}") };
+        let state = if args.end {
+            "the silence has ended".to_owned()
+        } else if silence.acknowledgement {
+            format!("silenced until {until}, or until its problem is resolved")
+        } else {
+            format!("silenced until {until}")
+        };
         report::print(&format!("{}: {state}\n", name(&silence.path)));
     }
 

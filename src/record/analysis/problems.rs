@@ -149,11 +149,13 @@ pub(crate) fn summary(fault: &Fault) -> String {
         ProblemKind::Parked => "is parked",
         ProblemKind::TreeEnded => "gave up",
         ProblemKind::JobMissed => "has missed a run",
+        ProblemKind::JobSkipped if fault.is_failure => "has a run that does not finish",
         ProblemKind::OutOfMemory => "ran out of memory",
         ProblemKind::LeftDrained => "was left drained",
         ProblemKind::BusyDrainFailed => "cannot be drained",
         ProblemKind::BusyProbeFailed => "has a busy probe that gives no answer",
         ProblemKind::BusyExpired => "was interrupted while busy",
+        ProblemKind::BusyOverdue => "makes no progress",
         ProblemKind::Unsupervised => "is not supervised",
         ProblemKind::Down => "is down",
         ProblemKind::CrashLoop => "keeps crashing",
@@ -176,4 +178,7 @@ pub(crate) struct Silence {
     /// The start and the end, in milliseconds since 1970.
     pub since: u64,
     pub until: u64,
+    /// Whether it acknowledges a problem, so that it also ends when that problem is resolved.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub acknowledgement: bool,
 }

@@ -225,7 +225,7 @@ kinds! {
         "An operator ran `woodward hold`. If the service exits, it is not restarted until the hold expires or you run: woodward release @WOODWARD_PATH@.";
     HealthFailing "health_failing" Warning
         "A service is unhealthy and keeps running"
-        "Its `health` table has `action = \"report\"`, so woodward does not restart it. It is degraded until the check succeeds. To restart it, run: woodward restart @WOODWARD_PATH@.";
+        "Its `health` table has `action = \"report\"`, a dependency is down or failing, or the check cannot be run, so woodward does not restart it. It is degraded until the check succeeds. To restart it, run: woodward restart @WOODWARD_PATH@.";
     HealthRestored "health_restored" Notice
         "A service that was reported as unhealthy is healthy again"
         "Its health check succeeds, or its memory use is below the mark, without a restart.";
@@ -392,8 +392,8 @@ kinds! {
         "A service waits for a connection"
         "The socket-activated service exited normally. Its sockets stay open, and the next connection starts it again.";
     Resumed "resumed" Info
-        "Health checks have resumed"
-        "The services that this service depends on are up again.";
+        "Failed health checks restart a service again"
+        "The services that this service depends on are up again, or its check has succeeded without them.";
     SettingsRefused "settings_refused" Error
         "A setting cannot be used"
         "Services keep running, but either alerts may not be delivered or the daemon is still using its previous settings. Run `woodward settings` to find the mistake, fix it, and run `woodward upgrade` to load the new settings.";
@@ -458,8 +458,8 @@ kinds! {
         "A killed process has not exited"
         "The process is stuck in the kernel, usually on an unresponsive disk or file server. The service is not restarted until the process has exited.";
     Suspended "suspended" Info
-        "Health checks are suspended"
-        "One of this service's dependencies is down, so a failed check would not show whether this service is healthy.";
+        "Failed health checks do not restart a service"
+        "One of this service's dependencies is down, and may be why its check fails. The checks keep running.";
     TermOver "term_over" Error
         "This node has lost its permission (lease) to run failover groups"
         "All failover groups on this node were killed, so that other nodes can take them over safely. The message gives the reason. The node rejoins automatically as soon as etcd responds.";

@@ -240,7 +240,8 @@ impl FactLine {
             Event::StartFailed { why: Some(StartFailure::Child), .. } => Meaning::ChildNotStarted,
             Event::StartFailed { out_of_memory: true, .. } => Meaning::Failure(Failure::OutOfMemory),
             Event::StartFailed { .. } => Meaning::Failure(Failure::Start),
-            Event::JobSkipped { .. } => Meaning::Impaired,
+            Event::JobSkipped { .. } | Event::HealthFailing { .. } => Meaning::Impaired,
+            Event::HealthRestored { .. } => Meaning::Restored,
 
             Event::Asked { signal, .. } => Meaning::StopRequest { has_signal: signal.is_some() },
             Event::Restart { restart } if restart.reason == RestartReason::Requested => {
@@ -394,8 +395,6 @@ fn meaning_of_kind(kind: EventKind) -> Meaning<'static> {
         EventKind::Ready => Meaning::Ready,
         EventKind::Done | EventKind::Declined => Meaning::Completed,
         EventKind::Rests => Meaning::Resting,
-        EventKind::HealthFailing => Meaning::Impaired,
-        EventKind::HealthRestored => Meaning::Restored,
         EventKind::AutoShutdown => Meaning::AutoShutdown,
         EventKind::Killed
         | EventKind::Stuck

@@ -36,6 +36,9 @@ events! {
     StartFailed { why: Option<StartFailure>, exit: Option<Exit>, error: Option<&'a str>, out_of_memory: bool, program: Option<ProgramError> }
     Ended { end: End<'a> }
     Sick { error: Option<&'a str> }
+    /// `check` is set if the event is about the health check, and not about the memory mark.
+    HealthFailing { check: bool }
+    HealthRestored { check: bool }
     Restart { restart: Restart }
     DraggedAlong { with: &'a str }
     DependencyDown { dependency: &'a str }

@@ -51,6 +51,8 @@ pub(crate) struct ChildState {
     pub is_busy: bool,
     /// Set while the service is drained, or its `busy` probe gives no answer.
     pub protection: Option<Box<Protection>>,
+    /// The time from which it will have been busy or drained for too long. Only its own daemon knows this.
+    pub overdue_from: Option<Time>,
     /// Whether its restart type is `temporary`. Only its own daemon knows this.
     pub is_temporary: bool,
     /// Whether the running process belongs to an earlier revision, so that a restart is pending.
@@ -161,6 +163,7 @@ impl ChildState {
             delayed: None,
             is_busy: false,
             protection: None,
+            overdue_from: None,
             is_temporary: false,
             is_outdated: false,
             is_parked_without_trial: false,

@@ -7,7 +7,7 @@ use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Gen};
 
 use super::super::health::memory::MemoryWatch;
-use super::super::health::{Outcome, TRIGGERED, WatchdogMessage};
+use super::super::health::{Outcome, TRIGGERED, WatchdogMessage, is_held};
 use super::super::readiness::NotReady;
 use super::super::state_log::NotifiedState;
 use super::Dispatcher;
@@ -16,6 +16,7 @@ use super::workers::LiveGeneration;
 use crate::os::clock;
 use crate::plan::probe_options::MemoryMark;
 use crate::record::fact::FactLine;
+use crate::record::typed;
 use crate::runtime::Who;
 
 /// Returns whether a child counts as down for the health checks of its dependents. A manual service that has
@@ -56,14 +57,16 @@ impl Dispatcher {
     /// Starts and stops watches for the paths that have changed.
     fn update_watches(&mut self) {
         let Dispatcher { engine, publisher, table, monitor, live, configuration, .. } = self;
+        let mut unchecked = Vec::new();
+
         for &id in publisher.take_engine_changes(engine) {
             let Some(row) = engine.row(id) else {
-                monitor.set_up(id, true);
+                monitor.set_down(id, None);
                 continue;
             };
 
             // A temporary child that is gone must not suspend the health checks of other services for ever.
-            monitor.set_up(id, !counts_as_down(&row) || engine.is_dropped(id));
+            monitor.set_down(id, Some(&row).filter(|row| counts_as_down(row) && !engine.is_dropped(id)));
             let worker = row.key.and_then(|key| table.worker(key));
             let (Some(live), Some(worker)) = (live.get_mut(&row.generation), worker) else { continue };
 
@@ -76,16 +79,23 @@ impl Dispatcher {
                 let plans = configuration.plans.load();
                 let said = live.notified().and_then(NotifiedState::watchdog);
                 let secrets = secrets(&plans, &live.worker.child.path);
-                live.watched = monitor.start_watch(row.generation, id, &worker.plan, said, secrets);
+                live.watched =
+                    monitor.start_watch(row.generation, (id, row.since), &worker.plan, said, secrets);
                 // A service that an earlier daemon reported as unhealthy stays degraded until a check
                 // succeeds.
                 let reported = live.notified().and_then(|notified| notified.reported_failure.clone());
-                if let (Some(watched), Some(why)) = (&mut live.watched, reported) {
-                    watched.record_failure(&why);
+                match (&mut live.watched, reported) {
+                    (Some(watched), Some(why)) => watched.continue_failing(&why),
+                    (None, Some(_)) => unchecked.push(row.generation),
+                    (_, None) => {}
                 }
             }
 
             update_memory_watch(live, worker.plan.probing().memory.filter(|_| up));
+        }
+
+        for generation in unchecked {
+            self.end_report(generation, "it has no health check any more");
         }
     }
 
@@ -115,7 +125,8 @@ impl Dispatcher {
                     let plans = configuration.plans.load();
                     let said = live.notified().and_then(NotifiedState::watchdog);
                     let secrets = secrets(&plans, &live.worker.child.path);
-                    live.watched = monitor.start_watch(generation, id, &worker.plan, said, secrets);
+                    live.watched =
+                        monitor.start_watch(generation, (id, row.since), &worker.plan, said, secrets);
                 }
                 Vec::new()
             }
@@ -136,10 +147,7 @@ impl Dispatcher {
 
     /// Handles a reading of the memory mark. It reports or restarts a service that has stayed above the mark.
     pub(super) fn handle_memory_reading(&mut self, generation: Gen, bytes: Option<u64>) {
-        let id = self.engine.path_of(generation);
-        let mut rows =
-            std::iter::successors(id.and_then(|id| self.engine.row(id)), |row| self.engine.row(row.parent?));
-        let is_held = rows.any(|row| row.hold.is_some());
+        let is_held = self.engine.path_of(generation).is_some_and(|id| is_held(&self.engine, id));
 
         let Some(live) = self.live.get_mut(&generation) else { return };
         let worker = live.worker.clone();
@@ -180,12 +188,33 @@ impl Dispatcher {
         }
     }
 
-    /// Records that a service whose check only reports has become unhealthy or healthy, and saves that for
-    /// the next daemon.
-    fn record_health_change(&mut self, generation: Gen, kind: &'static str, text: String) {
+    /// Records that a service that keeps running has become unhealthy or healthy, and saves that for the next
+    /// daemon.
+    fn record_health_change(&mut self, generation: Gen, event: typed::Event<'_>, text: String) {
         let Some(live) = self.live.get(&generation) else { return };
-        self.record.fact(FactLine::note(clock::wall(), 0, &live.worker.child.path, generation.0, kind, text));
+        self.record.fact(FactLine::new(clock::wall(), 0, &live.worker.child.path, generation.0, event, text));
         self.notification_changed(generation);
+    }
+
+    fn begin_report(&mut self, generation: Gen, why: String) {
+        let Some(live) = self.live.get_mut(&generation) else { return };
+        let text = format!("its health check failed: {why}; it keeps running");
+
+        if live.details_mut().notified.reported_failure.replace(why).is_none() {
+            self.record_health_change(generation, typed::Event::HealthFailing { check: true }, text);
+        }
+    }
+
+    fn end_report(&mut self, generation: Gen, text: &str) {
+        let details = self.live.get_mut(&generation).and_then(|live| live.details.as_mut());
+
+        if details.and_then(|details| details.notified.reported_failure.take()).is_some() {
+            self.record_health_change(
+                generation,
+                typed::Event::HealthRestored { check: true },
+                text.to_owned(),
+            );
+        }
     }
 
     fn apply_health_outcomes(&mut self, generation: Gen, outcomes: Vec<Outcome>) {
@@ -197,25 +226,10 @@ impl Dispatcher {
                     self.record.fact(FactLine::note(clock::wall(), 0, path, generation.0, kind, text));
                 }
                 Outcome::Unhealthy(why) if live.worker.plan().probing().reports_only => {
-                    let text = format!("its health check failed: {why}; it keeps running");
-                    if live.details_mut().notified.reported_failure.replace(why).is_none() {
-                        self.record_health_change(generation, "health_failing", text);
-                    }
+                    self.begin_report(generation, why)
                 }
-                Outcome::Recovered => {
-                    if live
-                        .details
-                        .as_mut()
-                        .and_then(|details| details.notified.reported_failure.take())
-                        .is_some()
-                    {
-                        self.record_health_change(
-                            generation,
-                            "health_restored",
-                            "its health check succeeds again".to_owned(),
-                        );
-                    }
-                }
+                Outcome::Failing(why) => self.begin_report(generation, why),
+                Outcome::Passed => self.end_report(generation, "its health check succeeds again"),
                 Outcome::Unhealthy(why) => {
                     live.details_mut().health_failure = Some(why);
                     self.feed_engine(Event::Sick { generation });

@@ -3,6 +3,7 @@
 //! * [`watch`] is the pure state machine for one generation. It tracks failed checks, the grace period and
 //!   suspension.
 //! * [`memory`] compares the memory use of a service with its mark.
+//! * [`outage`] decides whether a dependency that is down excuses a failed check.
 //! * [`schedule`] holds the due times of all checks and spreads them over their intervals.
 //! * [`starved`] decides from pressure readings whether a service is starved rather than hung.
 //!
@@ -10,23 +11,24 @@
 //! dispatcher's single timer, so a service needs no task or timer of its own. Only a check in progress is a
 //! task. An unhealthy service is reported to the engine, which decides what to do.
 //!
-//! A service's checks and watchdog are suspended while anything that it relies on is not up, for whatever
-//! reason. The engine's `relies_on` chooses among the siblings of the service and of its supervisors:
+//! A failed check may be due to anything that the service relies on, if that is not up or is held and failing.
+//! The engine's `relies_on` chooses among the siblings of the service and of its supervisors:
 //!
 //! * In dependency order, a child relies on the siblings that it is `after`, transitively.
 //! * In list order with `rest_for_one` or `one_for_all`, it relies on the siblings that start before it.
 
 pub(super) mod memory;
+pub(crate) mod outage;
 mod schedule;
 mod starved;
 pub(crate) mod watch;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
-use woodward_engine::view::State;
+use woodward_engine::view::{Row, State};
 use woodward_engine::{Engine, Gen, PathId, Time};
 
 use super::inbox::Input;
@@ -41,6 +43,7 @@ use crate::record::format::rfc3339;
 use crate::util::secrets::hide;
 use crate::util::sort::StableSort;
 use crate::util::task::spawn;
+use outage::DependencyOutage;
 use schedule::Schedule;
 use watch::{StepContext, Watch, WatchAction};
 
@@ -91,8 +94,9 @@ fn effective_check(planned: Option<&Health>, announced: Option<Option<Duration>>
 #[derive(Default)]
 pub(super) struct HealthMonitor {
     schedule: Schedule,
-    /// The paths that are not up.
-    down: HashSet<PathId>,
+    /// The paths that are not up, each with the time since when. A child that is stopping may still work, and
+    /// has no time yet.
+    down: HashMap<PathId, Option<Time>>,
     /// The paths whose checks are currently failing.
     failing: HashSet<PathId>,
     /// The number of watches started so far, which determines the phase of the next one.
@@ -132,8 +136,10 @@ pub(super) enum Outcome {
     Fact(&'static str, String),
     /// The service is unhealthy, for this reason.
     Unhealthy(String),
-    /// A check has succeeded after one or more failures.
-    Recovered,
+    /// The service does not work, for this reason, and keeps running.
+    Failing(String),
+    /// A check has succeeded.
+    Passed,
 }
 
 impl HealthMonitor {
@@ -142,13 +148,37 @@ impl HealthMonitor {
         self.schedule.first()
     }
 
-    /// Records whether a path is up.
-    pub(super) fn set_up(&mut self, path: PathId, up: bool) {
-        if up {
-            self.down.remove(&path)
-        } else {
-            self.down.insert(path)
+    /// Records that a path is down in the state of `row`, or that it is up.
+    pub(super) fn set_down(&mut self, path: PathId, row: Option<&Row>) {
+        let Some(row) = row else {
+            self.down.remove(&path);
+            return;
         };
+
+        let since = self.down.entry(path).or_default();
+        *since = since.or((row.state != State::Stopping).then_some(row.since));
+    }
+
+    /// Returns whether anything that `path` relies on is down.
+    pub(super) fn has_dependency_down(&self, engine: &Engine, path: PathId) -> bool {
+        !dependencies_among(engine, path, &mut self.down.keys().copied()).is_empty()
+    }
+
+    /// Returns the outage of a service's dependencies, and the dependency that best explains a failed check.
+    fn outage(&self, engine: &Engine, watched: &Watched, now: Time) -> Option<(DependencyOutage, PathId)> {
+        let down = dependencies_among(engine, watched.path, &mut self.down.keys().copied());
+        let since = |id: PathId| self.down.get(&id).copied().flatten().unwrap_or(now);
+
+        // Paths that are parked or stopped outlast those that are being restarted.
+        let lasts =
+            |id| engine.row(id).is_some_and(|row| matches!(row.state, State::Parked | State::Stopped));
+        let cause = down.iter().map(|&(id, _)| (!watched.watch.may_need(since(id)), !lasts(id), id)).min()?.2;
+
+        let outage = DependencyOutage {
+            since: down.iter().map(|&(id, _)| since(id)).max()?,
+            blocks_start: down.iter().any(|&(_, is_direct)| is_direct),
+        };
+        Some((outage, cause))
     }
 
     /// Starts monitoring a ready generation. Returns `None` if it has no health check. `announced` is the
@@ -156,15 +186,16 @@ impl HealthMonitor {
     pub(super) fn start_watch(
         &mut self,
         generation: Gen,
-        path: PathId,
+        (path, ready): (PathId, Time),
         plan: &WorkerRef,
         announced: Option<Option<Duration>>,
         secrets: &[String],
     ) -> Option<Box<Watched>> {
         let health = effective_check(plan.health.as_ref(), announced)?;
 
-        let watch =
-            Watch::new(&health, self.watches_started, clock::now()).retrying(plan.probing().retry_every);
+        let watch = Watch::new(&health, self.watches_started, clock::now())
+            .retrying(plan.probing().retry_every)
+            .ready_since(ready);
         self.watches_started = self.watches_started.wrapping_add(1);
         self.schedule.set(generation, None, Some(watch.next_due()));
 
@@ -209,9 +240,9 @@ impl HealthMonitor {
             self.skip(worker.generation, watched);
             return Vec::new();
         }
-        if watched.excuse_late_probe(worker) {
+        if let Some(outcomes) = watched.excuse_late_probe(worker) {
             self.schedule.set(worker.generation, None, Some(watched.watch.next_due()));
-            return Vec::new();
+            return outcomes;
         }
         self.run_step(engine, worker, watched, None, late, |watch, moment| watch.handle_due(moment))
     }
@@ -220,6 +251,7 @@ impl HealthMonitor {
     /// the verdict on its dependents.
     fn skip(&mut self, generation: Gen, watched: &mut Watched) {
         watched.watch.skip(clock::now());
+        watched.health_record.set_unhealthy_since(None);
         self.schedule.set(generation, None, Some(watched.watch.next_due()));
         self.failing.remove(&watched.path);
     }
@@ -235,10 +267,9 @@ impl HealthMonitor {
         let at = Some(watched.watch.next_due());
         let answer = match answer {
             Err(NotReady { why, is_inconclusive: true }) => {
-                watched.watch.check_not_run(n, clock::now());
+                let outcomes = watched.record_not_run(n, &hide(&watched.secrets, &why));
                 self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
-                watched.record_not_run(&hide(&watched.secrets, &why));
-                return Vec::new();
+                return outcomes;
             }
             answer => answer.map_err(|why| why.why),
         };
@@ -284,11 +315,13 @@ impl HealthMonitor {
         late: bool,
         step: impl FnOnce(&mut Watch, &StepContext<'_>) -> Vec<WatchAction>,
     ) -> Vec<Outcome> {
-        let down = first_dependency_in(engine, watched.path, &self.down);
+        let now = clock::now();
+        let (outage, down) = self.outage(engine, watched, now).unzip();
+        let failing = dependencies_among(engine, watched.path, &mut self.failing.iter().copied());
         let moment = StepContext {
-            now: clock::now(),
-            dependency_down: down.is_some(),
-            dependency_failing: first_dependency_in(engine, watched.path, &self.failing).is_some(),
+            now,
+            dependency_down: outage,
+            dependency_failing: !failing.is_empty(),
             late,
             pressure: &|| worker.pressure(),
         };
@@ -306,22 +339,26 @@ impl HealthMonitor {
                     }
                 }
                 WatchAction::Passed => {
-                    outcomes.extend((watched.health_record.failing() > 0).then_some(Outcome::Recovered));
+                    outcomes.push(Outcome::Passed);
                     watched.record_success();
                 }
                 WatchAction::Missed(why) => {
                     watched.record_failure(&hide(&watched.secrets, &describe_failure(health, &why)))
                 }
+                WatchAction::Excused => watched.health_record.forget_misses(),
+                WatchAction::Failing => {
+                    outcomes.push(Outcome::Failing(watched.health_record.why()));
+                }
                 WatchAction::Suspended => {
                     let whom = down.map(|id| engine.path(id)).unwrap_or_default();
                     watched.health_record.change(|health| health.waits_for = Some(whom.clone()));
-                    let text = format!("health checks are suspended while {whom} is not up");
+                    let text = format!("failed health checks do not restart it while {whom} is down");
                     watched.waited_for = whom;
                     outcomes.push(Outcome::Fact("suspended", text));
                 }
                 WatchAction::Resumed => {
                     watched.health_record.change(|health| health.waits_for = None);
-                    let text = format!("health checks resumed: {} is up", watched.waited_for);
+                    let text = "failed health checks restart it again".to_owned();
                     outcomes.push(Outcome::Fact("resumed", text));
                 }
                 WatchAction::Starved(figures) => {
@@ -344,6 +381,15 @@ impl HealthMonitor {
                 }
             }
         }
+
+        // A held service is not restarted, so it is down for its dependents while it fails its checks.
+        if watched.health_record.failing() > 0 && is_held(engine, watched.path) {
+            watched.watch.forget_episode();
+            self.down.entry(watched.path).or_insert(Some(now));
+        } else {
+            self.down.remove(&watched.path);
+        }
+        watched.health_record.set_unhealthy_since(watched.watch.unhealthy_since());
 
         // A service whose check only reports is not restarted after the verdict, so it remains the likely
         // cause.
@@ -386,21 +432,26 @@ impl Watched {
         self.plan.health == plan.health && self.plan.probing().has_same_health(plan.probing())
     }
 
-    /// Keeps a probe command from timing out because it has waited for the keeper. Returns whether the check
-    /// has been given more time or has been dropped.
-    fn excuse_late_probe(&mut self, worker: &WorkerState) -> bool {
+    /// Keeps a probe command from timing out because it has waited for the keeper. Returns `None` unless the
+    /// check has been given more time or has been dropped.
+    fn excuse_late_probe(&mut self, worker: &WorkerState) -> Option<Vec<Outcome>> {
         let is_command = matches!(self.health.check, Check::Probe(crate::plan::Probe::Exec(_)));
-        let Some(n) = self.watch.running_check().filter(|_| is_command) else { return false };
-        match worker.probe_start() {
-            Some(ProbeStart::At(start)) => self.watch.count_timeout_from(start),
-            Some(ProbeStart::Requested(_)) if worker.context.os.start_capacity() == 0 => {
+        let n = self.watch.running_check().filter(|_| is_command)?;
+        match worker.probe_start()? {
+            ProbeStart::At(start) => self.watch.count_timeout_from(start).then(Vec::new),
+            ProbeStart::Requested(_) if worker.context.os.start_capacity() == 0 => {
                 self.running_check.take().inspect(AbortHandle::abort);
-                self.watch.check_not_run(n, clock::now());
-                self.record_not_run("too many other processes were being started");
-                true
+                Some(self.record_not_run(n, "too many other processes were being started"))
             }
-            _ => false,
+            _ => None,
         }
+    }
+
+    /// Continues with a service that was reported as unhealthy before this watch began.
+    pub(super) fn continue_failing(&mut self, why: &str) {
+        self.record_failure(why);
+        self.watch.continue_episode(clock::now());
+        self.health_record.set_unhealthy_since(self.watch.unhealthy_since());
     }
 
     fn record_success(&mut self) {
@@ -408,16 +459,20 @@ impl Watched {
         self.health_record.change(|health| health.starved = None);
     }
 
-    pub(super) fn record_failure(&mut self, why: &str) {
+    fn record_failure(&mut self, why: &str) {
         self.health_record.count_check(false);
         self.set_last_failure(why);
     }
 
     /// Records a check that woodward could not run. The service is not restarted for it, but no longer counts
     /// as healthy.
-    fn record_not_run(&mut self, why: &str) {
+    fn record_not_run(&mut self, n: u32, why: &str) -> Vec<Outcome> {
+        let report = self.watch.check_not_run(n, clock::now());
         self.health_record.count_not_run(why);
+        self.health_record.set_unhealthy_since(self.watch.unhealthy_since());
         self.set_last_failure(&format!("not checked: {why}"));
+
+        report.map(|_| Outcome::Failing(self.health_record.why())).into_iter().collect()
     }
 
     fn set_last_failure(&mut self, why: &str) {
@@ -426,27 +481,29 @@ impl Watched {
     }
 }
 
-/// Returns the first path in `which` that is at or below something that `path` relies on. Paths that
-/// are parked or stopped come first, because they outlast those that are being restarted.
-fn first_dependency_in(engine: &Engine, path: PathId, which: &HashSet<PathId>) -> Option<PathId> {
-    if which.is_empty() {
-        return None;
-    }
-    let mut relied = engine.relies_on(path);
+/// Returns whether a path is at or below a hold.
+pub(super) fn is_held(engine: &Engine, path: PathId) -> bool {
+    std::iter::successors(engine.row(path), |row| engine.row(row.parent?)).any(|row| row.hold.is_some())
+}
+
+/// Returns those of `paths` that are at or below something that `path` relies on, each with whether `path`
+/// relies on that child itself.
+fn dependencies_among(
+    engine: &Engine,
+    path: PathId,
+    paths: &mut dyn ExactSizeIterator<Item = PathId>,
+) -> Vec<(PathId, bool)> {
+    let mut relied = if paths.len() == 0 { Vec::new() } else { engine.relies_on(path) };
     if relied.is_empty() {
-        return None;
+        return Vec::new();
     }
     relied.stable_sort();
-    which
-        .iter()
-        .copied()
-        .filter(|&id| {
-            let above = std::iter::successors(Some(id), |&id| engine.row(id).and_then(|row| row.parent));
-            above.into_iter().any(|id| relied.binary_search(&id).is_ok())
-        })
-        .min_by_key(|&id| {
-            (!engine.row(id).is_some_and(|row| matches!(row.state, State::Parked | State::Stopped)), id)
-        })
+
+    let locate = |id| {
+        let mut above = std::iter::successors(Some(id), |&id| engine.row(id)?.parent);
+        above.find(|above| relied.binary_search(above).is_ok()).map(|found| (id, found == id))
+    };
+    paths.filter_map(locate).collect()
 }
 
 /// Prefixes the reason for a failed check with the probe, as in `tcp 127.0.0.1:3201: connection refused`.
@@ -493,7 +550,7 @@ mod tests {
         let path = PathId(1);
         let plan = WorkerRef::new(plan.workers.remove(0));
         let said = Some(Some(Duration::from_secs(1)));
-        let mut watched = monitor.start_watch(Gen(1), path, &plan, said, &[]).expect("a watchdog");
+        let mut watched = monitor.start_watch(Gen(1), (path, Time(0)), &plan, said, &[]).expect("a watchdog");
         assert!(monitor.pop_due(Time(u64::MAX)).is_some());
         monitor.failing.insert(path);
         monitor.skip(Gen(1), &mut watched);

@@ -16,10 +16,12 @@
 //!   is starved.
 //! * After a miss, checks follow each other at the retry interval, if there is one. A grace period uses the
 //!   normal interval, because its purpose is to give an overloaded host time.
-//! * Checks are *suspended* while a dependency is down. Earlier misses are forgotten, and the suspension and
-//!   the resumption are each recorded once.
+//! * A check that fails while a dependency is down *suspends* the restart, unless the service does not need
+//!   that dependency. [`super::outage`] decides that, and whether the failure counts at all. The suspension
+//!   and the resumption are each recorded once.
 //! * While a dependency is failing its own checks, the verdict is deferred. Otherwise one hung service would
 //!   get all its dependents restarted.
+//! * A service that keeps failing and gets no verdict is reported, once per episode.
 //! * After a timeout, the watch waits another [`RESPONSE_GRACE`], because a response may have arrived while
 //!   the daemon was not running.
 //! * If woodward itself handles a deadline late, the service gets its grace period as if it were starved.
@@ -28,6 +30,7 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
+use super::outage::{Blame, DependencyOutage, Evidence};
 use super::schedule::Phase;
 use super::starved::starved;
 use crate::os::pressure::Pressure;
@@ -36,6 +39,8 @@ use crate::record::format::span;
 
 /// How long after its timeout a response is still accepted.
 const RESPONSE_GRACE: Duration = Duration::from_millis(100);
+/// How long a verdict may be put off before the service is reported as not working.
+const REPORT_AFTER: Duration = Duration::from_secs(60);
 
 /// The health state machine of one generation.
 pub(crate) struct Watch {
@@ -56,6 +61,11 @@ pub(crate) struct Watch {
     grace_used: bool,
     suspended: bool,
     last_success: Time,
+    /// How old the work that a successful check proves may be.
+    max_age: Duration,
+    evidence: Evidence,
+    /// When the first check of this episode failed or could not be run, and how many have done so.
+    episode: Option<(Time, u32)>,
 }
 
 /// What the watch is waiting for.
@@ -72,8 +82,8 @@ enum State {
 #[derive(Clone, Copy)]
 pub(crate) struct StepContext<'a> {
     pub(crate) now: Time,
-    /// Whether a dependency is down.
-    pub(crate) dependency_down: bool,
+    /// The dependencies that are down, if there are any.
+    pub(crate) dependency_down: Option<DependencyOutage>,
     /// Whether a dependency is failing its health checks.
     pub(crate) dependency_failing: bool,
     /// Whether the daemon is handling this deadline late.
@@ -89,10 +99,14 @@ pub(crate) enum WatchAction {
     StartCheck(u32),
     /// Cancel the running check.
     CancelCheck,
-    /// The checks are now suspended.
+    /// Failed checks no longer restart the service.
     Suspended,
-    /// The checks have resumed.
+    /// The suspension has ended.
     Resumed,
+    /// The check failed because of a dependency, and earlier misses are forgotten.
+    Excused,
+    /// The service does not work, but gets no verdict and keeps running.
+    Failing,
     /// The check succeeded.
     Passed,
     /// The check failed, for this reason.
@@ -126,7 +140,52 @@ impl Watch {
             grace_used: false,
             suspended: false,
             last_success: now,
+            max_age: if let Check::Fresh { max_age, .. } = health.check { max_age } else { Duration::ZERO },
+            evidence: Evidence { ready: now, worked: None, is_at_fault: false },
+            episode: None,
         }
+    }
+
+    /// Sets when the service became ready, which may have been under an earlier daemon.
+    pub(crate) fn ready_since(mut self, ready: Time) -> Watch {
+        self.evidence.ready = ready;
+        self
+    }
+
+    /// Continues the episode of a service that an earlier watch has reported as unhealthy.
+    pub(crate) fn continue_episode(&mut self, now: Time) {
+        self.episode = Some((now, self.misses));
+        self.evidence.is_at_fault = true;
+    }
+
+    /// Forgets since when the service has been failing, because that time is excused.
+    pub(crate) fn forget_episode(&mut self) {
+        self.episode = None;
+        self.evidence.is_at_fault = false;
+    }
+
+    /// Returns the start of the episode, once it has enough misses for a verdict.
+    pub(crate) fn unhealthy_since(&self) -> Option<Time> {
+        self.episode.filter(|(_, count)| *count >= self.misses).map(|(since, _)| since)
+    }
+
+    /// Counts a check that has not succeeded.
+    fn extend_episode(&mut self, now: Time) {
+        let (_, count) = self.episode.get_or_insert((now, 0));
+        *count = count.saturating_add(1);
+    }
+
+    /// Reports the service if it has been unhealthy for `time`, unless that was done before.
+    fn report_after(&mut self, time: Duration, now: Time) -> Option<WatchAction> {
+        let is_due = self.unhealthy_since().is_some_and(|since| now.since(since) >= time);
+        let is_news = is_due && !std::mem::replace(&mut self.evidence.is_at_fault, true);
+
+        is_news.then_some(WatchAction::Failing)
+    }
+
+    /// Returns whether a dependency that went down at `since` may be why the service fails.
+    pub(super) fn may_need(&self, since: Time) -> bool {
+        self.evidence.blame(Some(DependencyOutage { since, blocks_start: false })) == Blame::Dependency
     }
 
     /// Sets the interval from the start of a failed check to the start of the next one.
@@ -146,7 +205,7 @@ impl Watch {
         (self.missed > 0 || self.grace_used) && !self.suspended
     }
 
-    /// Returns whether the checks are suspended for a dependency.
+    /// Returns whether restarts are suspended for a dependency.
     pub(crate) fn is_suspended(&self) -> bool {
         self.suspended
     }
@@ -183,16 +242,14 @@ impl Watch {
     /// by connecting to it.
     pub(crate) fn skip(&mut self, now: Time) {
         (self.missed, self.grace_used, self.timed_out, self.last_success) = (0, false, None, now);
+        self.forget_episode();
         self.state =
             State::Waiting(self.watchdog.map_or_else(|| self.next_check_time(now), |time| now + time));
     }
 
     fn start_check(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
-        if moment.dependency_down {
-            self.state = State::Waiting(self.next_check_time(moment.now));
-            return self.suspend();
-        }
-        let mut todo = self.resume();
+        let is_over = self.evidence.blame(moment.dependency_down) == Blame::Service;
+        let mut todo = if is_over { self.resume() } else { Vec::new() };
         self.checks_started = self.checks_started.wrapping_add(1);
         let n = self.checks_started;
         self.last_start = moment.now;
@@ -212,7 +269,8 @@ impl Watch {
             State::Checking { n: open, .. } if open == n => match answer {
                 Ok(()) => {
                     self.state = State::Waiting(self.next_check_time(moment.now));
-                    self.count_success(moment)
+                    let age = u64::try_from(self.max_age.as_millis()).unwrap_or(u64::MAX);
+                    self.count_success(Time(self.last_start.0.saturating_sub(age)), moment)
                 }
                 Err(why) => self.finish_failed_check(why, moment),
             },
@@ -236,20 +294,24 @@ impl Watch {
         is_later
     }
 
-    /// Handles a check that woodward could not run. It counts as neither success nor failure, and the next
-    /// one runs on schedule.
-    pub(crate) fn check_not_run(&mut self, n: u32, now: Time) {
-        if matches!(self.state, State::Checking { n: open, .. } if open == n) {
-            self.timed_out = None;
-            self.state = State::Waiting(self.next_retry_time(now));
+    /// Handles a check that woodward could not run. It never leads to a restart, and the next one runs on
+    /// schedule.
+    pub(crate) fn check_not_run(&mut self, n: u32, now: Time) -> Option<WatchAction> {
+        if self.running_check() != Some(n) {
+            return None;
         }
+
+        self.timed_out = None;
+        self.state = State::Waiting(self.next_retry_time(now));
+        self.extend_episode(now);
+        self.report_after(REPORT_AFTER, now)
     }
 
     /// Handles `WATCHDOG=1`.
     pub(crate) fn alive(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
         let Some(time) = self.watchdog else { return Vec::new() };
         self.state = State::Waiting(moment.now + time);
-        self.count_success(moment)
+        self.count_success(moment.now, moment)
     }
 
     /// Handles `WATCHDOG_USEC=`, which sets a new interval and also counts as a keep-alive.
@@ -264,10 +326,14 @@ impl Watch {
         self.alive(moment)
     }
 
-    fn count_success(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
+    /// Counts a check which shows that the service was working at `worked`.
+    fn count_success(&mut self, worked: Time, moment: &StepContext<'_>) -> Vec<WatchAction> {
         (self.missed, self.grace_used, self.last_success) = (0, false, moment.now);
         self.timed_out = None;
-        let mut todo = if moment.dependency_down { Vec::new() } else { self.resume() };
+        self.evidence.worked = Some(worked);
+        self.forget_episode();
+
+        let mut todo = self.resume();
         todo.push(WatchAction::Passed);
         todo
     }
@@ -280,8 +346,19 @@ impl Watch {
     }
 
     fn count_miss(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
-        if moment.dependency_down {
-            return self.suspend();
+        match self.evidence.blame(moment.dependency_down) {
+            Blame::Dependency => {
+                self.forget_episode();
+                return self.suspend().into_iter().chain([WatchAction::Excused]).collect();
+            }
+            Blame::Unclear => {
+                self.extend_episode(moment.now);
+                let mut todo = self.suspend();
+                todo.push(WatchAction::Missed(why));
+                todo.extend(self.report_after(Duration::ZERO, moment.now));
+                return todo;
+            }
+            Blame::Service => {}
         }
 
         let mut todo = self.resume();
@@ -291,6 +368,7 @@ impl Watch {
         }
 
         todo.push(WatchAction::Missed(why));
+        self.extend_episode(moment.now);
         if moment.late && !self.grace_used {
             (self.grace_used, self.missed) = (true, 0);
             todo.push(WatchAction::Starved(
@@ -300,7 +378,11 @@ impl Watch {
         }
 
         self.missed += 1;
-        if self.missed < self.misses || moment.dependency_failing {
+        if self.missed < self.misses {
+            return todo;
+        }
+        if moment.dependency_failing {
+            todo.extend(self.report_after(REPORT_AFTER, moment.now));
             return todo;
         }
 
@@ -315,7 +397,10 @@ impl Watch {
                 self.grace_used = true;
                 WatchAction::Starved(figures)
             }
-            None => WatchAction::Unhealthy,
+            None => {
+                self.evidence.is_at_fault = true;
+                WatchAction::Unhealthy
+            }
         });
         todo
     }
@@ -367,7 +452,7 @@ mod tests {
     fn round(watch: &mut Watch, bad: bool, set: impl Fn(&mut StepContext<'_>)) -> String {
         let mut moment = StepContext {
             now: watch.next_due(),
-            dependency_down: false,
+            dependency_down: None,
             dependency_failing: false,
             late: false,
             pressure: &|| IDLE,
@@ -391,6 +476,8 @@ mod tests {
             WatchAction::CancelCheck => "abandon",
             WatchAction::Suspended => "suspended",
             WatchAction::Resumed => "resumed",
+            WatchAction::Excused => "excused",
+            WatchAction::Failing => "failing",
             WatchAction::Passed => "good",
             WatchAction::Missed(_) => "missed",
             WatchAction::Starved(_) => "starved",
@@ -398,12 +485,16 @@ mod tests {
         }
     }
 
+    fn down_since(second: u64) -> Option<DependencyOutage> {
+        Some(DependencyOutage { since: Time(second * 1000), blocks_start: false })
+    }
+
     fn plain(_: &mut StepContext<'_>) {}
 
     fn at(now: u64) -> StepContext<'static> {
         StepContext {
             now: Time(now),
-            dependency_down: false,
+            dependency_down: None,
             dependency_failing: false,
             late: false,
             pressure: &|| IDLE,
@@ -600,14 +691,39 @@ mod tests {
     }
 
     #[test]
+    fn a_service_that_has_worked_without_a_dependency_is_not_excused_by_it() {
+        let down = |moment: &mut StepContext<'_>| moment.dependency_down = down_since(0);
+
+        for (successes, expected) in [
+            (1, ["suspended missed", "missed", "missed failing", "missed"]),
+            (6, ["missed", "missed", "missed sick", "missed"]),
+        ] {
+            let mut watch = tcp();
+            (0..successes).for_each(|_| assert_eq!(round(&mut watch, false, down), "good"));
+            assert_eq!(expected.map(|_| round(&mut watch, true, down)), expected);
+            assert_eq!(watch.unhealthy_since(), Some(Time((successes + 1) * 10_000)));
+        }
+    }
+
+    #[test]
+    fn a_file_proves_only_the_time_at_which_it_may_have_been_written() {
+        let check = Check::Fresh { path: "/beat".into(), max_age: Duration::from_secs(30) };
+        let mut watch = Watch::new(&health(check), 0, Time(0));
+        let down = |moment: &mut StepContext<'_>| moment.dependency_down = down_since(0);
+
+        let results = [false, false, false, true].map(|bad| round(&mut watch, bad, down));
+        assert_eq!(results, ["good", "good", "good", "suspended excused"]);
+    }
+
+    #[test]
     fn checks_are_suspended_while_a_dependency_is_down() {
         let mut watch = tcp();
-        let down = |moment: &mut StepContext<'_>| moment.dependency_down = true;
+        let down = |moment: &mut StepContext<'_>| moment.dependency_down = down_since(25);
         assert_eq!(round(&mut watch, true, plain), "missed");
         assert_eq!(round(&mut watch, true, plain), "missed");
-        assert_eq!(round(&mut watch, true, down), "suspended");
+        assert_eq!(round(&mut watch, true, down), "suspended excused");
         assert!(!watch.is_failing());
-        assert_eq!(round(&mut watch, true, down), "", "said once");
+        assert_eq!(round(&mut watch, true, down), "excused");
         assert_eq!(
             round(&mut watch, true, plain),
             "resumed missed",
@@ -622,20 +738,16 @@ mod tests {
         let mut watch = tcp();
         let quiet = at(10_000);
         let Some(&WatchAction::StartCheck(n)) = watch.handle_due(&quiet).first() else { panic!("it asks") };
-        let down = StepContext { dependency_down: true, ..quiet };
-        assert_eq!(watch.handle_result(n, Err("refused".to_owned()), &down), [WatchAction::Suspended]);
+        let down = StepContext { dependency_down: down_since(10), ..quiet };
+        let actions = watch.handle_result(n, Err("refused".to_owned()), &down);
+        assert_eq!(actions, [WatchAction::Suspended, WatchAction::Excused]);
     }
 
     #[test]
     fn a_watchdog_restarts_its_deadline_when_a_dependency_returns() {
         let mut watch = Watch::new(&health(Check::Watchdog(Duration::from_secs(2))), 0, Time(0));
-        assert_eq!(round(&mut watch, true, |moment| moment.dependency_down = true), "suspended");
-        let down = StepContext { dependency_down: true, ..at(9000) };
-        assert_eq!(
-            watch.alive(&down),
-            [WatchAction::Passed],
-            "it lives, and what it relies on is still away"
-        );
+        let down = |moment: &mut StepContext<'_>| moment.dependency_down = down_since(6);
+        assert_eq!(round(&mut watch, true, down), "suspended excused");
         assert_eq!(round(&mut watch, true, plain), "resumed");
         assert_eq!(round(&mut watch, true, plain), "missed sick");
     }
@@ -644,8 +756,9 @@ mod tests {
     fn the_verdict_is_deferred_while_a_dependency_is_failing() {
         let mut watch = tcp();
         let doubt = |moment: &mut StepContext<'_>| moment.dependency_failing = true;
-        for _ in 0..9 {
-            assert_eq!(round(&mut watch, true, doubt), "missed");
+        for count in 0..9 {
+            let expected = if count == 6 { "missed failing" } else { "missed" };
+            assert_eq!(round(&mut watch, true, doubt), expected);
         }
         assert_eq!(round(&mut watch, true, plain), "missed sick");
     }

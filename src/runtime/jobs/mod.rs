@@ -38,6 +38,8 @@ use saved::{JobFiles, SavedJob};
 /// The longest sleep, in milliseconds. Timers follow the monotonic clock, so this is how soon a change of the
 /// wall clock or the end of a suspend is noticed.
 const MAX_SLEEP: u64 = 10_000;
+/// A job is frequent if its next run is due within this many seconds.
+const FREQUENT: i64 = 300;
 
 /// The reasons why a due time can pass unnoticed.
 const DAEMON_WAS_DOWN: &str = "woodward was not running";
@@ -322,6 +324,18 @@ fn is_down_on_purpose(engine: &Engine, id: PathId) -> bool {
     chain.any(|row| row.stopped_by_hand || row.hold.is_some())
 }
 
+/// Returns whether a child is down because of a start in which nothing has failed, and which is still within
+/// its time limit. A start that takes too long is a problem of its own.
+fn is_coming_up(engine: &Engine, id: PathId) -> bool {
+    use woodward_engine::view::State::{Starting, Waiting};
+
+    let mut chain = successors(engine.row(id), |row| engine.row(row.waits_for.or(row.parent)?));
+    chain.find(|row| row.state != Waiting).is_some_and(|row| {
+        let has_failed = row.reason.is_some_and(|reason| !reason.is_normal());
+        row.state == Starting && !has_failed && (row.key.is_none() || row.next.is_some())
+    })
+}
+
 impl Job {
     fn new(schedule: &Arc<Schedule>, saved: Option<SavedJob>, now: i64) -> Job {
         let saved = saved.unwrap_or_else(|| SavedJob {
@@ -383,11 +397,16 @@ impl Job {
         // Asking the engine can take as long as the list of siblings, so it is done only when it matters.
         let ask = |id| context.engine.job_status(id);
         let status = if is_due || self.shared.is_some() { id.map(ask) } else { Some(JobStatus::Idle) };
+        // A start excuses a miss only if another run follows soon.
+        let is_excused = |id| {
+            let is_frequent = || self.schedule.next(now).is_some_and(|next| next <= now + FREQUENT);
+            is_down_on_purpose(context.engine, id) || is_coming_up(context.engine, id) && is_frequent()
+        };
         self.is_blocked_on_purpose = match &status {
             _ if !is_due => false,
             Some(JobStatus::Held) => true,
-            Some(JobStatus::WaitsFor(other)) => is_down_on_purpose(context.engine, *other),
-            Some(JobStatus::Unsupervised) => id.is_some_and(|id| is_down_on_purpose(context.engine, id)),
+            Some(JobStatus::WaitsFor(other)) => is_excused(*other),
+            Some(JobStatus::Unsupervised) => id.is_some_and(is_excused),
             _ => self.is_blocked_on_purpose,
         };
 

@@ -4,7 +4,8 @@
 //!
 //! * *Up*: it is ready, or has completed.
 //! * *Down*: a fault interrupted it. This lasts from the exit of the process, or from the stop request if a
-//!   sibling's fault caused the restart, until it is ready again.
+//!   sibling's fault caused the restart, until it is ready again. A service that runs without doing its
+//!   work is down too, and so is a job whose due run has not succeeded.
 //! * *Planned*: it is not up on purpose. This covers manual stops, restarts and holds, applies, an orderly
 //!   stop of the tree, and host downtime.
 //! * *Unknown*: no daemon was watching, and the state cannot be reconstructed.

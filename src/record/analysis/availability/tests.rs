@@ -578,3 +578,38 @@ fn a_start_that_becomes_a_problem_is_an_outage_of_everything_that_waits_for_it()
         assert_eq!(causes(&all, path), ["1 t/a It hangs"]);
     }
 }
+
+#[test]
+fn a_service_that_runs_without_working_is_down() {
+    const CHECK: &[(&str, &str)] = &[("check", "true")];
+    const OVERDUE: &[(&str, &str)] = &[("problem", "busy_overdue"), ("since", "20000")];
+
+    for (begin, end, down) in [
+        ((20, 0, "t/a", "health_failing", CHECK), (50, 0, "t/a", "health_restored", CHECK), 30),
+        ((20, 0, "t/a", "busy_resume_failed", NONE), (50, 0, "t/a", "busy_resumed", NONE), 30),
+        (
+            (40, 0, "t/a", "problem_opened", OVERDUE),
+            (60, 0, "t/a", "problem_closed", &[("until", "50000")][..]),
+            30,
+        ),
+        ((20, 0, "t/a", "job_missed", NONE), (50, 2, "t/a", "done", NONE), 30),
+        ((20, 0, "t/a", "job_skipped", NONE), (50, 2, "t/a", "done", NONE), 30),
+        // A service above its memory mark still works, and an operator has caused this miss.
+        ((20, 0, "t/a", "health_failing", NONE), (50, 0, "t/a", "health_restored", NONE), 0),
+        ((20, 0, "t/a", "job_missed", &[("planned", "true")][..]), (50, 2, "t/a", "done", NONE), 0),
+    ] {
+        let all = figures(&two_services(&[begin, end]), 100, true);
+        check(&all, "t/a", [90 - down, down, 10, 0], u32::from(down > 0));
+    }
+}
+
+#[test]
+fn a_hold_excuses_failing_checks_only_until_it_ends() {
+    let rows = two_services(&[
+        (20, 2, "t/a", "held", ANA),
+        (30, 0, "t/a", "health_failing", &[("check", "true")]),
+        (60, 3, "t/a", "released", ANA),
+    ]);
+
+    check(&figures(&rows, 100, true), "t/a", [20, 40, 40, 0], 1);
+}

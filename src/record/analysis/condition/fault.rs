@@ -2,7 +2,7 @@
 //! root cause. `docs/concepts/states.md` lists the rules for operators.
 //!
 //! The specific rules recognize a known trouble at once. The general rule beneath them knows no causes, and
-//! reports every child that is wanted and stays down.
+//! reports every child that is wanted and does no work. `excuses` has the exceptions.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Condition::{self, Degraded, Failed, Stopped};
 use super::ProblemKind;
-use super::rules::{Forest, failing_checks, has_finished};
+use super::excuses::Excuse;
+use super::rules::{Forest, checks_wait_for, failing_checks, has_finished};
 use crate::record::format::parent;
-use crate::record::state::{Cause, ChildState, STEADY_AFTER, Wanted};
+use crate::record::state::{Cause, ChildState, STEADY_AFTER};
 use crate::record::view::{Kind, State};
 
 /// How long a wanted child may be down before that is a problem.
@@ -42,7 +43,7 @@ pub(crate) struct Fault {
     /// Whether a deploy has caused it, so that a rollback is the repair.
     #[serde(skip)]
     pub needs_rollback: bool,
-    /// For how many milliseconds the child has been down, or 0 if it is running.
+    /// For how many milliseconds the child has been down, or 0 if it is working.
     pub lasted: u64,
 }
 
@@ -68,13 +69,14 @@ pub(super) struct Suspect<'a> {
     /// Its condition without regard to its children.
     condition: Condition,
     restarts_often: bool,
+    is_overdue: bool,
 }
 
 /// The kind of a fault, and the test for it.
 pub(super) type Rule = (ProblemKind, fn(&Suspect<'_>) -> bool);
 
 /// The rules for children that are failed or degraded. The first one that matches applies.
-pub(super) const SPECIFIC_RULES: [Rule; 11] = [
+pub(super) const SPECIFIC_RULES: [Rule; 12] = [
     (ProblemKind::JobFailed, |it| it.child.job_failure().is_some()),
     (ProblemKind::JobMissed, |it| {
         it.child.job.as_ref().is_some_and(|job| job.missed.is_some() && !job.miss_planned)
@@ -91,6 +93,7 @@ pub(super) const SPECIFIC_RULES: [Rule; 11] = [
         it.child.protection.as_ref().is_some_and(|it| it.drain_error.is_some())
     }),
     (ProblemKind::Sick, |it| it.is_unwell()),
+    (ProblemKind::BusyOverdue, |it| it.is_overdue),
     (ProblemKind::CrashLoop, |it| it.is_looping()),
 ];
 
@@ -128,6 +131,14 @@ impl Forest<'_> {
             followers.entry(root).or_default().push(&self.nodes[at].row);
         }
 
+        for (at, node) in self.nodes.iter().enumerate() {
+            let dependency =
+                checks_wait_for(&node.row).filter(|_| self.excuse(at) == Some(Excuse::Dependency));
+            if let Some(&dependency) = dependency.and_then(|path| self.by_path.get(&path)) {
+                followers.entry(self.roots[dependency]).or_default().push(&node.row);
+            }
+        }
+
         let mut faults: Vec<Fault> = Vec::new();
         let mut by_path = HashMap::new();
         for at in (0..self.nodes.len()).filter(|&at| self.roots[at] == at) {
@@ -154,10 +165,21 @@ impl Forest<'_> {
             return None;
         }
 
+        // A hold and a wait also excuse the troubles of a running service that the specific rules know.
+        let is_excused = match self.excuse(at) {
+            Some(Excuse::Held) => true,
+            Some(Excuse::Wait) => child.protection.as_ref().is_none_or(|it| !it.has_error()),
+            _ => false,
+        };
+        if is_excused && child.state == State::Up && child.job.is_none() {
+            return None;
+        }
+
         let suspect = Suspect {
             child,
             condition: verdict.condition,
             restarts_often: self.frequent_restarts(at).is_some(),
+            is_overdue: self.time_overdue(child).is_some(),
         };
         let is_troubled = matches!(verdict.condition, Failed | Degraded);
         let specific =
@@ -204,13 +226,12 @@ impl Forest<'_> {
         })
     }
 
-    /// Returns for how long a child has been wanted and not steadily up. Returns `None` while that time does
-    /// not run: after an operator's decision, and during a first attempt that has a time limit.
+    /// Returns for how long a child has been wanted and not steadily working. Returns `None` while it has an
+    /// excuse.
     pub(super) fn time_down(&self, at: usize) -> Option<Duration> {
         let node = &self.nodes[at];
         let child = &*node.row;
-        let is_held = child.state != State::Parked && self.nearest_hold(at).is_some();
-        if child.wanted == Wanted::Down || child.job.is_some() || is_held {
+        if child.job.is_some() || self.excuse(at).is_some() {
             return None;
         }
 
@@ -220,9 +241,9 @@ impl Forest<'_> {
 
         match child.state {
             State::Done => None,
-            State::Stopping if child.delayed.is_some() => None,
-            State::Starting if child.cause() == Some(&Cause::ExternalStopped) => None,
-            State::Up => failing.filter(|_| age < STEADY_AFTER && !is_supervisor),
+            State::Up => {
+                failing.filter(|_| age < STEADY_AFTER && !is_supervisor).max(self.time_not_working(child))
+            }
             // Nothing explains these states, but a change of a neighbour shows that an operation makes
             // progress.
             State::Starting | State::Stopping if is_supervisor => Some(age.min(node.quiet_for)),
@@ -231,7 +252,6 @@ impl Forest<'_> {
             {
                 Some(node.parent.map_or(age, |above| self.nodes[above].quiet_for))
             }
-            State::Starting | State::Stopping if child.next.is_some() => failing,
             _ => failing.or(Some(age)),
         }
     }

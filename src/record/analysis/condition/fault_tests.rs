@@ -7,9 +7,9 @@ use woodward_engine::Time;
 use super::fault::{Rule, SPECIFIC_RULES};
 use super::rules::Forest;
 use super::{Condition, Conditions, Fault, Report};
-use crate::record::state::{Cause, ChildState, JobState, Moment, RootCause, Wanted};
+use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted};
 use crate::record::view::State::{self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting};
-use crate::record::view::{Held, Kind, Row, blank};
+use crate::record::view::{HealthRecord, Held, Kind, Row, blank};
 
 const CRASH: Cause = Cause::Exited { code: 1 };
 const DAY: u64 = 86_400;
@@ -205,6 +205,55 @@ fn a_service_that_never_stays_up_is_critical_in_every_phase_of_its_loop() {
     }
 
     assert_eq!(faults(&[child("t/", Up), child("t/g/", Up), db(Up)], 309), []);
+}
+
+fn checked(path: &str, change: fn(&HealthRecord)) -> ChildState {
+    let mut child = child(path, Up);
+    change(child.health.insert(HealthRecord::default()));
+    child
+}
+
+#[test]
+fn a_service_that_runs_without_working_is_down_unless_it_is_held() {
+    let unhealthy = |count| {
+        with(checked("t/db", count), |db| {
+            db.health.iter().for_each(|it| it.set_unhealthy_since(Some(Time(0))))
+        })
+    };
+
+    for (kind, mut db) in [
+        ("sick", unhealthy(|record| record.count_check(false))),
+        ("sick", unhealthy(|record| record.count_not_run("no memory"))),
+        ("busy_overdue", with(child("t/db", Up), |db| db.overdue_from = Some(Time(0)))),
+    ] {
+        for (second, kind, is_critical) in [(60, kind, false), (300, "down", true)] {
+            let [fault] = &faults(&[child("t/", Up), db.clone()], second)[..] else { panic!("{db:#?}") };
+            assert_eq!((fault.kind.name(), fault.is_failure), (kind, is_critical));
+        }
+
+        db.held = Some(Held { by: "ana".to_owned(), text: None, until: None });
+        assert_eq!(faults(&[child("t/", Up), db], DAY), []);
+    }
+}
+
+#[test]
+fn a_memory_mark_is_excused_only_while_its_restart_waits() {
+    let mut camera = checked("t/camera", |record| record.set_above_memory_mark(Some("3G".to_owned())));
+    let [fault] = &faults(&[child("t/", Up), camera.clone()], DAY)[..] else { panic!("{camera:#?}") };
+    assert!(!fault.is_failure, "it still works");
+
+    camera.delayed = Some(Box::new(Delayed { operation: "restart".to_owned(), until: "03:00".to_owned() }));
+    assert_eq!(faults(&[child("t/", Up), camera], DAY), []);
+}
+
+#[test]
+fn checks_that_fail_because_of_a_dependency_are_part_of_its_problem() {
+    let app = checked("t/app", |record| record.change(|health| health.waits_for = Some("t/db".to_owned())));
+    let faults = |db| faults(&[child("t/", Up), db, app.clone()], DAY);
+
+    let [fault] = &faults(because("t/db", Parked, CRASH))[..] else { panic!("there is one fault") };
+    assert_eq!(fault.affected, ["t/app"]);
+    assert_eq!(faults(stopped("t/db", Stopped)), []);
 }
 
 #[test]

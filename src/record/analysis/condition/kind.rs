@@ -59,12 +59,16 @@ problem_kinds! {
     BusyProbeFailed "busy_probe_failed",
     BusyDrainFailed "busy_drain_failed",
     BusyExpired "busy_expired",
+    /// A service has been busy or drained for far longer than `busy.max`.
+    BusyOverdue "busy_overdue",
 
-    // The problems of the host. Each needs an arm in `host_recovery`.
+    // The problems of the host. Each that an event ends needs an arm in `host_recovery`.
     HistoryLost "history_lost",
     JournalLost "journal_lost",
     OutputLost "output_lost",
     NotKept "not_kept",
+    /// An alert channel keeps failing. It has no events of its own.
+    ChannelFailing "channel_failing",
 
     // The problems of the cluster.
     GroupGiven "group_given",

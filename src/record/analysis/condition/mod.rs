@@ -9,6 +9,7 @@
 // The small build only serves conditions. It has no command that displays them.
 #![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports))]
 
+mod excuses;
 mod fault;
 #[cfg(test)]
 mod fault_tests;
@@ -153,6 +154,13 @@ pub(crate) struct Verdict {
 impl Verdict {
     pub(crate) fn new(condition: Condition, reason: impl Into<Cow<'static, str>>) -> Verdict {
         Verdict { condition, reason: reason.into(), services: None, root: None }
+    }
+
+    /// Returns whether the child at `path`, which this verdict is about, does no work under a hold.
+    pub(crate) fn is_held(&self, path: &str) -> bool {
+        self.root
+            .as_ref()
+            .is_some_and(|root| root.path == path && matches!(root.cause, Some(Cause::Held { .. })))
     }
 
     /// Returns the verdict for a row whose daemon does not answer.

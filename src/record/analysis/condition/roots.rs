@@ -106,7 +106,8 @@ impl Forest<'_> {
         let condition = self.verdicts[at].condition;
         let own = |cause, planned| RootCause { path: row.path.clone(), cause, planned };
 
-        let is_left_down = row.state == State::Waiting || condition == Condition::Stopped;
+        let is_impaired = row.state == State::Up && condition == Condition::Degraded;
+        let is_left_down = row.state == State::Waiting || condition == Condition::Stopped || is_impaired;
         if let Some(held) =
             self.nearest_hold(at).filter(|_| is_left_down && !row.manual && !row.is_stopped_by_operator())
         {

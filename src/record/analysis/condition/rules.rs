@@ -157,6 +157,7 @@ impl<'a> Forest<'a> {
             && failing_checks(&row).is_none()
             && lost_provider(&row).is_none()
             && row.protection.is_none()
+            && row.overdue_from.is_none()
             && checks_wait_for(&row).is_none();
         if !is_plainly_healthy {
             self.by_path.insert(row.path.clone(), at);
@@ -192,6 +193,7 @@ impl<'a> Forest<'a> {
             State::Done => COMPLETED.clone(),
             State::Up => failing_protection(row)
                 .or_else(|| failing_checks(row))
+                .or_else(|| self.overdue_work(row))
                 .or_else(|| lost_provider(row))
                 .or_else(|| self.frequent_restarts(at))
                 .unwrap_or_else(|| RUNNING.clone()),
@@ -216,6 +218,13 @@ impl<'a> Forest<'a> {
             State::Waiting => self.waiting_verdict(at),
             State::Stopping | State::Stopped => self.down_verdict(at),
         }
+    }
+
+    fn overdue_work(&self, row: &ChildState) -> Option<Verdict> {
+        let state = if row.is_busy { "busy" } else { "drained" };
+        self.time_overdue(row)?;
+
+        Some(Verdict::new(Degraded, format!("It has been {state} for more than twice its `busy.max`.")))
     }
 
     pub(super) fn frequent_restarts(&self, at: usize) -> Option<Verdict> {
@@ -416,22 +425,22 @@ impl<'a> Forest<'a> {
             .find_map(|at| self.nodes[at].row.held.as_ref())
     }
 
-    /// Degrades the services whose health checks are suspended for a dependency that stays down. A dependency
+    /// Degrades the services whose health checks fail because of a dependency that stays down. A dependency
     /// that is only being restarted degrades nothing, so that conditions do not flap.
     fn degrade_unchecked(&mut self) {
         for (at, node) in self.nodes.iter().enumerate() {
             let is_candidate = node.row.state == State::Up && self.verdicts[at].condition == Healthy;
             let Some(path) = checks_wait_for(&node.row).filter(|_| is_candidate) else { continue };
-            let Some(dependency) = self.by_path.get(&path).map(|&other| &self.verdicts[other]) else {
-                continue;
-            };
+            let Some(&other) = self.by_path.get(&path) else { continue };
+            let dependency = &self.verdicts[other];
             let state = match dependency.condition {
                 Failed => "has failed",
                 Stopped => "is stopped",
+                Degraded if dependency.is_held(&path) => "is held and does not work",
                 _ => continue,
             };
 
-            let text = format!("Its health checks are suspended because {path} {state}.");
+            let text = format!("Its health checks fail because {path} {state}.");
             self.verdicts[at] = Verdict { root: dependency.root.clone(), ..Verdict::new(Degraded, text) };
         }
     }
@@ -484,8 +493,8 @@ impl<'a> Forest<'a> {
     }
 }
 
-/// Returns the dependency for which the health checks of a row are suspended.
-fn checks_wait_for(row: &Row) -> Option<String> {
+/// Returns the dependency because of which failed health checks do not restart a service.
+pub(super) fn checks_wait_for(row: &Row) -> Option<String> {
     row.health.as_ref()?.now().waits_for
 }
 

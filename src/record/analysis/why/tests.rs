@@ -418,7 +418,7 @@ fn the_now_line_includes_health_check_results() {
     let waits = Health { waits_for: Some("t/db".to_owned()), ..good.clone() };
     assert_eq!(
         of(waits).as_deref(),
-        Some("up for 38s, health checks passed: 7 of 7; health not checked while t/db is not up")
+        Some("up for 38s, health checks passed: 7 of 7; not restarted for failed checks while t/db is down")
     );
     let failure = Failure { at: rfc3339(AT), text: "tcp h:1: connection refused".to_owned() };
     let starved = Some("80% of the last 10s it waited for CPU".to_owned());

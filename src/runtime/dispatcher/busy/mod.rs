@@ -3,12 +3,14 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`services`] | Keeps the answers of the probes, and shows them in the rows. |
+//! | [`bounds`] | Measures for how long a service has been busy or drained. |
 //! | [`drains`] | Runs the `drain` and `resume` commands. |
 //! | [`requests`] | Adds, supersedes, cancels and restores operations. |
 //! | [`operations`] | Takes each operation from its wait to its end. |
 //! | [`peers`] | Connects the operations with those of other hosts. |
 //! | [`signals`] | Holds back each stop signal of an operation until the service is idle. |
 
+mod bounds;
 mod drains;
 mod operations;
 mod peers;
@@ -102,6 +104,7 @@ impl Dispatcher {
         self.advance_held_signals(now);
         self.advance_drains(now);
         self.show_busy(&delays);
+        self.measure_spells(now);
 
         if std::mem::take(&mut self.busy.has_changes) {
             self.save_operations();

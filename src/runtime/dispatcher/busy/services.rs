@@ -38,6 +38,7 @@ pub(super) struct Watched {
     pub rolls_now: bool,
     /// Whether it is busy as published, or `None` while it cannot be busy.
     shown: Option<bool>,
+    pub spells: super::bounds::Spells,
 }
 
 impl BusyServices {
@@ -90,6 +91,7 @@ impl BusyServices {
             row.change(|child| {
                 if matches!(child.state, view::State::Up | view::State::Starting | view::State::Stopping) {
                     child.is_busy = is_busy;
+                    child.overdue_from = self.services.get(&generation).and_then(|it| it.spells.overdue_from);
                     child.delayed = delayed.cloned().map(Box::new);
                     child.protection = protection.map(Box::new);
                 }
@@ -128,6 +130,7 @@ impl Dispatcher {
             error: None,
             rolls_now,
             shown: None,
+            spells: Default::default(),
         };
         self.busy.is_used = true;
         self.busy.services.insert(generation, watched);

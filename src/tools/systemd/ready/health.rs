@@ -28,6 +28,7 @@ use super::probe::{Prober, probe_once};
 use crate::os::{clock, pressure, sidecar};
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::{Check, Health};
+use crate::runtime::health::outage::DependencyOutage;
 use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
 use crate::runtime::health::{LATE_AFTER, describe_failure};
 use crate::runtime::readiness::{LastObservation, NotReady, still_fresh};
@@ -147,6 +148,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                         return;
                     }
                 }
+                WatchAction::Excused | WatchAction::Failing => {}
                 WatchAction::Suspended => {
                     suspended = true;
                     why.clear();
@@ -160,7 +162,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         }
 
         if suspended {
-            // No checks run while suspended, so keep the watchdog from expiring.
+            // An excused check sends nothing, so keep the watchdog from expiring.
             prober.notify("WATCHDOG=1");
         }
     }
@@ -225,7 +227,8 @@ fn current_context(late: bool, others: DependencyState) -> StepContext<'static> 
     let DependencyState { down, doubt } = others;
     StepContext {
         now: clock::now(),
-        dependency_down: down,
+        // Nothing is known about a dependency while the checks succeed, so it excuses every later failure.
+        dependency_down: down.then(|| DependencyOutage { since: clock::now(), blocks_start: true }),
         dependency_failing: doubt,
         late,
         pressure: &pressure::around,

@@ -19,6 +19,7 @@
 //! that has to be started again exited at an unknown time, and counts as down from the start of the second
 //! daemon.
 
+mod impairments;
 mod roots;
 
 use std::collections::{HashMap, HashSet};
@@ -32,6 +33,7 @@ use crate::record::format::{is_within, leaf};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{Command, Failure, Meaning};
 use crate::record::typed::ProblemEntry;
+use impairments::Impairment;
 
 /// The availability state of a child at one moment, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,6 +153,8 @@ struct Track {
     is_starting: bool,
     /// Whether it is down only because of the child that `cause` names.
     is_following: bool,
+    /// Why it is down although it is running.
+    impairment: Option<Impairment>,
     supervisor: bool,
 }
 
@@ -242,7 +246,10 @@ impl TimelineBuilder {
             self.jobs.insert(fact.path.clone());
         }
 
-        match fact.meaning() {
+        let meaning = fact.meaning();
+        self.note_impairment(fact, meaning);
+
+        match meaning {
             Meaning::DaemonStart { follows } => self.daemon_started(before, fact, follows),
             _ if fact.path.is_empty() => {}
             Meaning::ProblemOpened(problem) => self.on_problem(fact, problem),
@@ -297,7 +304,7 @@ impl TimelineBuilder {
                 self.held.insert(path.to_owned(), cause.clone());
                 self.mark_planned(path, &cause);
             }
-            Meaning::Command(Command::Release) => drop(self.held.remove(path)),
+            Meaning::Command(Command::Release) => self.release(path),
             Meaning::Changed(ByApply::Stopped) => self.mark_removed(path),
             Meaning::Evicted => self.set(path, Condition::Absent, self.no_cause.clone()),
             Meaning::TreeEnd { is_failure } => {
@@ -376,6 +383,7 @@ impl TimelineBuilder {
             is_removed: false,
             is_starting: false,
             is_following: false,
+            impairment: None,
             supervisor: fact.starts_supervisor(),
         };
         self.tracks.insert(fact.path.clone(), track);

@@ -1,0 +1,307 @@
+//! The witness's rule for excuses, on the pure machines with a virtual clock: a wanted service that does no
+//! work is a problem within its bound, unless an excuse names it, and no excuse outlasts its end.
+//!
+//! A seed combines stops, holds and silences with hangs. The health watches, the rules for problems and the
+//! monitor see only check results and records. The judge knows what each service really does.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use woodward_engine::Time;
+
+use super::finding::{Finding, Survey};
+use super::ledger::Ledger;
+use super::state::State;
+use super::tests::Random;
+use super::tracker::Phase;
+use crate::os::pressure::{Pressure, Source};
+use crate::plan::{Check, Health, Probe};
+use crate::record::condition::{Condition, Conditions};
+use crate::record::problems::{Severity, Silence};
+use crate::record::state::{Cause, ChildState, Moment, Wanted};
+use crate::record::view::{self, HealthRecord, Held, Kind, Row, blank};
+use crate::runtime::health::outage::DependencyOutage;
+use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
+
+const SECOND: u64 = 1000;
+const MINUTE: u64 = 60 * SECOND;
+const NIGHT: u64 = 8 * 60 * MINUTE;
+const CHECK_EVERY: u64 = 5 * SECOND;
+const BUSY_BOUND: u64 = 2 * MINUTE;
+/// The times after which a service without work and excuse must have been announced, and be critical.
+const ANNOUNCED_WITHIN: u64 = BUSY_BOUND + 3 * MINUTE;
+const CRITICAL_WITHIN: u64 = BUSY_BOUND + 6 * MINUTE;
+
+const LAMP: &str = "t/lamp";
+
+/// How woodward can find out that a service hangs. No service is restarted for that.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Sign {
+    FailedCheck,
+    CheckCannotRun,
+    StaysBusy,
+}
+
+/// A service that is declared to depend on the lamp.
+struct Service {
+    path: &'static str,
+    sign: Sign,
+    needs_lamp: bool,
+    watch: Watch,
+    record: HealthRecord,
+
+    hangs_since: Option<u64>,
+    is_held: bool,
+    silenced_until: u64,
+    /// Whether its silence was set for an open problem.
+    is_acknowledged: bool,
+    /// The last time at which it had work or an excuse.
+    last_fine: u64,
+    /// Whether it has hung since it last worked.
+    has_hung: bool,
+}
+
+impl Service {
+    fn new(path: &'static str, sign: Sign, needs_lamp: bool) -> Service {
+        let health = Health {
+            check: Check::Probe(Probe::Tcp("h:1".to_owned())),
+            every: Duration::from_millis(CHECK_EVERY),
+            timeout: Duration::from_secs(1),
+            misses: 3,
+            start_after: Duration::ZERO,
+        };
+
+        Service {
+            path,
+            sign,
+            needs_lamp,
+            watch: Watch::new(&health, 0, Time(0)),
+            record: HealthRecord::default(),
+            hangs_since: None,
+            is_held: false,
+            silenced_until: 0,
+            is_acknowledged: false,
+            last_fine: 0,
+            has_hung: false,
+        }
+    }
+
+    /// Runs the check if it is due, and records its result as the dispatcher does.
+    fn check(&mut self, now: u64, lamp_stopped: Option<u64>) {
+        if self.sign == Sign::StaysBusy || self.watch.next_due() > Time(now) {
+            return;
+        }
+        let context = StepContext {
+            now: Time(now),
+            dependency_down: lamp_stopped.map(|at| DependencyOutage { since: Time(at), blocks_start: false }),
+            dependency_failing: false,
+            late: false,
+            pressure: &|| Pressure::Stall { source: Source::Group, cpu: 0.0, io: 0.0, memory: 0.0 },
+        };
+
+        let mut actions = self.watch.handle_due(&context);
+        let Some(WatchAction::StartCheck(n)) = actions.pop() else { panic!("a check is due") };
+        let works = self.hangs_since.is_none() && !(self.needs_lamp && lamp_stopped.is_some());
+        if self.sign == Sign::CheckCannotRun && !works {
+            self.watch.check_not_run(n, Time(now));
+            self.record.count_not_run("no processes");
+        } else {
+            actions.extend(self.watch.handle_result(
+                n,
+                works.then_some(()).ok_or_else(String::new),
+                &context,
+            ));
+        }
+
+        for action in actions {
+            match action {
+                WatchAction::Passed => self.record.count_check(true),
+                WatchAction::Missed(_) => self.record.count_check(false),
+                WatchAction::Excused => self.record.forget_misses(),
+                WatchAction::Suspended => self.record.change(|it| it.waits_for = Some(LAMP.to_owned())),
+                WatchAction::Resumed => self.record.change(|it| it.waits_for = None),
+                _ => {}
+            }
+        }
+        if self.is_held && self.record.failing() > 0 {
+            self.watch.forget_episode();
+        }
+        self.record.set_unhealthy_since(self.watch.unhealthy_since());
+    }
+
+    fn row(&self) -> ChildState {
+        let mut child = running(self.path, Kind::Service);
+        child.health = Some(self.record.clone());
+        child.held = self.is_held.then(|| Held { by: "ana".to_owned(), text: None, until: None });
+        child.overdue_from =
+            self.hangs_since.filter(|_| self.sign == Sign::StaysBusy).map(|at| Time(at + BUSY_BOUND));
+        child
+    }
+}
+
+fn running(path: &str, kind: Kind) -> ChildState {
+    let row = Row { kind, state: view::State::Up, generation: 1, ..blank(path) };
+    ChildState { entered: Some(Time(0)), ..ChildState::new(row) }
+}
+
+struct World {
+    seed: u64,
+    now: u64,
+    random: Random,
+    services: [Service; 5],
+    lamp_stopped: Option<u64>,
+    state: State,
+    ledger: Ledger,
+    /// The paths whose last news was that they have a problem.
+    announced: Vec<String>,
+    /// How often the judge has required an announcement.
+    demands: u64,
+}
+
+impl World {
+    /// Lets an operator or a fault change one thing.
+    fn act(&mut self) {
+        let now = self.now;
+        let service = &mut self.services[self.random.within(0..5) as usize];
+
+        match self.random.within(0..8) {
+            0..=2 => service.hangs_since = service.hangs_since.xor(Some(now)),
+            3 => service.is_held = !service.is_held,
+            4 => service.is_held = false,
+            5 => {
+                service.silenced_until = now + self.random.duration();
+                let path = service.path.to_owned();
+                let silence =
+                    Silence { path, since: now, until: service.silenced_until, ..Silence::default() };
+                self.state.silences.add(now, silence, &self.state.tracker);
+
+                let problem = self.state.tracker.problems.get(service.path);
+                service.is_acknowledged = problem.is_some_and(|problem| problem.phase == Phase::Active);
+            }
+            _ => self.lamp_stopped = self.lamp_stopped.xor(Some(now)),
+        }
+    }
+
+    fn survey(&self) -> Survey {
+        let mut lamp = running(LAMP, Kind::Service);
+        if self.lamp_stopped.is_some() {
+            lamp.state = view::State::Stopped;
+            lamp.wanted = Wanted::Down;
+            lamp.set_cause(Some(Cause::Stopped { operator: None, saved: true }));
+        }
+
+        let rows =
+            [running("t", Kind::Supervisor), lamp].into_iter().chain(self.services.iter().map(Service::row));
+        let now = Moment { monotonic: Time(self.now), wall: self.now };
+        let (conditions, faults) = Conditions::with_faults(rows.map(Cow::Owned), now);
+
+        let mut survey =
+            Survey { faults: faults.into_iter().map(Finding::from).collect(), ..Survey::default() };
+        for path in self.services.iter().map(|service| service.path) {
+            let verdict = conditions.at(path);
+            survey.conditions.insert(path.to_owned(), verdict.map_or(Condition::Healthy, |it| it.condition));
+            survey.held.extend(verdict.filter(|it| it.is_held(path)).map(|_| path.to_owned()));
+        }
+        survey
+    }
+
+    fn run_woodward(&mut self) {
+        let now = self.now;
+        self.services.iter_mut().for_each(|service| service.check(now, self.lamp_stopped));
+
+        self.state.silences.expire(now, now);
+        let survey = self.survey();
+        self.state.observe(now, &survey, false);
+        self.state.silences.follow(&self.state.tracker);
+
+        let Some(items) = self.ledger.begin(now, &self.state.tracker, &self.state.silences, false) else {
+            return;
+        };
+        for item in items.iter().filter(|item| item.is_news()) {
+            self.announced.retain(|path| *path != item.key);
+            self.announced.extend(item.after.as_ref().map(|_| item.key.clone()));
+        }
+        self.ledger.accept(now, items);
+    }
+
+    fn judge(&mut self) {
+        let World { seed, now, lamp_stopped, .. } = *self;
+
+        for service in &mut self.services {
+            let path = service.path;
+            let problem = self.state.tracker.problems.get(path).filter(|problem| problem.is_open());
+            let is_active = problem.is_some_and(|problem| problem.phase == Phase::Active);
+
+            if service.is_acknowledged && problem.is_none() {
+                service.silenced_until = 0;
+            }
+            let is_silenced = now < service.silenced_until;
+            let has_silence = self.state.silences.all().iter().any(|silence| silence.path == path);
+            assert_eq!(has_silence, is_silenced, "seed {seed} at {now}: the silence of {path}");
+
+            // A hang that began before the stop had an effect cannot be told from that effect.
+            let hang = service.hangs_since;
+            let is_ambiguous = |stop| service.needs_lamp || hang.is_some_and(|at| at <= stop + CHECK_EVERY);
+            let is_stop_excuse = service.sign == Sign::FailedCheck && lamp_stopped.is_some_and(is_ambiguous);
+            if hang.is_none() || service.is_held || is_stop_excuse {
+                service.last_fine = now;
+            }
+
+            let lacks_lamp = service.needs_lamp && lamp_stopped.is_some();
+            service.has_hung = hang.is_some() || service.has_hung && lacks_lamp;
+            let may_be_problem = service.has_hung && !service.is_held;
+            assert!(!is_active || may_be_problem, "seed {seed} at {now}: false alarm about {path}");
+
+            let lasted = now - service.last_fine;
+            if lasted >= ANNOUNCED_WITHIN {
+                assert!(is_active, "seed {seed} at {now}: {path} does no work, and is no problem");
+            }
+            if lasted >= CRITICAL_WITHIN {
+                let severity = problem.map(|problem| problem.label.severity);
+                assert_eq!(severity, Some(Severity::Critical), "seed {seed} at {now}: {path}");
+            }
+            if lasted >= ANNOUNCED_WITHIN && now >= service.silenced_until + ANNOUNCED_WITHIN {
+                assert!(
+                    self.announced.iter().any(|it| it == path),
+                    "seed {seed} at {now}: {path} is not announced"
+                );
+                self.demands += 1;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_service_that_does_no_work_is_announced_unless_an_excuse_names_it() {
+    for seed in 0..12 {
+        let mut world = World {
+            seed,
+            now: 0,
+            random: Random(seed),
+            services: [
+                Service::new("t/server", Sign::FailedCheck, false),
+                Service::new("t/archive", Sign::FailedCheck, false),
+                Service::new("t/calibrator", Sign::FailedCheck, true),
+                Service::new("t/guider", Sign::CheckCannotRun, false),
+                Service::new("t/camera", Sign::StaysBusy, false),
+            ],
+            lamp_stopped: None,
+            state: State::default(),
+            ledger: Ledger::default(),
+            announced: Vec::new(),
+            demands: 0,
+        };
+
+        let mut next_action = MINUTE;
+        while world.now < NIGHT {
+            world.now += CHECK_EVERY;
+            if world.now >= next_action {
+                world.act();
+                next_action = world.now + world.random.duration() / 4;
+            }
+            world.run_woodward();
+            world.judge();
+        }
+        assert!(world.demands > 0, "seed {seed} has no outage");
+    }
+}

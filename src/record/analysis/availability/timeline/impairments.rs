@@ -1,0 +1,99 @@
+//! Counts the time in which a child is up but does no work as downtime.
+
+use super::{Condition, TimelineBuilder, new_cause, shared};
+use crate::record::condition::ProblemKind;
+use crate::record::fact::FactLine;
+use crate::record::format::is_within;
+use crate::record::kinds::EventKind;
+use crate::record::meaning::Meaning;
+use crate::record::typed::Event;
+
+/// Why a running service does no work. Each has its own end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Impairment {
+    Unhealthy,
+    LeftDrained,
+    Overdue,
+}
+
+impl Impairment {
+    fn describe(self) -> &'static str {
+        match self {
+            Impairment::Unhealthy => "its health check failed",
+            Impairment::LeftDrained => "it was left drained",
+            Impairment::Overdue => "it stayed busy or drained for too long",
+        }
+    }
+}
+
+impl TimelineBuilder {
+    /// Handles the events that begin or end an impairment, and the due runs that did not take place.
+    pub(super) fn note_impairment(&mut self, fact: &FactLine, meaning: Meaning<'_>) {
+        let path = &fact.path;
+
+        match (fact.event(), meaning) {
+            (Event::HealthFailing { check: true }, _) => self.impair(path, Impairment::Unhealthy, self.at),
+            (Event::HealthRestored { check: true }, _) => self.restore(path, Impairment::Unhealthy, self.at),
+            (Event::Plain(EventKind::BusyResumeFailed), _) => {
+                self.impair(path, Impairment::LeftDrained, self.at)
+            }
+            (Event::Plain(EventKind::BusyResumed), _) => self.restore(path, Impairment::LeftDrained, self.at),
+            (Event::ProblemOpened { entry }, Meaning::ProblemOpened(problem))
+                if entry.problem == Some(ProblemKind::BusyOverdue) =>
+            {
+                self.impair(path, Impairment::Overdue, problem.since)
+            }
+            (_, Meaning::ProblemClosed { until }) => self.restore(path, Impairment::Overdue, until),
+
+            (Event::JobMissed { planned: false, .. }, _) => self.lose_run(fact, "missed a run"),
+            (Event::JobSkipped { .. }, _) => self.lose_run(fact, "skipped a run"),
+
+            // The process that was impaired is gone.
+            (Event::Ended { .. } | Event::Starting { .. }, _) => {
+                self.tracks.get_mut(path).into_iter().for_each(|track| track.impairment = None)
+            }
+            _ => {}
+        }
+    }
+
+    fn impair(&mut self, path: &str, impairment: Impairment, since: u64) {
+        let (condition, cause) = match self.hold_on(path) {
+            Some(hold) => (Condition::Planned, hold),
+            None => (Condition::Down, shared(&mut self.causes, new_cause(path, impairment.describe()))),
+        };
+
+        if let Some(track) = self.tracks.get_mut(path).filter(|track| track.condition == Condition::Up) {
+            track.impairment = Some(impairment);
+            track.set(since, condition, cause);
+        }
+    }
+
+    fn restore(&mut self, path: &str, impairment: Impairment, until: u64) {
+        if let Some(track) = self.tracks.get_mut(path).filter(|track| track.impairment == Some(impairment)) {
+            track.impairment = None;
+            track.set(until, Condition::Up, self.no_cause.clone());
+        }
+    }
+
+    /// Makes a job count as down until its next success.
+    fn lose_run(&mut self, fact: &FactLine, text: &str) {
+        if !self.tracks.get(&fact.path).is_some_and(|track| track.mentioned) {
+            self.ensure_track(fact);
+        }
+        if self.hold_on(&fact.path).is_none() {
+            self.mark_down(&fact.path, new_cause(&fact.path, text));
+        }
+    }
+
+    /// Ends a hold. The services that still do no work are down from now on.
+    pub(super) fn release(&mut self, top: &str) {
+        self.held.remove(top);
+
+        for (path, track) in self.tracks.iter_mut().filter(|(path, _)| is_within(path, top)) {
+            let is_held = || self.held.keys().any(|held| is_within(path, held));
+            if let Some(impairment) = track.impairment.filter(|_| !is_held()) {
+                track.set(self.at, Condition::Down, new_cause(path, impairment.describe()));
+            }
+        }
+    }
+}
