@@ -44,8 +44,8 @@ export function silenceButton(target, label = "Silence", attributes = {}) {
     const options = SILENCE_TIMES.map(([value, text]) => el("option", { value, selected: value === DEFAULT_SILENCE }, text));
     confirm({
       title: `Silence ${subjectOf(target)}`, button: "Silence", fields: [{ label: "Duration", field: el("select", { name: "for" }, options) }],
-      details: [el("p", { class: "muted" }, "No alerts are sent for the problems that begin here. They stay on this page, and supervision does not change. ",
-        "Problems that are still open at the end are announced.")],
+      details: [el("p", { class: "muted" }, "No alerts are sent for the problems that begin here, unless they spread further. They stay on this page, and supervision does not change. ",
+        "Problems that are still open at the end are announced. If this path has an open problem, the silence also ends when that is resolved.")],
       run: (values) => send("silence", target, values),
     });
   };
