@@ -392,14 +392,11 @@ fn no_code_reads_our_own_messages() {
         // These read what earlier releases have sent or stored.
         "record/events/older.rs",
         "record/state/older.rs",
-        "control/client/request.rs",
-        "control/cluster/condition.rs",
-        "cluster/messages.rs",
+        "control/older.rs",
+        "cluster/older.rs",
         "cluster/guard/preamble.rs",
-        // These read command lines, or a released diagnostic that has only its message.
-        "cli/hosts/site.rs",
+        // This reads command lines.
         "units/native/spelled.rs",
-        "cli/deploy/units/import/mod.rs",
         // These read the messages of other programs, or files that others have written.
         "alert/smtp.rs",
         "alert/webhook/mod.rs",

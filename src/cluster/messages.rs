@@ -35,8 +35,7 @@ pub fn why(why: &Why) -> String {
         Why::Failback => "failback to a preferred node".to_owned(),
         Why::Rollback(words) => with_detail("it did not come up on the preferred node", words),
         Why::Follows(other) => format!("moved because of its `with` or `apart` rule for {other}"),
-        Why::Stopped(words) if words.starts_with("stopped ") => words.clone(),
-        Why::Stopped(words) => with_detail("stopped", words),
+        Why::Stopped(words) => super::older::stop_clause(words),
         Why::Broken(words) => with_detail("no node is able to run it", words),
     }
 }

@@ -54,6 +54,7 @@ mod conditions;
 mod deaths;
 pub(crate) mod deferral;
 mod network;
+mod older;
 mod problems;
 mod saved;
 mod state_watch;

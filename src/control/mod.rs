@@ -78,6 +78,7 @@ pub(crate) mod impact;
 mod incidents;
 pub mod message;
 pub(crate) mod offline;
+pub(crate) mod older;
 mod params;
 pub mod places;
 #[cfg(feature = "full")]

@@ -114,9 +114,10 @@ impl Params {
         found
     }
 
-    /// Fails if any parameter was not consumed.
+    /// Fails if any parameter was not consumed. `by` is exempt, because a client that acts for an operator
+    /// adds it to every request that changes something.
     pub(super) fn finish(self) -> Result<(), Problem> {
-        match self.pairs.first() {
+        match self.pairs.iter().find(|(name, _)| name != "by") {
             None => Ok(()),
             Some((name, _)) => Err(Problem::with_code(
                 Code::Usage,

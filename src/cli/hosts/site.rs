@@ -16,6 +16,7 @@ use crate::control::hosts::link::{Link, Transport};
 use crate::control::hosts::names::{self, is_node};
 use crate::control::hosts::protocol::{self, Command, Group, Match, Output, Query, Request, Survey};
 use crate::control::message::Problem;
+use crate::control::older::Hint;
 use crate::daemon::trees::cannot_read_settings;
 use crate::record::format::printable;
 use crate::settings::hosts::{Groups, check_host_name};
@@ -393,12 +394,11 @@ pub(super) fn prefixed(host: &str, text: &str) -> String {
 /// Returns the hint of a host's problem in a form that works here.
 pub(super) fn hint_for(host: &str, problem: &Problem) -> Option<String> {
     let hint = printable(problem.hint.as_ref()?).into_owned();
-    let command = hint.strip_prefix("woodward ").and_then(|rest| rest.split(' ').next());
-    Some(match command {
-        _ if problem.connection.is_some() || hint.contains(" -H ") => hint,
-        Some(command)
-            if super::supports(command)
-                && hint.split(' ').count() <= 3 + usize::from(command == super::CLUSTER) =>
+    Some(match Hint::read(&hint) {
+        _ if problem.connection.is_some() => hint,
+        Hint::WithHost => hint,
+        Hint::Command { name, arguments }
+            if super::supports(name) && arguments <= 1 + usize::from(name == super::CLUSTER) =>
         {
             format!("{hint} -H {host}")
         }

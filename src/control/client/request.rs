@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::control::message::Problem;
+use crate::control::older;
 use crate::control::transport::{self, Incoming, TransportError};
 use crate::util::report::Code;
 use crate::util::values::durations;
@@ -225,8 +226,7 @@ async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError
 async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
     if let Some(named) = with_requester(uri).filter(|_| method == Method::POST) {
         match send_as_is(method.clone(), socket, &named).await {
-            // Some endpoints, and daemons of the first release, refuse the parameter before they do anything.
-            Err(RequestError::Refused(problem)) if problem.error.contains("unknown `by=`") => {}
+            Err(RequestError::Refused(problem)) if older::refuses_requester(&problem) => {}
             response => return response,
         }
     }

@@ -172,10 +172,9 @@ pub(crate) fn is_retired(sheet: &Sheet, part: &Part) -> bool {
         && !sheet.nodes.iter().any(|node| node.trees.contains(&part.group))
 }
 
-/// Returns whether a group is down and stays down until an operator starts it. Daemons of earlier releases
-/// report this only through the first word of the reason.
+/// Returns whether a group is down and stays down until an operator starts it.
 pub(crate) fn is_stopped(part: &Part) -> bool {
-    part.node.is_none() && part.why.starts_with("stopped")
+    part.node.is_none() && part.phase.as_deref() == Some("stopped")
 }
 
 /// Returns why no node other than its owner can run a group, or `None` if one can.

@@ -5,13 +5,14 @@
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
-use woodward_engine::cluster::register::{Order, Phase};
+use woodward_engine::cluster::register::{Order, Phase, Why};
 use woodward_engine::cluster::release::Comparison;
 use woodward_engine::cluster::{Absence, Fenced, Fencing, Foreseen, Group, Key, Name, Sight, Timing, View};
 
 use crate::cluster::looks::Look;
 use crate::cluster::messages;
 use crate::cluster::store::Seat;
+use crate::control::older;
 use crate::util::sort::StableSort;
 
 /// The cluster status as one node sees it.
@@ -44,6 +45,7 @@ pub struct Sheet {
     /// All known nodes, sorted by name.
     pub nodes: Vec<Node>,
     /// All known failover groups, in start order.
+    #[serde(deserialize_with = "older::groups")]
     pub groups: Vec<Part>,
     /// The result of the last test of each fence agent.
     #[serde(default)]
@@ -162,7 +164,7 @@ pub struct Part {
     /// The reason for the assignment, as a clause.
     pub why: String,
     /// `starting`, `active`, `stopping` or `stopped`. `None` if no phase is known for this epoch, or if the
-    /// owner is not alive.
+    /// owner is not alive. A group without a node is `stopped` if it stays down until an operator starts it.
     pub phase: Option<String>,
     /// The start of that phase, by the owner's wall clock.
     pub phase_since: Option<u64>,
@@ -490,6 +492,8 @@ fn group_status(view: &View, name: &Name, now: Time, wall: u64) -> Part {
         .and_then(|owner| owner.node.as_ref())
         .is_none_or(|node| observed_state(view, node, now).0 == Seen::Alive);
     let phase = state.filter(|state| state.epoch.0 == epoch && at_work);
+    let is_stopped = owner.is_some_and(|owner| owner.node.is_none() && matches!(owner.why, Why::Stopped(_)));
+    let shown_phase = if is_stopped { Some(Phase::Stopped) } else { phase.map(|state| state.phase) };
 
     let text = |name: &Option<Name>| name.as_deref().map(str::to_owned);
     Part {
@@ -508,7 +512,7 @@ fn group_status(view: &View, name: &Name, now: Time, wall: u64) -> Part {
             None if register.revision == 0 => "unknown: etcd has not responded yet".to_owned(),
             None => "it has not been placed yet".to_owned(),
         },
-        phase: phase.map(|state| phase_name(state.phase).to_owned()),
+        phase: shown_phase.map(|phase| phase_name(phase).to_owned()),
         phase_since: phase.map(|state| state.since).filter(|since| *since > 0),
         start_took: state.and_then(|state| state.start_took),
         stop_took: state.and_then(|state| state.stop_took),

@@ -287,7 +287,9 @@ impl Cluster {
             (GroupState::Stopping { since, then, .. }, _) => (Some(*since), then.clone()),
             (_, Down::GaveUp(why)) => (None, self.handover_after_failure(i, why)),
             (_, Down::Asked) => (None, self.handover_after_failure(i, "it stopped unexpectedly".into())),
-            (_, Down::Done) => (None, Handover::because(Why::Stopped("it has finished".into()))),
+            (_, Down::Done) => {
+                (None, Handover::because(Why::Stopped("stopped because it has finished".into())))
+            }
             (_, Down::Stopped) => (None, Handover::because(stopped_by_an_operator())),
         };
         let took = took.map(|since| self.now.since(since).as_millis() as u64);

@@ -277,7 +277,10 @@ fn parse_group(
         since: started.map_or(0, |(ago, _)| now.saturating_sub(ago)),
         by: None,
         why,
-        phase: tree.phase.map(str::to_owned),
+        phase: (tree.is_disabled && tree.node.is_none())
+            .then_some("stopped")
+            .or(tree.phase)
+            .map(str::to_owned),
         phase_since: started.map(|(ago, _)| now.saturating_sub(ago)),
         start_took: started.map(|(_, took)| took),
         stop_took: None,

@@ -452,10 +452,8 @@ fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec
         },
         Ok(text) => {
             let parsed = environment_file::parse(&text);
-            for (what, lines) in parsed.ambiguities {
-                let numbers: Vec<String> = lines.iter().map(usize::to_string).collect();
-                let lines = if lines.len() > 1 { "lines" } else { "line" };
-                vars.report.warning(span, format!("{name}, {lines} {}: {what}", numbers.join(", ")));
+            for warning in parsed.warnings(name) {
+                vars.report.warning(span, warning);
             }
             if parsed.errors.is_empty() {
                 return parsed.pairs.into_iter().filter_map(|(name, value)| own(name, value, vars)).collect();

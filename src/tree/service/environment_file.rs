@@ -18,6 +18,18 @@ pub struct Parsed {
     pub ambiguities: BTreeMap<&'static str, Vec<usize>>,
 }
 
+impl Parsed {
+    /// Returns a message for each ambiguity of the file `name`.
+    pub(crate) fn warnings(&self, name: &str) -> Vec<String> {
+        let describe = |(what, lines): (&&str, &Vec<usize>)| {
+            let numbers: Vec<String> = lines.iter().map(usize::to_string).collect();
+            let lines = if lines.len() > 1 { "lines" } else { "line" };
+            format!("{name}, {lines} {}: {what}", numbers.join(", "))
+        };
+        self.ambiguities.iter().map(describe).collect()
+    }
+}
+
 const HASH: &str = "` #` is part of the value, as in docker and systemd; in compose it starts a comment. Quote the value to avoid the ambiguity";
 const DOLLAR: &str = "`$` is kept literally, as in docker and systemd; compose substitutes a variable. Use single quotes so that systemd and compose read the same value";
 const BACKSLASH: &str = "backslashes are kept, as in docker and compose; systemd removes them. Use single quotes so that systemd and compose read the same value";

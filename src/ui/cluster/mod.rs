@@ -231,7 +231,8 @@ fn member_line(member: &sheet::Member, style: Style) -> String {
 fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     let sheet = &report.sheet;
     let verdict = report.verdict(part);
-    let phase = part.phase.as_deref();
+    // The reason of a group without a node says already that it is stopped.
+    let phase = part.phase.as_deref().filter(|_| part.node.is_some());
     let trouble = why_not_running(sheet, part);
     let mark = match verdict.condition {
         Condition::Healthy => dot(style),

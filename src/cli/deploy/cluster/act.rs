@@ -461,7 +461,7 @@ impl Progress {
             _ => {}
         }
         let node = part.node.as_deref().unwrap_or("no node");
-        let step = match part.phase.as_deref() {
+        let step = match part.phase.as_deref().filter(|_| part.node.is_some()) {
             Some("stopping") => format!("stopping on {node}"),
             Some("starting") => format!("starting on {node}"),
             Some("active") => format!("up on {node}"),

@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::cluster::sheet::Sheet;
 use crate::control::message::Problem;
+use crate::control::older;
 use crate::control::target::Target;
 use crate::tools::pacemaker;
 use crate::util::report::{self, Code, Failure};
@@ -214,9 +215,7 @@ impl Connection {
 /// Converts a daemon's refusal into a failure. A daemon that is older than this program may not know the
 /// command, and then the hint is to upgrade.
 fn explain_refusal(problem: Problem) -> Failure {
-    let is_new = ["unknown cluster command", "no such verb of a cluster", "unknown `"]
-        .iter()
-        .any(|phrase| problem.error.contains(phrase));
+    let is_new = older::lacks_cluster_command(&problem);
     let failure = Failure::from(problem);
     if !is_new {
         return failure;

@@ -3,15 +3,19 @@
 
 mod host;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::lint;
 use crate::cli::develop::import::write_atomically;
+use crate::plan::Plan;
+use crate::safe_path;
 use crate::tools::systemd::search_path::UnitSelection;
-use crate::tree::{self, Files};
+use crate::tree::{self, Files, environment_file};
 use crate::units::read::import::{self, Imported, UNWRITTEN};
 use crate::util::diagnostic::Severity;
 use crate::util::report::{self, Code, Failure, print_stderr_raw};
+use crate::util::values::encoding;
 
 /// Convert existing systemd units to a tree
 ///
@@ -68,10 +72,7 @@ fn validate_tree(text: &str) -> Result<String, Failure> {
     let file = Path::new("tree.toml");
     let options = tree::Options { files: Files::of(file, &text), ..tree::Options::of_this_process() };
     match tree::load(file, &options) {
-        Ok((_, diagnostics)) => {
-            let of_files = diagnostics.into_iter().filter(|diagnostic| diagnostic.message.contains(", line"));
-            Ok(of_files.map(|diagnostic| format!("note: {}\n", diagnostic.message)).collect())
-        }
+        Ok((plan, _)) => Ok(environment_notes(&plan)),
         Err(diagnostics) => {
             let first = diagnostics.into_iter().find(|diagnostic| diagnostic.severity == Severity::Error);
             Err(failed(format!(
@@ -80,6 +81,22 @@ fn validate_tree(text: &str) -> Result<String, Failure> {
             )))
         }
     }
+}
+
+/// Returns a note for each ambiguity in the environment files of a tree.
+fn environment_notes(plan: &Plan) -> String {
+    let files = plan.workers.iter().flat_map(|worker| &worker.environment_files);
+    let mut notes = String::new();
+
+    for path in files.map(|file| &file.path).collect::<BTreeSet<_>>() {
+        let bytes = safe_path::read(path).unwrap_or_default();
+        // Variables that are separated by NUL bytes have no ambiguous syntax.
+        let Some(text) = encoding::decode(&bytes).ok().filter(|text| !text.contains('\0')) else { continue };
+        for warning in environment_file::parse(&text).warnings(&path.display().to_string()) {
+            notes += &format!("note: {warning}\n");
+        }
+    }
+    notes
 }
 
 /// Formats the import report.
