@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, OFlag, openat, readlinkat, renameat};
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat, openat2, readlinkat, renameat};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::sys::statfs::{PROC_SUPER_MAGIC, SYSFS_MAGIC, fstatfs};
 use nix::unistd::{UnlinkatFlags, unlinkat};
@@ -92,6 +92,16 @@ impl Directory {
         let name = if path.has_root() { "/" } else { "." };
         let handle = Arc::new(Handle::open(AT_FDCWD, name.as_ref(), OFlag::O_DIRECTORY)?);
         Ok(Directory { handle, path: name.into(), links: ForeignLinks::default(), is_fixed: true })
+    }
+
+    /// Opens a directory with one system call. Returns `None` if there is a link on the way, or if Linux is
+    /// older than 5.6. The owners of the directories above it stay unknown, so it never counts as fixed.
+    pub(super) fn without_links(path: &Path) -> Option<Directory> {
+        let how = OpenHow::new()
+            .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
+            .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
+        let handle = Arc::new(Handle::new(openat2(AT_FDCWD, path, how).ok()?.into()).ok()?);
+        Some(Directory { handle, path: path.to_owned(), links: ForeignLinks::default(), is_fixed: false })
     }
 
     pub(super) fn walk(mut self, path: &Path, last: Last, new: Option<NewDirectories>) -> io::Result<Entry> {

@@ -69,14 +69,23 @@ pub(crate) fn metadata(path: &Path) -> io::Result<Metadata> {
     resolve(path)?.metadata().cloned()
 }
 
+/// Like [`resolve`], with fewer system calls. The right to read depends only on the links on the way and on
+/// the last directory, so directories without links need not be examined one by one.
+fn resolve_to_read(path: &Path) -> io::Result<Entry> {
+    match (path.file_name(), path.parent().and_then(Directory::without_links)) {
+        (Some(name), Some(directory)) => directory.walk(name.as_ref(), Last::Follow, None),
+        _ => resolve(path),
+    }
+}
+
 /// Opens a regular file for reading.
 pub(crate) fn open_regular(path: &Path) -> io::Result<File> {
-    resolve(path)?.open_to_read(Accept::Regular)
+    resolve_to_read(path)?.open_to_read(Accept::Regular)
 }
 
 /// Opens a file for reading, without blocking. It may be a pipe that the administrator has set up.
 pub(crate) fn open_input(path: &Path) -> io::Result<File> {
-    resolve(path)?.open_to_read(Accept::Streams)
+    resolve_to_read(path)?.open_to_read(Accept::Streams)
 }
 
 /// Reads a file like [`input::read`], with its size limit and its timeout.

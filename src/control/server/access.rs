@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nix::unistd::{Gid, geteuid};
-use tokio::net::UnixStream;
+use tokio::net::unix::UCred;
 
 use super::{ServerConfig, run_blocking};
 use crate::control::message::Problem;
@@ -89,9 +89,8 @@ pub(in crate::control) struct Peer {
 }
 
 impl Peer {
-    /// Identifies the client of a connection and decides its rights. Fails if it has none.
-    pub(super) async fn admit(stream: &UnixStream, access: Access) -> Result<Peer, Problem> {
-        let client = stream.peer_cred().ok();
+    /// Decides the rights of a connection's client. Fails if it has none.
+    pub(super) async fn admit(client: Option<UCred>, access: Access) -> Result<Peer, Problem> {
         let (uid, gid) = client.map(|client| (client.uid(), client.gid())).unzip();
         let peer = Peer { uid, gid, name: None, rights: None };
         if peer.is_owner_or_root() {
@@ -137,7 +136,7 @@ impl Peer {
 
     /// Returns whether the peer is the daemon's own user or root.
     pub(in crate::control) fn is_owner_or_root(&self) -> bool {
-        self.is_allowed(geteuid().as_raw(), None)
+        self.uid.is_some_and(|uid| uid == 0 || uid == geteuid().as_raw())
     }
 
     /// Returns whether the peer is the daemon's own user, root, or a member of `group`.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use nix::unistd::geteuid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::UCred;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -83,19 +84,23 @@ impl Connections {
                         return connection;
                     }
                 }
-                stream = self.listener.next() => match take_tickets(&stream) {
-                    Some(tickets) => drop(self.pending.spawn(boxed(examine(stream, tickets, self.access.clone())))),
-                    None => refuse_excess(stream),
-                },
+                stream = self.listener.next() => self.begin(stream),
             }
+        }
+    }
+
+    fn begin(&mut self, stream: UnixStream) {
+        let client = stream.peer_cred().ok();
+        match take_tickets(&stream, client) {
+            Some(tickets) => drop(self.pending.spawn(boxed(examine(stream, client, tickets, self.access.clone())))),
+            None => refuse_excess(stream, client),
         }
     }
 }
 
 /// Counts a new connection, unless that would exceed a limit.
-fn take_tickets(stream: &UnixStream) -> Option<Tickets> {
+fn take_tickets(stream: &UnixStream, client: Option<UCred>) -> Option<Tickets> {
     let limit = descriptor_limit();
-    let client = stream.peer_cred().ok();
     let uid = client.map(|client| client.uid());
     let (reserve, mut shares) = match uid {
         Some(0) => {
@@ -123,8 +128,13 @@ fn take_tickets(stream: &UnixStream) -> Option<Tickets> {
 }
 
 /// Decides the client's rights, and waits for its request.
-async fn examine(stream: UnixStream, tickets: Tickets, access: Access) -> Option<Connection> {
-    match Peer::admit(&stream, access).await {
+async fn examine(
+    stream: UnixStream,
+    client: Option<UCred>,
+    tickets: Tickets,
+    access: Access,
+) -> Option<Connection> {
+    match Peer::admit(client, access).await {
         Ok(peer) => {
             timeout(REQUEST_TIMEOUT, stream.readable()).await.ok()?.ok()?;
             Some(Connection { stream, peer, tickets })
@@ -136,12 +146,12 @@ async fn examine(stream: UnixStream, tickets: Tickets, access: Access) -> Option
     }
 }
 
-fn refuse_excess(stream: UnixStream) {
+fn refuse_excess(stream: UnixStream, client: Option<UCred>) {
     // Only the 1st, 2nd, 4th and so on are logged, so that a flood cannot fill the log.
     static REFUSED: AtomicU64 = AtomicU64::new(0);
     let count = REFUSED.fetch_add(1, Ordering::Relaxed) + 1;
     if count.is_power_of_two() {
-        let uid = stream.peer_cred().ok().map(|client| client.uid());
+        let uid = client.map(|client| client.uid());
         tracing::warn!(uid, count, "refused a client of the control socket: too many connections are open");
     }
 

@@ -82,7 +82,7 @@ fn last_cached(path: &Path) -> Option<(FileStat, Option<&Path>)> {
 }
 
 fn is_essential(device: libc::dev_t) -> bool {
-    let is_on_it = |path| matches!(lookup(Path::new(path), true), Some(Ok(stat)) if stat.st_dev == device);
+    let is_on_it = |path: &str| fstatat(AT_FDCWD, path, DONT_SYNC).is_ok_and(|stat| stat.st_dev == device);
     ["/", "/run", "/dev/shm"].into_iter().any(is_on_it)
 }
 

@@ -93,9 +93,10 @@ pub(crate) fn read_through(
         if !metadata.is_file() {
             return Ok(Opened::Stream(file));
         }
-        limit.check(usize::try_from(metadata.len()).unwrap_or(usize::MAX))?;
+        let size = usize::try_from(metadata.len()).unwrap_or(usize::MAX);
+        limit.check(size)?;
         // The size can be wrong: the file may grow, or be one of /proc.
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(size);
         file.take(limit.max as u64 + 1).read_to_end(&mut bytes)?;
         limit.check(bytes.len())?;
         Ok(Opened::Contents(bytes))
