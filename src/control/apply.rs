@@ -53,7 +53,11 @@ pub(super) async fn apply<H: DaemonApi>(
     let operation = match (undo, remove) {
         (false, _) if tree.is_some() => return Err(usage("`tree` needs `undo`")),
         (false, None) if save && !vars.is_empty() && unset.is_empty() => {
-            daemon.handle()?.check_saving_variables(file.as_deref()).await.map_err(problem)?;
+            daemon
+                .handle()?
+                .check_saving_variables(file.as_deref(), &vars, &terms.who)
+                .await
+                .map_err(problem)?;
             terms.save.clone_from(&vars);
             terms.saving = vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
             Operation::Wanted(Wanted::File(file, vars))

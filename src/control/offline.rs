@@ -19,6 +19,7 @@ use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::steady::steady;
 use crate::record::typed::{Event, Standing};
 use crate::record::{format, history, history_tail};
+use crate::runtime::last_rows::{self, LastRow, LastRows};
 pub(crate) use crate::runtime::view::blank;
 use crate::runtime::view::{Held, Kind, State};
 use crate::util::input;
@@ -76,7 +77,7 @@ fn read_trees(
     }
     let trees = histories(&target::host(), state)
         .into_iter()
-        .filter_map(|(_, kept)| Some(LastKnown::split_by_tree(read(&kept)?, kept.run.as_deref())))
+        .filter_map(|(_, kept)| Some(LastKnown::of(read(&kept)?, &kept)))
         .flatten();
     one_per_tree(trees)
 }
@@ -180,7 +181,7 @@ fn read_not_running(
     let kept = host.kept(state).into_iter().filter(|(id, _)| !is_running(id));
     let oldest = clock::wall().saturating_sub(MAX_TREE_AGE);
     let trees = kept
-        .filter_map(|(_, kept)| Some(LastKnown::split_by_tree(read(&kept, oldest)?, kept.run.as_deref())))
+        .filter_map(|(_, kept)| Some(LastKnown::of(read(&kept, oldest)?, &kept)))
         .flatten()
         .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
         .filter(|last| running.is_empty() || !last.is_invalid_in_running_daemon())
@@ -286,14 +287,34 @@ fn trees_of_last_run(facts: &[FactLine]) -> Vec<String> {
 }
 
 impl LastKnown {
+    /// Returns the trees of a daemon. If its events no longer reach back to the start of its run, the rows that
+    /// it has stored supply the children without events.
+    fn of(all: Vec<FactLine>, kept: &Kept) -> Vec<LastKnown> {
+        let history = kept.history.as_deref().filter(|_| !all.iter().any(FactLine::begins_run));
+        // Rows that precede all events are outdated: an older release has rotated the history since.
+        let is_current = |stored: &LastRows| all.first().is_some_and(|first| first.at <= stored.at);
+        let stored = history.and_then(last_rows::read).filter(is_current);
+
+        LastKnown::split_by_tree(all, kept.run.as_deref(), stored.as_ref())
+    }
+
     /// Splits a daemon's history by tree. Each tree gets its own events and those about woodward itself. The
     /// first tree also gets the events of trees from earlier runs.
-    fn split_by_tree(all: Vec<FactLine>, run: Option<&Path>) -> Vec<LastKnown> {
-        let trees = trees_of_last_run(&all);
+    fn split_by_tree(all: Vec<FactLine>, run: Option<&Path>, stored: Option<&LastRows>) -> Vec<LastKnown> {
+        let mut trees = trees_of_last_run(&all);
+        let roots = stored.iter().flat_map(|it| &it.children).filter(|it| !it.row.path.contains('/'));
+        let is_quiet = |tree: &String| !all.iter().any(|fact| format::is_within(&fact.path, tree));
+        trees.extend(roots.map(|root| root.row.path.clone()).filter(is_quiet));
+
         let Some(last_seen) = all.last().map(|fact| fact.at) else { return Vec::new() };
+        let rows_of = |tree: Option<&String>, events: &[FactLine]| {
+            stored.zip(tree).map_or(Vec::new(), |(stored, tree)| stored_rows(stored, tree, events))
+        };
         if trees.len() < 2 {
-            return LastKnown::from_events(all, run).into_iter().collect();
+            let rows = rows_of(trees.first(), &all);
+            return vec![LastKnown::from_events(all, &rows, last_seen, run)];
         }
+
         let mut parts = vec![Vec::new(); trees.len()];
         for fact in all {
             if fact.path.is_empty() {
@@ -303,20 +324,27 @@ impl LastKnown {
                 parts[whose.unwrap_or(0)].push(fact);
             }
         }
-        let last = |part| Some(LastKnown { last_seen, ..LastKnown::from_events(part, run)? });
-        parts.into_iter().filter_map(last).collect()
+        let last = |(tree, part): (&String, Vec<FactLine>)| {
+            let rows = rows_of(Some(tree), &part);
+            LastKnown::from_events(part, &rows, last_seen, run)
+        };
+        trees.iter().zip(parts).map(last).collect()
     }
 
-    /// Builds the last known state from a tree's events, or returns `None` if there are none. `run` is the
-    /// run state directory, where the keeper records the running processes.
-    fn from_events(all_events: Vec<FactLine>, run: Option<&Path>) -> Option<LastKnown> {
+    /// Builds the last known state from a tree's events and `stored` rows. `run` is the run state directory,
+    /// where the keeper records the running processes.
+    fn from_events(
+        all_events: Vec<FactLine>,
+        stored: &[&LastRow],
+        last_seen: u64,
+        run: Option<&Path>,
+    ) -> LastKnown {
         let root = |fact: &FactLine| !fact.path.contains('/');
         // Each run of a tree begins with the start of its root.
         let last_run_start =
             all_events.iter().rposition(|fact| root(fact) && fact.has_kind(EventKind::Starting)).unwrap_or(0);
-        let last_seen = all_events.last()?.at;
         let mut last = LastKnown {
-            rows: replay_last_run(&all_events, last_run_start),
+            rows: replay_last_run(&all_events, last_run_start, stored),
             all_events,
             last_run_start,
             last_seen,
@@ -330,7 +358,7 @@ impl LastKnown {
             last.rows[0].row.kind = Kind::Supervisor;
             last.rows[0].set_cause(Some(cause));
         }
-        Some(last)
+        last
     }
 
     /// Returns the event that ended the last run of the tree, if its daemon recorded one.
@@ -373,7 +401,12 @@ impl LastKnown {
         match self.end_event() {
             Some(_) => self.report().condition() == Condition::Failed,
             // A failover group has events on a node that has never run it.
-            None => !self.has_keeper && self.last_run_events().iter().any(|fact| fact.generation != 0),
+            None => {
+                // The history may have no event of a quiet tree left.
+                let is_wanted = |root: &ChildState| root.generation != 0 && root.wanted == Wanted::Running;
+                let has_run = self.last_run_events().iter().any(|fact| fact.generation != 0);
+                !self.has_keeper && (has_run || self.rows.first().is_some_and(is_wanted))
+            }
         }
     }
 
@@ -456,41 +489,60 @@ impl LastKnown {
     }
 }
 
+/// Returns the stored rows of the children of `tree` that have no start among its `events`.
+fn stored_rows<'a>(stored: &'a LastRows, tree: &str, events: &[FactLine]) -> Vec<&'a LastRow> {
+    let later = events.iter().filter(|fact| fact.path == tree && fact.at > stored.at);
+    let mut since_end = later.skip_while(|fact| !fact.has_kind(EventKind::TreeEnded));
+    if since_end.any(|fact| fact.has_kind(EventKind::Starting)) {
+        // The rows are of an earlier run of the tree.
+        return Vec::new();
+    }
+
+    let starts = events.iter().filter(|fact| fact.has_kind(EventKind::Starting));
+    let started: HashSet<&str> = starts.map(|fact| fact.path.as_str()).collect();
+    let is_missing = |path: &str| format::is_within(path, tree) && !started.contains(path);
+    stored.children.iter().filter(|child| is_missing(&child.row.path)).collect()
+}
+
 /// Replays the events from `start`, the last start of the root. A restart of the root leaves some children
 /// alone, such as parked services and jobs, so these keep the causes that they had before it.
-fn replay_last_run(facts: &[FactLine], start: usize) -> Vec<ChildState> {
+fn replay_last_run(facts: &[FactLine], start: usize, stored: &[&LastRow]) -> Vec<ChildState> {
     let (before, last_run) = facts.split_at(start);
     let is_fresh_start = |fact: &FactLine| fact.begins_run() || fact.has_kind(EventKind::TreeEnded);
     let before = &before[before.iter().rposition(is_fresh_start).map_or(0, |at| at + 1)..];
 
     let starts = last_run.iter().filter(|fact| fact.has_kind(EventKind::Starting));
     let started: HashSet<&str> = starts.map(|fact| fact.path.as_str()).collect();
-    let earlier = replay_rows(before.iter().filter(|fact| !started.contains(fact.path.as_str())));
-    let kept: HashSet<&str> =
-        earlier.iter().filter(|row| row.cause.is_some()).map(|row| row.path.as_str()).collect();
+    let earlier = replay_rows(&[], before.iter().filter(|fact| !started.contains(fact.path.as_str())));
+    let with_cause = earlier.iter().filter(|row| row.cause.is_some()).map(|row| row.path.as_str());
+    let kept: HashSet<&str> = with_cause.chain(stored.iter().map(|child| child.row.path.as_str())).collect();
 
-    replay_rows(before.iter().filter(|fact| kept.contains(fact.path.as_str())).chain(last_run))
+    replay_rows(stored, before.iter().filter(|fact| kept.contains(fact.path.as_str())).chain(last_run))
 }
 
-/// Replays events into status rows. Each supervisor precedes its children, and siblings are in order of first
-/// appearance.
-fn replay_rows<'a>(facts: impl Iterator<Item = &'a FactLine>) -> Vec<ChildState> {
-    let mut order: Vec<&str> = Vec::new();
-    let mut folded: HashMap<&str, RowBuilder> = HashMap::new();
-    for fact in facts.filter(|fact| !fact.path.is_empty()) {
+/// Replays events into status rows, on top of the `stored` ones. Each supervisor precedes its children, and
+/// siblings are in order of first appearance.
+fn replay_rows<'a>(stored: &[&'a LastRow], facts: impl Iterator<Item = &'a FactLine>) -> Vec<ChildState> {
+    let mut order: Vec<&str> = stored.iter().map(|child| child.row.path.as_str()).collect();
+    let mut folded: HashMap<&str, RowBuilder> =
+        stored.iter().map(|child| (child.row.path.as_str(), RowBuilder::resume(child))).collect();
+
+    let stored = stored.iter().map(|child| (child.row.path.as_str(), None));
+    let events = facts.filter(|fact| !fact.path.is_empty()).map(|fact| (fact.path.as_str(), Some(fact)));
+    for (path, fact) in stored.chain(events) {
         // The history may have been rotated since the last events of the supervisors above.
-        for above in ChildPath::new(&fact.path).ancestors() {
+        for above in ChildPath::new(path).ancestors() {
             folded.entry(above).or_insert_with(|| {
                 order.push(above);
                 RowBuilder::new(above)
             });
         }
 
-        let row = folded.entry(&fact.path).or_insert_with(|| {
-            order.push(&fact.path);
-            RowBuilder::new(&fact.path)
+        let row = folded.entry(path).or_insert_with(|| {
+            order.push(path);
+            RowBuilder::new(path)
         });
-        row.apply_event(fact);
+        fact.into_iter().for_each(|fact| row.apply_event(fact));
     }
 
     let mut rows: HashMap<&str, ChildState> =
@@ -525,6 +577,21 @@ impl RowBuilder {
         RowBuilder { row: ChildState::new(blank(path)), incident: 0, wanted: None }
     }
 
+    fn resume(stored: &LastRow) -> RowBuilder {
+        let mut builder = RowBuilder { row: ChildState::new(stored.row.clone()), incident: 0, wanted: None };
+        builder.set_standing(Standing { cause: stored.cause.clone(), wanted: Some(stored.wanted) });
+        builder.row.wanted = stored.wanted;
+        builder
+    }
+
+    fn set_standing(&mut self, Standing { cause, wanted }: Standing) {
+        let is_declared_normal =
+            wanted == Some(Wanted::Completed) && cause != Some(Cause::Exited { code: 0 });
+        self.row.reason = cause.as_ref().map(|cause| cause.describe(is_declared_normal));
+        self.row.cause = cause.map(Box::new);
+        self.wanted = wanted;
+    }
+
     /// Updates the row with an event.
     pub fn apply_event(&mut self, fact: &FactLine) {
         self.row.generation = self.row.generation.max(fact.generation);
@@ -532,13 +599,12 @@ impl RowBuilder {
             self.wanted = None;
         }
 
-        if let Some(Standing { cause, wanted }) = fact.standing(self.incident) {
-            let is_declared_normal =
-                wanted == Some(Wanted::Completed) && cause != Some(Cause::Exited { code: 0 });
-            self.row.reason = cause.as_ref().map(|cause| cause.describe(is_declared_normal));
-            self.row.cause = cause.map(Box::new);
-            self.wanted = wanted;
-            self.incident = fact.incident;
+        if let Some(standing) = fact.standing(self.incident) {
+            self.set_standing(standing);
+            // Saving a stop is not an incident, so the stop that is under way keeps its own.
+            if !fact.has_kind(EventKind::Saved) {
+                self.incident = fact.incident;
+            }
         }
 
         if let Some((state, next)) = self.follow(fact) {
@@ -589,6 +655,11 @@ impl RowBuilder {
 mod tests {
     use super::*;
 
+    fn replay(facts: Vec<FactLine>) -> LastKnown {
+        let last_seen = facts.last().unwrap().at;
+        LastKnown::from_events(facts, &[], last_seen, None)
+    }
+
     #[test]
     fn the_last_run_is_replayed_into_rows() {
         let mut at = 0;
@@ -609,7 +680,7 @@ mod tests {
             fact("t/g/b", 6, "restart", "one_for_one: restart 1"),
         ];
 
-        let last = LastKnown::from_events(facts, None).unwrap();
+        let last = replay(facts);
         let seen: Vec<_> = last.rows.iter().map(|row| (row.path.as_str(), row.kind, row.state)).collect();
         assert_eq!(
             seen,
@@ -636,7 +707,7 @@ mod tests {
             fact("t/a", "restart", "one_for_one: restart 1"),
         ];
         let reason_after = |later: &[FactLine]| {
-            let last = LastKnown::from_events([&crash, later].concat(), None).unwrap();
+            let last = replay([&crash, later].concat());
             last.rows.iter().find(|row| row.path == "t/a").and_then(|row| row.reason.clone())
         };
 
@@ -647,7 +718,7 @@ mod tests {
     #[test]
     fn a_service_stays_in_its_tree_when_the_start_of_the_history_is_gone() {
         let facts = vec![FactLine::note(1, 1, "t/g/c", 7, "ready", String::new())];
-        let last = LastKnown::from_events(facts, None).unwrap();
+        let last = replay(facts);
 
         assert_eq!(last.rows.iter().map(|row| row.path.as_str()).collect::<Vec<_>>(), ["t", "t/g", "t/g/c"]);
     }
@@ -656,7 +727,7 @@ mod tests {
     fn a_shared_history_is_split_by_tree() {
         let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
         let of = |facts: &[FactLine]| {
-            let all = LastKnown::split_by_tree(facts.to_vec(), None).into_iter();
+            let all = LastKnown::split_by_tree(facts.to_vec(), None, None).into_iter();
             let paths = |last: LastKnown| {
                 last.rows.into_iter().map(|row| row.path.clone()).collect::<Vec<_>>().join(" ")
             };
@@ -691,7 +762,7 @@ mod tests {
             fact(4, "t/b", "parked").with("until", 9),
             fact(5, "t", "ended"),
         ];
-        let last = LastKnown::from_events(facts, None).unwrap();
+        let last = replay(facts);
         let seen: Vec<_> = last.rows.iter().map(|row| (row.state, row.next.as_deref())).collect();
         assert_eq!(seen, [(State::Stopped, None), (State::Stopped, None), (State::Parked, None)]);
     }

@@ -296,6 +296,7 @@ async fn supervise(
     }
     if let DaemonExit::Code(_) = end {
         handle.durable().close().await;
+        handle.record().report_unwritten_history();
         runtime::applied::erase_secrets(&args.run);
     }
 

@@ -18,6 +18,8 @@ use crate::util::task::{boxed, spawn_blocking};
 
 /// How long a loss stays a problem. No repair ends it, and monitoring that polls must still see it.
 const LOSS_IS_OPEN_FOR: Duration = Duration::from_secs(600);
+/// The subject of the problem of a history that cannot be written.
+pub(super) const HISTORY: &str = "history";
 /// The file in the history directory that collects the damaged lines.
 const DAMAGED_LINES: &str = "history.damaged";
 
@@ -47,6 +49,34 @@ impl Record {
         }));
     }
 
+    /// Reports that woodward exits although `subject` is not stored. `woodward shutdown` prints this event.
+    pub(crate) fn report_unwritten_at_exit(&self, subject: &str, text: &str) {
+        self.record_at_exit(EventKind::NotKept, Some(subject), text);
+    }
+
+    /// Like [`Record::report_unwritten_at_exit`], for the history.
+    pub(crate) fn report_unwritten_history(&self) {
+        let Some(problem) = self.0.storage_problems.locked().get(HISTORY).cloned() else { return };
+        self.record_at_exit(EventKind::HistoryLost, None, &format!("{problem}, and a reboot discards them"));
+    }
+
+    fn record_at_exit(&self, kind: EventKind, subject: Option<&str>, text: &str) {
+        let text = format!("exiting with unwritten data: {text}");
+        let marks = Marks { subject, at_exit: true, ..Marks::default() };
+        self.fact(FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with_part(marks));
+        self.keep();
+    }
+
+    /// Reports the history if it has been deleted. Otherwise the next event would reveal that.
+    pub(crate) fn check_for_deleted_history(&self) {
+        self.0.sinks.check_history();
+    }
+
+    /// Waits until the history lacks events that it had, or should have had, at the last call.
+    pub(crate) async fn wait_for_history_gap(&self) {
+        self.0.history_gap.notified().await;
+    }
+
     /// Reports the lines of the history that are damaged, unless an earlier daemon has reported them.
     pub(crate) async fn check_history(self) {
         let Some(directory) = self.history_directory() else { return };
@@ -74,6 +104,22 @@ impl EventCallback {
     pub(super) fn report_loss(&self, data: &str, text: String) {
         if let Some(record) = self.0.get().and_then(Weak::upgrade) {
             Record(record).report_loss(data, text);
+        }
+    }
+
+    /// Reports that the history's queue overflows. The `count` of lost events is known once that is over.
+    pub(super) fn report_overflow(&self, count: Option<u64>) {
+        let count = count.map(|count| format!("{count} ")).unwrap_or_default();
+        let text = format!(
+            "cannot write the history fast enough: its queue (the setting memory_queue) has overflowed, so {count}events are missing from incidents and availability"
+        );
+        self.report_loss("new events", text);
+    }
+
+    /// Wakes [`Record::wait_for_history_gap`].
+    pub(super) fn history_has_gap(&self) {
+        if let Some(record) = self.0.get().and_then(Weak::upgrade) {
+            record.history_gap.notify_one();
         }
     }
 }

@@ -53,7 +53,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
-use tokio::sync::broadcast;
+use tokio::sync::{Notify, broadcast};
 
 use crate::os::pipe::LogPipe;
 use crate::os::{Os, clock};
@@ -185,6 +185,8 @@ struct Inner {
     recent: Mutex<RecentEvents>,
     /// What cannot be written at present: the text of the event that reported it, by subject.
     storage_problems: Mutex<BTreeMap<String, String>>,
+    /// Notified when the history has lost events through a rotation, a deletion or an overflow.
+    history_gap: Notify,
     /// Events that are in memory but have not been passed to the sinks yet.
     pending: Mutex<PendingEvents>,
     facts: broadcast::Sender<Arc<FactLine>>,
@@ -264,6 +266,7 @@ impl Record {
             timelines: Mutex::default(),
             recent: Mutex::new(recent),
             storage_problems: Mutex::default(),
+            history_gap: Notify::new(),
             observer: OnceLock::new(),
             pending: Mutex::default(),
             streams: Mutex::new(Streams { saved: LineTimes::take(&places.run), ..Streams::default() }),
@@ -692,7 +695,7 @@ impl Inner {
     fn track_storage_problem(&self, line: &FactLine) {
         let (subject, has_failed) = match line.event_kind() {
             EventKind::HistoryLost | EventKind::HistoryBack => {
-                ("history", line.has_kind(EventKind::HistoryLost))
+                (losses::HISTORY, line.has_kind(EventKind::HistoryLost))
             }
             EventKind::NotKept | EventKind::KeptAgain => {
                 (line.marks().subject.unwrap_or_default(), line.has_kind(EventKind::NotKept))
@@ -714,6 +717,11 @@ impl Inner {
             return;
         }
         recent.append(&lines);
-        self.sinks.send_events(facts, lines);
+        let begins_overflow = self.sinks.send_events(facts, lines);
+
+        drop(recent);
+        if begins_overflow {
+            self.sinks.callback.report_overflow(None);
+        }
     }
 }

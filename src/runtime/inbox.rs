@@ -19,6 +19,8 @@ use super::dynamic::Addition;
 use super::worker::WorkerEvent;
 use super::{ServiceAction, ServiceActionError, Who};
 use crate::plan::WorkerPlan;
+use crate::record::fact::FactLine;
+use crate::util::input::hang::Task;
 use crate::util::sync::Locked;
 
 /// The message that makes the dispatcher run a turn. The unit type is a ractor message with and without
@@ -65,6 +67,8 @@ pub(super) enum Input {
     Busy(Box<super::busy::Request>),
     /// A saved stop or variable has changed.
     SavedChanged,
+    /// The event for a stop that was saved or is no longer saved.
+    SavedStop(Box<FactLine>),
     /// News from the service directory.
     Directory(Box<super::directory::Update>),
     /// A request to stop all trees in order.
@@ -110,6 +114,8 @@ pub(super) struct Inbox(Arc<Mutex<Queue>>);
 struct Queue {
     inputs: VecDeque<Input>,
     state: State,
+    /// The tasks that end with the dispatcher.
+    tasks: Vec<Task>,
 }
 
 #[derive(Default)]
@@ -139,6 +145,7 @@ impl Inbox {
     pub(super) fn close(&self) {
         let mut queue = self.lock();
         queue.state = State::Closed;
+        queue.tasks.clear();
         let inputs = std::mem::take(&mut queue.inputs);
 
         // An input may hold closures of an embedding program, whose destructors may post.
@@ -150,6 +157,14 @@ impl Inbox {
     pub(super) fn stop_dispatcher(&self) {
         if let State::Idle(actor) | State::TurnRequested(actor) | State::InTurn(actor) = &self.lock().state {
             actor.stop(None);
+        }
+    }
+
+    /// Has a task aborted when the dispatcher is gone.
+    pub(super) fn abort_when_closed(&self, task: Task) {
+        let mut queue = self.lock();
+        if !matches!(queue.state, State::Closed) {
+            queue.tasks.push(task);
         }
     }
 

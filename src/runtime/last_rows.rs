@@ -12,6 +12,7 @@ use super::view::{Row, blank};
 use crate::os::clock;
 use crate::record::state::{Cause, Wanted};
 use crate::util::input::{READ_TIMEOUT, hang};
+use crate::util::task::spawn;
 
 /// The least time between two writes, because a small history can be rotated many times a second.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -47,7 +48,7 @@ impl Handle {
         let Some(history) = self.record.history_directory() else { return };
         let handle = self.clone();
 
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             loop {
                 handle.record.wait_for_history_gap().await;
                 handle.wait_until_view_is_current().await;

@@ -25,6 +25,7 @@
 //! | `verdict` | Decides whether a request has succeeded, for every command. |
 //! | `waiting` | Finds the child that keeps another child from starting. |
 //! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
+//! | `last_rows` | Stores the state of the children whose events the history no longer has. |
 //! | `boot` | Decides which trees a cold start can run. |
 //! | `console`, `operator` | Connect an operator to a service's terminal, or to a command in its environment. |
 //! | `saved` | Keeps the stops and variables that survive a reboot and a failover. |
@@ -61,6 +62,7 @@ pub(crate) mod health;
 mod impact;
 mod inbox;
 pub(crate) mod jobs;
+pub(crate) mod last_rows;
 mod lookup;
 mod operator;
 mod outage;
@@ -262,6 +264,7 @@ pub(crate) async fn start_with_saved(
     spawn(handle.clone().resume_deferred());
     spawn(handle.clone().tidy_saved());
     spawn(handle.record.clone().check_history());
+    handle.keep_last_rows();
     (handle, ended)
 }
 

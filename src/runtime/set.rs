@@ -10,6 +10,8 @@ use toml::{Table, Value};
 
 use crate::plan::resources::LIMITS;
 use crate::plan::{Plan, diff};
+use crate::util::atomic_file;
+use crate::util::input::{READ_TIMEOUT, hang};
 use crate::util::sort::StableSort;
 
 /// A request to change the limits of one service.
@@ -26,6 +28,15 @@ pub struct Set {
 /// Returns the path of the override layer of a tree file.
 pub fn layer_of(file: &Path) -> PathBuf {
     file.with_extension("d").join(crate::tree::OVERRIDE_LAYER)
+}
+
+/// Fails if `text` could not be saved now as the override layer of a tree file. It blocks on the file system.
+pub(super) fn probe_layer(file: &Path, text: String) -> Result<(), String> {
+    let layer = layer_of(file);
+    hang::within(&layer, READ_TIMEOUT, move |layer| atomic_file::probe(layer, text.as_bytes())).map_err(|error| {
+        let layer = layer.display();
+        format!("the change would last only until woodward is restarted, because {layer} cannot be written: {error}")
+    })
 }
 
 /// Returns the text of `layer` with the change applied, or the reason why that is not possible.

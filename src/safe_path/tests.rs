@@ -10,6 +10,21 @@ use super::*;
 const PLAIN: NewDirectories = NewDirectories { device: None, set_up: &|_, _| Ok(()) };
 
 #[test]
+fn a_file_is_read_with_and_without_links_on_the_way() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("real")).unwrap();
+    fs::write(dir.path().join("real/file"), "text").unwrap();
+    symlink("real", dir.path().join("link")).unwrap();
+    symlink("../link/file", dir.path().join("real/alias")).unwrap();
+
+    // The shortcut must leave every link to the walk, which checks its owner.
+    assert!(Directory::without_links(&dir.path().join("link")).is_none());
+    for path in ["real/file", "link/file", "real/alias"] {
+        assert_eq!(read(&dir.path().join(path)).unwrap(), b"text", "{path}");
+    }
+}
+
+#[test]
 fn a_walk_ends_where_the_kernel_does() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name);

@@ -44,6 +44,14 @@ pub(crate) fn replace_unsynced_via(
     staged.rename().map(|()| new)
 }
 
+/// Fails if [`replace`] could not write `contents` to `file` now. It leaves nothing behind, and creates no
+/// missing directory.
+pub(crate) fn probe(file: &Path, contents: &[u8]) -> io::Result<()> {
+    let directory = file.ancestors().skip(1).find(|above| above.exists()).unwrap_or(Path::new("."));
+    let name = format!(".{}.probe", file.file_name().unwrap_or_default().to_string_lossy());
+    Staged::write(&directory.join(name), file, contents, &Access::Masked(PRIVATE)).map(drop)
+}
+
 /// Removes `file` durably. It is not an error if the file does not exist.
 pub(crate) fn remove(file: &Path) -> io::Result<()> {
     match fs::remove_file(file) {

@@ -220,3 +220,80 @@ fn without_a_daemon_a_restarted_tree_keeps_its_causes_and_nothing_exits_that_nev
     let cause = |path: &str| rows.iter().find(|row| row["path"] == path).expect("a row")["cause"].clone();
     assert_eq!(paths.map(cause), expected);
 }
+
+/// Waits until `status` gives the daemon's causes from the history.
+fn wait_for_same_causes_offline(bed: &Bed) {
+    let causes = |rows: &[Value]| -> BTreeMap<String, Value> {
+        let down = rows.iter().filter(|row| row["path"] != "t" && row["path"] != "t/busy");
+        down.map(|row| (row["path"].to_string(), row["cause"].clone())).collect()
+    };
+    let state = bed.path().join("state").display().to_string();
+
+    bed.wait("the same causes offline", |bed| {
+        let offline = bed.client(&["status", "--json", "--state", &state, "--socket", "none"]);
+        causes(&serde_json::from_slice::<Vec<Value>>(&offline.stdout).unwrap_or_default())
+            == causes(&bed.status())
+    });
+}
+
+#[test]
+fn a_successful_job_has_no_cause_when_its_supervisor_gives_up() {
+    let bed = Bed::up(
+        r#"id = "t"
+        child = [{ id = "group", intensity = 0, exhausted = "park", child = [
+            { id = "job", kind = "oneshot", command = "sh -c 'exit 3'", success_exit_status = [3], schedule = { at = "0 0 29 2 *" } },
+            { id = "culprit", command = "sleep 1000" },
+        ] }]"#,
+    );
+    bed.client_ok(&["start", "job"]);
+    kill(bed.pid("t/group/culprit"), libc::SIGKILL);
+    wait_for(&bed, "t/group", "/state", &json!("parked"));
+
+    assert_eq!(bed.row("t/group/job")["cause"], Value::Null);
+    wait_for_same_causes_offline(&bed);
+}
+
+#[test]
+fn offline_status_follows_a_saved_stop_that_changes_no_state() {
+    let bed = Bed::up(
+        r#"id = "t"
+        child = [{ id = "group", intensity = 0, exhausted = "park", child = [
+            { id = "motor", command = "sleep 1000" },
+            { id = "culprit", command = "sleep 1000" },
+        ] }]"#,
+    );
+    bed.client_ok(&["stop", "motor"]);
+    bed.client_ok(&["stop", "motor", "--save"]);
+    wait_for(&bed, "t/group/motor", "/cause/saved", &json!(true));
+    wait_for_same_causes_offline(&bed);
+
+    kill(bed.pid("t/group/culprit"), libc::SIGKILL);
+    wait_for(&bed, "t/group", "/state", &json!("parked"));
+    assert!(!bed.client(&["start", "motor"]).status.success());
+    wait_for(&bed, "t/group/motor", "/cause/saved", &json!(false));
+    wait_for_same_causes_offline(&bed);
+}
+
+#[test]
+fn offline_status_keeps_the_children_whose_events_were_rotated_away() {
+    let mut bed = Bed::new();
+    bed.settings("history_max_size = '64K'\nhistory_keep = 1\n");
+    let services = |ids: &[&str]| -> String {
+        ids.iter().map(|id| format!("[[child]]\nid = '{id}'\ncommand = 'sleep 1000'\n")).collect()
+    };
+    bed.write("t.toml", &format!("id = 't'\n{}", services(&["quiet", "stopped", "busy"])));
+    bed.write("u.toml", &format!("id = 'u'\n{}", services(&["other"])));
+    bed.run(&["t.toml", "u.toml"]);
+    bed.wait_until_up();
+    bed.client_ok(&["stop", "t/stopped", "-m", "new disk"]);
+
+    let comment = "x".repeat(2000);
+    bed.wait("the rotation", |bed| {
+        bed.client_ok(&["restart", "t/busy", "-m", &comment]);
+        ["", ".1"]
+            .iter()
+            .all(|end| !bed.read(&format!("state/t/history/history.jsonl{end}")).contains("new disk"))
+    });
+    wait_for_same_causes_offline(&bed);
+    bed.stop();
+}

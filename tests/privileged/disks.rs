@@ -89,7 +89,12 @@ impl Disk {
     }
 
     fn boot(&self, bed: &mut Bed) {
-        let own = Cell::new(Some(self.run_command(bed)));
+        let run = self.run_command(bed);
+        self.boot_with(bed, run);
+    }
+
+    fn boot_with(&self, bed: &mut Bed, run: Command) {
+        let own = Cell::new(Some(run));
         bed.run_with::<&OsStr>(&[], |command| {
             *command = own.take().unwrap();
             command
@@ -210,6 +215,80 @@ fn what_was_changed_on_a_full_disk_is_stored_later_even_by_the_next_daemon() {
     assert!(status(&bed).contains("silenced"), "{}", status(&bed));
     bed.client_ok(&["rollback", "t", "--to", "2"]);
     assert!(bed.client_ok(&["status", "web"]).contains("sleep 1002"));
+    bed.stop();
+}
+
+#[test]
+fn a_dry_run_predicts_that_a_full_disk_refuses_to_save() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    disk.boot(&mut bed);
+    let apply = ["apply", "--var", "speed=2", "--save", "--dry-run"];
+    let set = ["set", "web", "memory_max=300M", "--save", "--dry-run"];
+    bed.client_ok(&apply);
+    bed.client_ok(&set);
+    disk.must("test -z \"$(find disk -name '*.probe' -o -name t.d)\"");
+
+    let filler = disk.fill();
+    for command in [&apply[..], &apply[..4], &set] {
+        let output = bed.client(command);
+        let is_refused = String::from_utf8_lossy(&output.stderr).contains("No space left");
+        assert!(is_refused && !output.status.success(), "{output:?}");
+    }
+    assert!(bed.client_ok(&["status", "web"]).contains("sleep 1001"));
+    drop(filler);
+    bed.stop();
+}
+
+#[test]
+fn a_shutdown_says_what_a_full_disk_has_not_stored() {
+    let disk = Disk::new();
+    let _filler = disk.fill();
+    let mut bed = Bed::new();
+    disk.boot(&mut bed);
+    bed.client_ok(&["apply", "--var", "speed=2"]);
+
+    let output = bed.client(&["shutdown"]);
+    assert!(output.status.success(), "{output:?}");
+    bed.wait_for_exit();
+    for text in [String::from_utf8_lossy(&output.stderr).into_owned(), bed.output()] {
+        for risk in ["a rollback to them is impossible", "a reboot discards them"] {
+            let is_reported =
+                |line: &str| line.contains("exiting with unwritten data") && line.contains(risk);
+            assert!(text.lines().any(is_reported), "{text}");
+        }
+    }
+}
+
+/// Makes all writes to a disk wait until this is dropped.
+struct Frozen<'a>(&'a Disk);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        self.0.succeeds("fsfreeze --unfreeze disk");
+    }
+}
+
+#[test]
+fn events_that_overflow_the_queue_of_the_history_are_a_problem() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    let mut run = disk.run_command(&mut bed);
+    run.args(["--set", "memory_queue=64K"]);
+    disk.boot_with(&mut bed, run);
+
+    let frozen = Frozen(&disk);
+    disk.must("fsfreeze --freeze disk");
+    let comment = "x".repeat(2000);
+    bed.wait("the warning", |bed| {
+        bed.client_ok(&["restart", "motor", "-m", &comment]);
+        status(bed).contains("has overflowed, so events are missing")
+    });
+
+    drop(frozen);
+    bed.wait("the loss to be in the history", |_| {
+        disk.succeeds("grep -q 'overflowed, so [0-9]* events are missing' disk/state/t/history.jsonl")
+    });
     bed.stop();
 }
 

@@ -64,6 +64,34 @@ fn damaged_revisions_alerts_and_events_are_reported_once_and_kept() {
 }
 
 #[test]
+fn a_deleted_history_is_reported_and_status_keeps_its_services() {
+    let bed = Bed::up(TREE);
+    // The file of the silence makes woodward watch the directory, so it needs no event to notice the deletion.
+    bed.client_ok(&["silence", "t/motor", "--for", "1h"]);
+    fs::remove_file(bed.path().join("state/t/history/history.jsonl")).unwrap();
+
+    bed.wait("the warning", |bed| status(bed).contains("history.jsonl was deleted"));
+    bed.wait("the service in the offline status", |bed| {
+        let offline = bed.client(&["status", "--json", "--state", "state", "--socket", "none"]);
+        String::from_utf8_lossy(&offline.stdout).contains(&format!("\"pid\":{}", bed.pid("t/motor")))
+    });
+    bed.stop();
+}
+
+#[test]
+fn a_damaged_copy_of_the_saved_stops_is_reported_and_kept() {
+    let bed = Bed::up(TREE);
+    bed.client_ok(&["stop", "--save", "t/motor"]);
+    bed.write("state/t/run/saved.json", "{ torn");
+
+    kill_the_daemon(&bed);
+    bed.wait("the warning", |bed| status(bed).contains("cannot read the copy of the saved stops"));
+    bed.wait("the saved stop", |bed| bed.row("t/motor")["cause"]["saved"] == true);
+    assert_eq!(bed.read("state/t/run/saved.json.damaged"), "{ torn");
+    bed.stop();
+}
+
+#[test]
 fn a_damaged_state_log_is_reported_and_kept() {
     let bed = Bed::up(TREE);
     bed.client_ok(&["stop", "t/motor"]);

@@ -119,6 +119,20 @@ fn a_change_that_would_break_the_next_start_is_refused() {
 }
 
 #[test]
+fn damaged_saved_stops_are_not_blamed_on_the_tree_file() {
+    let mut bed = host("");
+    bed.write("trees/wiki.toml", WIKI);
+    fs::create_dir_all(bed.path().join("state")).expect("a directory");
+    bed.write("state/wiki.saved.json", "{ torn");
+    boot(&mut bed);
+
+    bed.wait("the problem", |bed| words(bed, &["status"]).contains("wiki could not be loaded"));
+    let text = words(&bed, &["status"]);
+    assert!(text.contains("wiki.saved.json") && !text.contains("tree file"), "{text}");
+    bed.stop();
+}
+
+#[test]
 fn an_invalid_tree_does_not_keep_the_others_from_starting() {
     let mut bed = host("");
     let leftovers = [bed.write("trees/a.toml", "include = 'gone'"), bed.write("trees/shop-old.toml", SHOP)];

@@ -92,7 +92,9 @@ impl Connections {
     fn begin(&mut self, stream: UnixStream) {
         let client = stream.peer_cred().ok();
         match take_tickets(&stream, client) {
-            Some(tickets) => drop(self.pending.spawn(boxed(examine(stream, client, tickets, self.access.clone())))),
+            Some(tickets) => {
+                drop(self.pending.spawn(boxed(examine(stream, client, tickets, self.access.clone()))))
+            }
             None => refuse_excess(stream, client),
         }
     }

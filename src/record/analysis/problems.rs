@@ -143,9 +143,7 @@ pub(crate) fn summary(fault: &Fault) -> String {
         kind if fault.path.is_empty() => {
             return kind.event().map_or(kind.name(), |event| event.subject).to_owned();
         }
-        _ if matches!(fault.root_cause, Some(Cause::InvalidConfiguration { .. })) => {
-            "has an invalid tree file"
-        }
+        _ if matches!(fault.root_cause, Some(Cause::InvalidConfiguration { .. })) => "could not be loaded",
         ProblemKind::Parked => "is parked",
         ProblemKind::TreeEnded => "gave up",
         ProblemKind::JobMissed => "has missed a run",

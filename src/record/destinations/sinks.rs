@@ -46,6 +46,8 @@ pub(in crate::record) struct Sinks {
     terminal: bool,
     /// The thread that writes the history.
     history: Option<SinkThread<file_writer::Job>>,
+    /// The number of events that the history's queue has refused since it was last empty.
+    refused: Arc<AtomicU64>,
     /// The threads that write log files, by mount point.
     files: Mutex<BTreeMap<PathBuf, FileThread>>,
     /// The log files that are in use, by path.
@@ -113,7 +115,9 @@ impl Sinks {
         let journal = journal.map(Arc::new);
 
         let history = places.history.as_deref().map(|history| history::open(history, settings));
-        let history = history.map(|history| FileWriter::for_history(history, queue_capacity, back.clone()));
+        let refused = Arc::new(AtomicU64::new(0));
+        let history = history
+            .map(|history| FileWriter::for_history(history, queue_capacity, refused.clone(), back.clone()));
         let history =
             history.map(|files| SinkThread::start("history", queue_capacity, files, room())).transpose()?;
 
@@ -139,6 +143,7 @@ impl Sinks {
             format: settings.format,
             unwritten,
             history,
+            refused,
             files: Mutex::default(),
             logs: Mutex::default(),
             queue_capacity,
@@ -314,13 +319,15 @@ impl Sinks {
     }
 
     /// Queues events for the history, the journal and the console. `lines` is their encoding for the history.
-    /// Events that a queue refuses are still in memory. Losses on the console are not counted.
-    pub(in crate::record) fn send_events(&self, facts: Vec<Arc<FactLine>>, lines: Vec<u8>) {
+    /// Events that a queue refuses are still in memory. Losses on the console are not counted. Returns whether
+    /// the history's queue has just begun to overflow.
+    pub(in crate::record) fn send_events(&self, facts: Vec<Arc<FactLine>>, lines: Vec<u8>) -> bool {
         let count = facts.len() as u64;
         let bytes = lines.len();
-        if let Some(history) = &self.history {
-            history.send(file_writer::Job::Facts(lines), bytes);
-        }
+        let is_refused =
+            self.history.as_ref().is_some_and(|it| !it.send(file_writer::Job::Facts(lines), bytes));
+        let begins_overflow = is_refused && self.refused.fetch_add(count, Ordering::Relaxed) == 0;
+
         let facts = Arc::new(facts);
         if let Some(journal) = &self.journal
             && !journal.send(journal::Job::Facts(facts.clone()), bytes)
@@ -329,6 +336,14 @@ impl Sinks {
         }
         if self.terminal || (self.owns_console && self.journal.is_none()) {
             self.console.send(console::Job::Facts(self.supervisord.shown(facts)), bytes);
+        }
+        begins_overflow
+    }
+
+    /// Has the history's thread check whether its file was deleted.
+    pub(in crate::record) fn check_history(&self) {
+        if let Some(history) = &self.history {
+            history.send(file_writer::Job::CheckHistory, 0);
         }
     }
 

@@ -128,6 +128,8 @@ parts! {
         node: Option<&'a str>,
         /// The file or the data that cannot be written, or can be written again.
         subject: Option<&'a str>,
+        /// Whether woodward exits although that data is not written.
+        at_exit: bool,
     }
 
     /// The data of a `revision` event that is meant only for the client of a change.

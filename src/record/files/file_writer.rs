@@ -10,6 +10,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::log_file::{LogFile, LogFileHandle};
 use super::loss_tracking::{AppendOutcome, error_message};
@@ -32,6 +33,8 @@ pub(in crate::record) enum Job {
     Facts(Vec<u8>),
     /// Appends those events of earlier daemons, given oldest first, that are still missing from the history.
     CatchUp(Vec<InheritedEvent>),
+    /// Checks whether the history has been deleted.
+    CheckHistory,
 }
 
 /// The history file, and the events that wait to be written to it.
@@ -53,23 +56,26 @@ pub(in crate::record) struct FileWriter {
     history: Option<History>,
     /// Whether events were written since the last sync.
     dirty: bool,
+    /// The number of events that the queue has refused since it was last empty.
+    refused: Arc<AtomicU64>,
     callback: EventCallback,
 }
 
 impl FileWriter {
     /// Creates a writer for log files.
     pub(in crate::record) fn new(callback: EventCallback) -> FileWriter {
-        FileWriter { history: None, dirty: false, callback }
+        FileWriter { history: None, dirty: false, refused: Arc::default(), callback }
     }
 
-    /// Creates the writer for the history, with a backlog of at most `bound` bytes.
+    /// Creates the writer for the history, with a backlog of at most `max_backlog` bytes.
     pub(in crate::record) fn for_history(
         file: RotatingFile,
         max_backlog: usize,
+        refused: Arc<AtomicU64>,
         callback: EventCallback,
     ) -> FileWriter {
         let history = History { file, backlog: Vec::new(), max_backlog, lost: 0, is_failing: false };
-        FileWriter { history: Some(history), dirty: false, callback }
+        FileWriter { history: Some(history), dirty: false, refused, callback }
     }
 
     fn write_lines(&self, share: &LogFileHandle, batch: &Batch) {
@@ -120,6 +126,31 @@ impl FileWriter {
         self.dirty = true;
         if let Some((kind, text)) = history.append(lines) {
             self.callback.note("", kind, text);
+        }
+        self.report_missing_events();
+    }
+
+    fn check_history(&mut self) {
+        let Some(history) = &mut self.history else { return };
+        // The next append reports a failure.
+        let _ = history.file.path().parent().map(history::create_directory);
+        let _ = history.file.reopen_if_moved();
+        self.report_missing_events();
+    }
+
+    /// Reports that a deletion or a rotation has taken the oldest events from the history.
+    fn report_missing_events(&mut self) {
+        let Some(History { file, .. }) = &mut self.history else { return };
+        let was_deleted = std::mem::take(&mut file.was_deleted);
+        if was_deleted {
+            let text = format!(
+                "the history {} was deleted, so its events are missing from incidents and availability",
+                file.path().display()
+            );
+            self.callback.report_loss("the history", text);
+        }
+        if std::mem::take(&mut file.was_rotated) || was_deleted {
+            self.callback.history_has_gap();
         }
     }
 }
@@ -195,6 +226,7 @@ impl JobHandler for FileWriter {
             Job::Reopen(file) => file.reopen_if_moved(),
             Job::Facts(lines) => self.write_events(lines),
             Job::CatchUp(facts) => self.catch_up(&facts),
+            Job::CheckHistory => self.check_history(),
         }
     }
 
@@ -208,6 +240,12 @@ impl JobHandler for FileWriter {
             let _ = history.file.sync();
         }
         self.dirty = false;
+
+        let refused = self.refused.swap(0, Ordering::Relaxed);
+        if refused > 0 {
+            self.callback.report_overflow(Some(refused));
+            self.callback.history_has_gap();
+        }
     }
 }
 

@@ -46,6 +46,12 @@ pub(in crate::record) struct RotatingFile {
     pub(in crate::record) waits: bool,
     /// Whether a rotation has found the list of rotated files damaged. The caller resets it.
     pub(in crate::record) found_damage: bool,
+    /// Whether the file had contents when it was last used.
+    has_contents: bool,
+    /// Whether the file was rotated. The caller resets it.
+    pub(in crate::record) was_rotated: bool,
+    /// Whether an internal file was found deleted. The caller resets it.
+    pub(in crate::record) was_deleted: bool,
 }
 
 #[derive(Debug)]
@@ -111,6 +117,9 @@ impl RotatingFile {
             index: None,
             waits: false,
             found_damage: false,
+            has_contents: false,
+            was_rotated: false,
+            was_deleted: false,
         }
     }
 
@@ -163,6 +172,7 @@ impl RotatingFile {
                 PartialWrite { written: written + more, error }
             })?;
             written += done;
+            self.has_contents |= done > 0;
         }
         Ok(())
     }
@@ -299,7 +309,10 @@ impl RotatingFile {
     fn open(&mut self) -> io::Result<OpenFile> {
         let Some(access) = self.access.clone() else {
             let file = append_options().create(true).mode(permissions::DEFAULT_MODE).open(&self.path)?;
-            return OpenFile::new(file, safe_path::resolve(&self.path).ok().as_ref());
+            let open = OpenFile::new(file, safe_path::resolve(&self.path).ok().as_ref())?;
+            let had_contents = std::mem::replace(&mut self.has_contents, open.size > 0);
+            self.was_deleted |= had_contents && open.regular && open.size == 0;
+            return Ok(open);
         };
 
         let entry = access.resolve(&self.path, self.device_id)?;
@@ -346,6 +359,8 @@ impl RotatingFile {
         let Some(open) = self.file.take() else { return };
         self.previous = open.file.metadata().ok();
         self.retry_at_size = 0;
+        self.has_contents = false;
+        self.was_rotated = true;
         if let Err(error) = self.rename_files() {
             self.retry_at_size = open.size + (open.size / 4).max(4096);
             tracing::warn!(file = %self.path.display(), %error, "cannot rotate the log file; it keeps growing until rotation succeeds");

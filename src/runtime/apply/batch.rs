@@ -16,7 +16,7 @@ use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Revision
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Terms, notice};
 use crate::runtime::programs::GroupChange;
-use crate::runtime::set::Set;
+use crate::runtime::set::{self, Set};
 use crate::util::report::Failure;
 use crate::util::task::spawn_blocking;
 
@@ -166,6 +166,11 @@ impl Batch {
             }
             Operation::Wanted(Wanted::Set(set)) => {
                 let proposal = proposal::override_proposal(&self.earlier, &set, &running)?;
+                if set.save && self.terms.dry {
+                    let layer = proposal.overrides.clone().flatten().unwrap_or_default();
+                    set::probe_layer(&proposal.source.file, layer)
+                        .map_err(|why| Refused::NotSet { path: set.path.clone(), why })?;
+                }
                 self.proposals = vec![proposal.with_old_keys(&self.earlier, &running)];
                 self.changes_only_limits = true;
                 self.skips_hooks = set.save;

@@ -515,6 +515,7 @@ impl Dispatcher {
             Input::Directory(update) => self.update_directory(*update),
             Input::Busy(request) => self.handle_busy_request(*request),
             Input::SavedChanged => self.saved_changed(),
+            Input::SavedStop(event) => self.record_saved_stop(*event),
             Input::LeaseExpired => self.handle_lease_expiry(),
             Input::ShutDown { who } => self.shut_down(who),
             Input::KillAll => {

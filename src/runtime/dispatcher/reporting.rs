@@ -257,11 +257,27 @@ impl Dispatcher {
             return None;
         }
 
+        Some(self.current_standing(path, row))
+    }
+
+    /// Records that a stop was saved or is no longer saved, with the new cause if the child is stopped.
+    pub(super) fn record_saved_stop(&mut self, mut line: FactLine) {
+        self.record_pending_facts();
+
+        let row = self.engine.find(&line.path).and_then(|id| self.engine.row(id));
+        let standing = self.current_standing(&line.path, row.as_ref());
+        if let Some(Cause::Stopped { .. }) = standing.cause {
+            line.add_standing(standing);
+        }
+        self.record.fact(line);
+    }
+
+    fn current_standing(&self, path: &str, row: Option<&Row>) -> Standing {
         let mut standing = self.annotations.standing(path, row, &self.table);
         if let Some(Cause::Stopped { .. }) = standing.cause {
             standing.cause = self.saved.stop_cause(path).or(standing.cause);
         }
-        Some(standing)
+        standing
     }
 
     pub(super) fn publish(&mut self) {

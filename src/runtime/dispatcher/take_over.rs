@@ -543,7 +543,7 @@ impl CurrentInput {
             }
             Input::Apply { .. } | Input::ApplyStep(_) => CurrentInput::Other("an apply"),
             Input::Busy(_) => CurrentInput::Other("a wait for busy services"),
-            Input::SavedChanged => CurrentInput::Other("a saved decision"),
+            Input::SavedChanged | Input::SavedStop(_) => CurrentInput::Other("a saved decision"),
             Input::Directory(_) => CurrentInput::Other("a change in etcd"),
             Input::ShutDown { .. } | Input::KillAll => CurrentInput::Other("a shutdown request"),
             Input::Activate { .. } | Input::Deactivate { .. } | Input::LeaseExpired => {

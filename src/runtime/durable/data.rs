@@ -20,6 +20,8 @@ pub(crate) enum Data {
     /// The revisions of a tree.
     Revisions(String),
     JobProgress,
+    /// The records of all children, for `status` without a daemon.
+    LastRows,
 }
 
 impl fmt::Display for Data {
@@ -33,6 +35,7 @@ impl fmt::Display for Data {
             Data::Changes => f.write_str("the progress of applies"),
             Data::Revisions(tree) => write!(f, "the revisions of {tree}"),
             Data::JobProgress => f.write_str("the progress of scheduled jobs"),
+            Data::LastRows => f.write_str("the last status"),
         }
     }
 }
@@ -48,12 +51,15 @@ impl Data {
             Data::Changes => "an unfinished apply may lose its timeout and its automatic rollback",
             Data::Revisions(_) => "revisions may be missing, so that a rollback to them is impossible",
             Data::JobProgress => "a run may be repeated, or missed without a report",
+            Data::LastRows => "status may omit services while woodward is not running",
         }
     }
 
     pub(super) fn mode(&self) -> u32 {
         match self {
-            Data::Decisions(_) | Data::Alerts | Data::Changes | Data::Revisions(_) => PRIVATE,
+            Data::Decisions(_) | Data::Alerts | Data::Changes | Data::Revisions(_) | Data::LastRows => {
+                PRIVATE
+            }
             Data::ClusterStops | Data::ClusterState | Data::JobProgress => ORDINARY,
         }
     }

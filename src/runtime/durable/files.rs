@@ -125,6 +125,18 @@ impl Files {
         self.entries.values().filter(|entry| entry.data == *data).find_map(|entry| entry.error.clone())
     }
 
+    /// Returns why each kind of data is not on the disk. A write that is still pending fails with `timeout`.
+    pub(super) fn unwritten(&mut self, timeout: &io::Error) -> BTreeMap<Data, String> {
+        let mut errors = BTreeMap::new();
+        for (file, entry) in &mut self.entries {
+            if entry.error.is_none() && entry.need > Some(Need::Presence) {
+                entry.fail(file, timeout);
+            }
+            errors.extend(entry.error.clone().map(|error| (entry.data.clone(), error)));
+        }
+        errors
+    }
+
     /// Returns the due files of the most urgent kind of data, in the order of their requests.
     pub(super) fn take_batch(&mut self) -> Vec<Attempt> {
         let due = self.entries.values().filter(|entry| entry.is_due);

@@ -185,11 +185,18 @@ impl Durable {
         let _ = timeout(EXIT_TIMEOUT, self.shared.attempted(None, version)).await;
     }
 
-    /// Checks and repairs all files a last time, before woodward exits.
+    /// Checks and repairs all files a last time before woodward exits, and reports what stays unwritten.
     pub(crate) async fn close(&self) {
         self.shared.files.locked().check_all();
         self.flush().await;
         self.shared.drop_secret_copies();
+
+        let unwritten = self.shared.files.locked().unwritten(&hang::timed_out());
+        for (data, error) in unwritten {
+            self.shared
+                .record
+                .report_unwritten_at_exit(&data.to_string(), &format!("{error}; {}", data.risk()));
+        }
     }
 }
 

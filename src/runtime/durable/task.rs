@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::disk::{Attempt, Outcome};
 use super::watch::{Change, Watcher};
 use super::{Data, HANG_TIMEOUT, Need, Shared};
+use crate::record::history::history_file;
 use crate::util::input::hang;
 use crate::util::sync::Locked;
 use crate::util::task::spawn_blocking;
@@ -31,15 +32,20 @@ struct Task {
     retry_at: Option<Instant>,
     /// When all files are checked, because some of them could not be watched.
     poll_at: Option<Instant>,
+    /// Whether the history is checked at the next retry. It shares a directory with the stored files.
+    doubts_history: bool,
 }
 
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut task = Task { shared, watcher: None, retry_at: None, poll_at: None };
+    let mut task = Task { shared, watcher: None, retry_at: None, poll_at: None, doubts_history: false };
 
     loop {
         if task.retry_at.take_if(|at| *at <= Instant::now()).is_some() {
             task.shared.retry_copies();
             task.shared.files.locked().retry();
+            if std::mem::take(&mut task.doubts_history) {
+                task.shared.record.check_for_deleted_history();
+            }
         }
         if task.poll_at.take_if(|at| *at <= Instant::now()).is_some() {
             task.shared.files.locked().check_all();
@@ -55,7 +61,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 impl Task {
     async fn wait(&mut self) {
-        if self.shared.files.locked().has_needs() || self.shared.has_failed_copies() {
+        if self.doubts_history || self.shared.files.locked().has_needs() || self.shared.has_failed_copies() {
             self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_DELAY);
         }
 
@@ -77,6 +83,9 @@ impl Task {
         let mut files = self.shared.files.locked();
         for change in changes {
             match change {
+                Change::Removed(file) if file.parent().is_some_and(|it| file == history_file(it)) => {
+                    self.doubts_history = true;
+                }
                 Change::Removed(file) => files.doubt(&file, Need::Presence),
                 Change::Edited(file) => files.doubt(&file, Need::Contents),
                 Change::Unknown => files.doubt_all(),

@@ -294,6 +294,19 @@ impl Jobs {
 
         row.change(|child| {
             if !matches!(child.state, State::Done | State::Up) {
+                // The result of a run stays what it was when the job goes down with its supervisor.
+                let is_end_of_run = matches!(
+                    child.cause(),
+                    Some(
+                        Cause::Exited { .. }
+                            | Cause::Killed { .. }
+                            | Cause::Ended { .. }
+                            | Cause::NotReady { .. }
+                    )
+                );
+                if is_end_of_run && let Some(standing) = self.standing(&child.path) {
+                    child.set_cause(standing.cause);
+                }
                 return;
             }
 

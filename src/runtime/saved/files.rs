@@ -64,6 +64,21 @@ pub(super) async fn check(directory: &Path) -> Result<(), Failure> {
     })
 }
 
+/// Fails if the disk would refuse these decisions of a tree now.
+#[cfg(feature = "full")]
+pub(super) async fn probe(directory: &Path, tree: &str, decisions: &Decisions) -> Result<(), Failure> {
+    let file = file(directory, tree);
+    let (owned, json) = (file.clone(), encode(decisions).unwrap_or_default());
+    let paths = [directory];
+    let work = hang::in_background("save", &paths, move || atomic_file::probe(&owned, &json));
+    let result = tokio::time::timeout(READ_TIMEOUT, work).await.unwrap_or_else(|_| Err(hang::timed_out()));
+
+    result.map_err(|error| {
+        Failure::new(Code::Failed, format!("{} cannot be written: {error}", file.display()))
+            .hint("fix that error, and repeat the command")
+    })
+}
+
 pub(super) fn require_disk(directory: &Path) -> io::Result<()> {
     // The disk may have been full when woodward started.
     atomic_file::create_directory(directory, 0o700)?;

@@ -156,6 +156,8 @@ pub(crate) struct Saved {
     ended: Vec<String>,
     /// Whether `known` comes from the copy alone, which is outdated if the run state could not be written.
     is_resumed: bool,
+    /// Why the copy could not be decoded.
+    copy_damage: Option<String>,
     store: OnceLock<Box<dyn SharedStore>>,
     /// Keeps the stored decisions in the same order as the requests to the engine.
     turn: tokio::sync::Mutex<()>,
@@ -197,11 +199,18 @@ impl Saved {
     }
 
     fn from_copy(history: Option<&Path>, run: &Path) -> Saved {
-        let copy = std::fs::read(run.join(COPY)).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let copy = std::fs::read(run.join(COPY)).ok().map(|json| serde_json::from_slice::<Known>(&json));
+        let copy_damage = copy.as_ref().and_then(|copy| Some(copy.as_ref().err()?.to_string()));
+        if copy_damage.is_some() {
+            // If the rename fails, the file cannot be replaced either.
+            let _ = atomic_file::set_aside(&run.join(COPY));
+        }
+
         Saved {
+            copy_damage,
             directory: history.and_then(|history| files::directory(history, run)),
             copy: Some(run.join(COPY)),
-            known: ArcSwap::from_pointee(copy.unwrap_or_default()),
+            known: ArcSwap::from_pointee(copy.and_then(Result::ok).unwrap_or_default()),
             ..Saved::default()
         }
     }
@@ -319,6 +328,10 @@ fn apply_changes(decisions: &mut Decisions, changes: Changes) {
     }
 }
 
+fn saved_event(path: &str, text: String, who: &Who) -> FactLine {
+    FactLine::note(clock::wall(), 0, path, 0, "saved", text).wanted_by(who)
+}
+
 /// Where the decisions of a tree are stored.
 enum Storage<'s> {
     Directory(&'s Path),
@@ -346,7 +359,7 @@ impl Handle {
             );
             return Err(Failure::new(Code::TryAgain, message).hint("repeat the command on the active node"));
         }
-        self.record_saved(path, format!("stop saved by {who}"), &who);
+        self.inbox.post(Input::SavedStop(Box::new(saved_event(path, format!("stop saved by {who}"), &who))));
         let answered = self.post_request(path, Verb::Stop { with_dependents: false }, who);
         drop(turn);
         answered.await.map_err(|_| Failure::new(Code::TryAgain, Closed.to_string()))
@@ -369,7 +382,8 @@ impl Handle {
             ),
             ..failure
         })?;
-        self.record_saved(path, format!("saved stop removed by {who}"), &who);
+        let event = saved_event(path, format!("saved stop removed by {who}"), &who);
+        self.inbox.post(Input::SavedStop(Box::new(event)));
         let answered = self.post_request(path, Verb::Start, who);
         drop(turn);
         let stopping =
@@ -384,7 +398,7 @@ impl Handle {
     }
 
     fn record_saved(&self, path: &str, text: String, who: &Who) {
-        self.record.fact(FactLine::note(clock::wall(), 0, path, 0, "saved", text).wanted_by(who));
+        self.record.fact(saved_event(path, text, who));
     }
 
     /// Refuses the paths whose stop could not be enforced at the next start.
@@ -465,11 +479,7 @@ impl Handle {
         };
 
         if let Some(directory) = directory.filter(|_| !local_changes.is_empty()) {
-            if self.saved.known.load().unreadable.contains_key("") {
-                // Writing would discard whatever the file contains.
-                let message = format!("{} could not be read when woodward started", directory.display());
-                return Err(Failure::new(Code::Failed, message).hint(files::HINT));
-            }
+            self.check_listed(directory)?;
             apply_changes(&mut local, local_changes);
             self.write_decisions(directory, tree, &local).await?;
             self.saved.update(|known| known.store(tree, Ok(local)));
@@ -477,6 +487,15 @@ impl Handle {
         }
 
         self.inbox.post(Input::SavedChanged);
+        Ok(())
+    }
+
+    /// Fails if the directory could not be read, because writing would discard whatever a file contains.
+    fn check_listed(&self, directory: &Path) -> Result<(), Failure> {
+        if self.saved.known.load().unreadable.contains_key("") {
+            let message = format!("{} could not be read when woodward started", directory.display());
+            return Err(Failure::new(Code::Failed, message).hint(files::HINT));
+        }
         Ok(())
     }
 

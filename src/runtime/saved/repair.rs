@@ -116,6 +116,13 @@ impl Handle {
     /// Hands the decisions that this daemon has started with to the writer, and removes the ended stops for
     /// good.
     pub(in crate::runtime) async fn tidy_saved(self) {
+        if let Some((why, copy)) = self.saved.copy_damage.as_ref().zip(self.saved.copy.as_ref()) {
+            let text = format!(
+                "cannot read the copy of the saved stops and variables in {}: {why}; they apply again once they are read from the state directory or from etcd; the file is set aside as .damaged",
+                copy.display()
+            );
+            self.record.report_loss("the copy of the saved stops and variables", text);
+        }
         self.review_saved();
         spawn(self.clone().catch_up_with_files());
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, variables};
+use super::{Changes, Decision, Decisions, SharedStore, Storage, apply_changes, files, overlay, variables};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::runtime::applied::Source;
@@ -20,6 +20,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 fn cannot_save(failure: Failure) -> Failure {
     Failure { message: format!("cannot save the variables: {}", failure.message), ..failure }
+}
+
+fn assignments(vars: &[(String, String)], who: &Who) -> Changes {
+    let assign = |(name, value): &(String, String)| {
+        (format!("var/{name}"), Some(Decision::new(Some(value.clone()), who)))
+    };
+    vars.iter().map(assign).collect()
 }
 
 fn parse(entries: Vec<(String, Vec<u8>)>) -> Result<Decisions, String> {
@@ -82,7 +89,7 @@ impl Handle {
                 "save them with woodward apply --var --save, or set WOODWARD_VAR_NAME instead of --var",
             ));
         }
-        self.check_saving_variables(Some(&source.file)).await?;
+        self.check_saving_variables(Some(&source.file), &source.vars, who).await?;
         self.save_variables(tree, &source.vars, who).await?;
         Ok(names)
     }
@@ -146,14 +153,28 @@ impl Handle {
         Ok(())
     }
 
-    /// Fails if the variables of `file`, or of any tree, have no place to be saved in.
-    pub(crate) async fn check_saving_variables(&self, file: Option<&Path>) -> Result<(), Failure> {
+    /// Fails if `vars` could not be saved now for the tree of `file`, or for any tree.
+    pub(crate) async fn check_saving_variables(
+        &self,
+        file: Option<&Path>,
+        vars: &[(String, String)],
+        who: &Who,
+    ) -> Result<(), Failure> {
         for source in self.sources_of(file) {
             if let Storage::Directory(directory) = self.storage(&source.id).map_err(cannot_save)? {
                 files::check(directory).await.map_err(cannot_save)?;
+                self.probe(directory, &source.id, assignments(vars, who)).await.map_err(cannot_save)?;
             }
         }
         Ok(())
+    }
+
+    /// Fails if the file of a tree could not take these changes now.
+    async fn probe(&self, directory: &Path, tree: &str, changes: Changes) -> Result<(), Failure> {
+        self.check_listed(directory)?;
+        let mut decisions = self.saved.known.load().local.get(tree).cloned().unwrap_or_default();
+        apply_changes(&mut decisions, changes);
+        files::probe(directory, tree, &decisions).await
     }
 
     /// Saves variables that have been applied to a tree.
@@ -166,11 +187,7 @@ impl Handle {
         let _turn = self.saved.turn.lock().await;
         let vars = overlay(&[], vars.to_vec());
         let names: Vec<&str> = vars.iter().map(|(name, _)| name.as_str()).collect();
-        let changes: Changes = vars
-            .iter()
-            .map(|(name, value)| (format!("var/{name}"), Some(Decision::new(Some(value.clone()), who))))
-            .collect();
-        self.store_decisions(tree, changes).await.map_err(cannot_save)?;
+        self.store_decisions(tree, assignments(&vars, who)).await.map_err(cannot_save)?;
         self.record_saved(tree, format!("variable {} saved by {who}", names.join(", ")), who);
         Ok(())
     }
@@ -214,6 +231,14 @@ impl Handle {
 
         if let Some(name) = unknown.first() {
             return Err(cannot(format!("{name} was not set with --var; nothing was changed")));
+        }
+
+        for (tree, keys) in removals.iter().filter(|(_, keys)| !keys.is_empty()).collect::<Vec<_>>() {
+            if let Ok(Storage::Directory(directory)) = self.storage(tree) {
+                let changes: Changes = keys.iter().map(|key| (key.clone(), None)).collect();
+                let probed = self.probe(directory, tree, changes).await;
+                probed.map_err(|failure| cannot(format!("{}; nothing was changed", failure.message)))?;
+            }
         }
 
         let terms = Terms { saving: names.iter().map(|name| (name.clone(), None)).collect(), ..terms };

@@ -14,11 +14,12 @@ use crate::control::resolve::listed;
 use crate::control::target::invalid_response;
 use crate::daemon::existing::keeper_of;
 use crate::os::clock;
+use crate::record::format::printable;
 use crate::runtime::own_unit::{TIMEOUT, Unit, UnitState};
 use crate::ui::progress::ProgressPrinter;
 use crate::ui::style::Style;
 use crate::ui::wait::{self, WaitMonitor};
-use crate::util::report::{Code, Failure};
+use crate::util::report::{Code, Failure, print_stderr};
 
 /// The time between two checks of whether woodward has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -67,6 +68,7 @@ pub(crate) fn shut_down_with_progress(
     let query = request.message.map(|text| format!("?text={}", encode(text))).unwrap_or_default();
     let question = vec![(endpoint, format!("/v1/shutdown{query}"))];
     let mut begun = false;
+    let mut unwritten = Vec::new();
     wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
     let streamed = client.stream(&Method::POST, question, |text| {
         begun = true;
@@ -80,6 +82,11 @@ pub(crate) fn shut_down_with_progress(
         {
             services.push(MainProcess::new(&fact.path, pid));
         }
+        if let Step::Fact(fact) = &step
+            && fact.marks().at_exit
+        {
+            unwritten.push(printable(&fact.text).into_owned());
+        }
         wait::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
         Ok(())
     });
@@ -90,6 +97,7 @@ pub(crate) fn shut_down_with_progress(
     }
 
     wait::print(&printer.close_line());
+    unwritten.iter().for_each(|text| print_stderr(format_args!("warning: {text}")));
     wait.inspect(|wait| wait.waiting_for(format!("woodward to exit (pid {keeper})")));
 
     // The stream may break off when the daemon exits. An error before the first message is a refusal, unless
