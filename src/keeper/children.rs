@@ -175,6 +175,7 @@ impl Keeper {
             let generation = entry.generation;
             self.table.set_state(slot, state);
             self.remove_from_fd_store(slot, generation);
+            self.ping_after_exit();
         }
     }
 

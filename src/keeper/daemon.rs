@@ -5,6 +5,9 @@
 //!   └─ping unanswered: 1 s ► the keeper drains the log pipes, 5 s ► SIGABRT, 6 s ► SIGKILL
 //! ```
 //!
+//! The keeper pings only while the daemon has something to do: output to read, an exit to handle, or a
+//! deadline that has passed. An idle tree therefore causes no wake-ups.
+//!
 //! Seconds of silence are counted in timer wake-ups instead of being read from the clock, so that suspending
 //! the whole machine does not look like a hung daemon.
 //!
@@ -111,6 +114,33 @@ impl Keeper {
                 self.daemon.silence = Some((now + SECOND, 0));
             }
         }
+    }
+
+    /// Schedules a ping, because the daemon has to handle an exit. The delay keeps the ping out of the restart,
+    /// and lets many exits share one ping.
+    pub fn ping_after_exit(&mut self) {
+        // A daemon answers pings only once it has asked for the log pipes.
+        let can_answer = !matches!(self.log_monitor, LogMonitor::Draining);
+
+        if can_answer && matches!(self.daemon.state, DaemonState::Alive { .. }) {
+            self.daemon.ping_after_exit.get_or_insert_with(|| sys::now() + SECOND);
+        }
+    }
+
+    /// Notes in how many milliseconds the daemon next has to act. Zero means that it has nothing scheduled.
+    pub fn set_daemon_deadline(&mut self, milliseconds: u64, now: u64) {
+        let at = milliseconds.saturating_mul(SECOND / 1000).saturating_add(now + SECOND);
+        self.daemon.ping_after_deadline = (milliseconds > 0).then_some(at);
+    }
+
+    pub fn ping_due(&self) -> Option<u64> {
+        self.daemon.ping_after_exit.into_iter().chain(self.daemon.ping_after_deadline).min()
+    }
+
+    pub fn ping_for_pending_work(&mut self, now: u64) {
+        self.daemon.ping_after_exit.take_if(|at| *at <= now);
+        self.daemon.ping_after_deadline.take_if(|at| *at <= now);
+        self.ping_daemon(now);
     }
 
     /// Returns when the daemon is due to be restarted.

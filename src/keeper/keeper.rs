@@ -5,6 +5,7 @@
 //! | Event | Daemon running | Daemon in backoff | Host program |
 //! |---|---|---|---|
 //! | Stop signal | Forward it; stop the services after 5 s of silence | The same | Stop the services if no program is connected |
+//! | A process exits, or the daemon's deadline passes | Ping the daemon 1 s later | | |
 //! | No answer for 1 s | Take over the log pipes | | Take over the log pipes |
 //! | No answer for 5 s | Kill the daemon | | |
 //! | The channel closes | Count it as silence | | Stop the services, or wait for the next program |
@@ -106,6 +107,10 @@ pub(crate) struct Daemon {
     pub channel: Option<Channel>,
     /// While an answer is awaited: when the next second of silence ends, and how many have passed.
     pub silence: Option<(u64, u32)>,
+    /// When to ping the daemon because it has been sent the exit of a process.
+    pub ping_after_exit: Option<u64>,
+    /// When to ping the daemon because the deadline that it has announced is over.
+    pub ping_after_deadline: Option<u64>,
     /// The exit code from the daemon's `Exit` request, once it has sent one.
     pub exit_code: Option<u8>,
     /// The signals to forward, with bit n-1 for signal n. If the daemon dies first, the next daemon receives
@@ -177,7 +182,7 @@ struct Timer {
 }
 
 /// All timers. Timers that are due at the same time run in this order.
-const TIMERS: [Timer; 11] = [
+const TIMERS: [Timer; 12] = [
     Timer {
         at: |keeper| keeper.orphans.due,
         act: |keeper, now| {
@@ -186,6 +191,7 @@ const TIMERS: [Timer; 11] = [
         },
     },
     Timer { at: |keeper| keeper.daemon.silence.map(|(at, _)| at), act: Keeper::count_silent_second },
+    Timer { at: Keeper::ping_due, act: Keeper::ping_for_pending_work },
     Timer { at: |keeper| keeper.shutdown.next_tick, act: Keeper::shutdown_tick },
     Timer { at: Keeper::log_monitor_due, act: |keeper, _| keeper.advance_log_monitor() },
     Timer { at: Keeper::systemd_due, act: Keeper::notify_systemd },
@@ -322,6 +328,8 @@ impl Keeper {
             backoff: RestartBackoff::default(),
             channel: None,
             silence: None,
+            ping_after_exit: None,
+            ping_after_deadline: None,
             exit_code: None,
             pending_signals: 0,
             unconfirmed_signals: 0,

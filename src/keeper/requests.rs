@@ -93,6 +93,8 @@ impl Keeper {
             self.epoll.remove(channel.fd.as_raw_fd());
         }
         self.daemon.silence = None;
+        self.daemon.ping_after_exit = None;
+        self.daemon.ping_after_deadline = None;
         self.daemon.pending_signals |= std::mem::take(&mut self.daemon.unconfirmed_signals);
         self.logs.take(true);
         self.start_draining_logs();
@@ -128,6 +130,9 @@ impl Keeper {
             } else {
                 return Err(());
             }
+        }
+        if let Some(milliseconds) = records.deadline {
+            self.set_daemon_deadline(milliseconds, now);
         }
 
         if lost || descriptors.len() == 0 { Ok(()) } else { Err(()) }

@@ -410,6 +410,15 @@ impl Os {
         self.client.notify(&lines.join("\n"));
     }
 
+    /// Tells the keeper how soon this daemon next has to act, so that the keeper notices if it hangs instead.
+    pub(crate) fn announce_deadline(&self, within: Option<std::time::Duration>) {
+        // Only a daemon is the keeper's child. A host program is never replaced, and its keeper may belong to
+        // an earlier release.
+        if nix::unistd::getppid().as_raw() == self.keeper() {
+            self.client.announce_deadline(within);
+        }
+    }
+
     /// Disconnects a host program from its keeper. If `ended` is set, all services have stopped and the
     /// keeper exits. Otherwise the keeper stops or keeps the services, as it was configured to.
     pub(crate) fn disconnect(&self, ended: bool) {
@@ -473,6 +482,12 @@ pub fn members(state: &Path, name: &str, generation: u64) -> Vec<i32> {
         }
         None => process_tree::marked(&format!("{path}#{generation}")),
     }
+}
+
+/// Returns the children of a process's main thread.
+#[cfg(feature = "full")]
+pub(crate) fn children_of(pid: i32) -> Vec<i32> {
+    process_tree::children(pid)
 }
 
 /// If `state` is a copy of a running keeper's state directory, returns the PID of that keeper. Its services

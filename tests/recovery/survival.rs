@@ -69,6 +69,45 @@ fn a_service_that_exited_without_a_daemon_is_restarted() {
     bed.stop();
 }
 
+#[test]
+fn a_frozen_daemon_of_a_silent_tree_is_replaced_when_it_has_something_to_do() {
+    let service = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
+    let exits = Bed::up(service);
+    let is_checked = Bed::up(&format!("{service}health = {{ exec = \"true\", every = \"2s\" }}\n"));
+    let pid = exits.pid("t/a");
+
+    let frozen = [&exits, &is_checked].map(|bed| (bed, daemon_pid(bed).expect("a daemon runs")));
+    frozen.iter().for_each(|(_, daemon)| kill(*daemon, libc::SIGSTOP));
+    kill(pid, libc::SIGKILL);
+
+    for (bed, daemon) in frozen {
+        bed.wait("another daemon", |bed| daemon_pid(bed).is_some_and(|now| now != daemon));
+        bed.wait_until_up();
+    }
+    assert_ne!(exits.pid("t/a"), pid);
+    exits.stop();
+    is_checked.stop();
+}
+
+#[test]
+fn the_keeper_of_an_idle_tree_stops_waking_up() {
+    let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    bed.client_ok(&["restart", "a"]);
+    let switches = || {
+        let status =
+            fs::read_to_string(format!("/proc/{}/status", bed.keeper_pid())).expect("the keeper runs");
+        status.lines().find(|line| line.starts_with("voluntary_ctxt_switches")).expect("a count").to_owned()
+    };
+
+    // The span is longer than the interval of any timer in the keeper.
+    bed.wait("a quiet keeper", |_| {
+        let before = switches();
+        std::thread::sleep(std::time::Duration::from_secs(7));
+        switches() == before
+    });
+    bed.stop();
+}
+
 /// Moves the processes of a service into the cgroup that the first release would have used: `t/s/17` instead
 /// of `t/s+17`.
 fn move_to_legacy_cgroup(bed: &Bed, path: &str, processes: &[i32]) {

@@ -17,6 +17,8 @@
 
 /// The protocol version, which is the first byte of every message.
 pub const VERSION: u8 = 1;
+/// The kind of the record that [`Message::deadline`] writes.
+const DEADLINE: u8 = 25;
 /// The maximum size of a message in bytes.
 pub const MESSAGE: usize = 64 << 10;
 /// The maximum number of descriptors in one message.

@@ -2,12 +2,15 @@
 
 use super::lease::{self, Standing};
 use super::{
-    EXTRAS, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS, State, Status, Targets, VERSION,
+    DEADLINE, EXTRAS, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS, State, Status, Targets,
+    VERSION,
 };
 
 /// A reader for the records of one message.
 pub struct Records<'a> {
     rest: &'a [u8],
+    /// The latest record of [`super::Message::deadline`] that [`Records::order`] has passed.
+    pub(crate) deadline: Option<u64>,
 }
 
 struct Record<'a> {
@@ -22,7 +25,7 @@ impl<'a> Records<'a> {
     /// Checks the message header and returns a reader for the records.
     pub fn of(message: &'a [u8]) -> Result<Records<'a>, Malformed> {
         match message {
-            [VERSION, _, _, _, _, _, _, _, rest @ ..] => Ok(Records { rest }),
+            [VERSION, _, _, _, _, _, _, _, rest @ ..] => Ok(Records { rest, deadline: None }),
             _ => Err(Malformed),
         }
     }
@@ -30,7 +33,14 @@ impl<'a> Records<'a> {
     /// Returns the next request and the number of descriptors that belong to it, or `None` at the end of the
     /// message.
     pub fn order(&mut self) -> Result<Option<(Order<'a>, usize)>, Malformed> {
-        let Some(r) = self.next_record()? else { return Ok(None) };
+        let r = loop {
+            match self.next_record()? {
+                Some(r) if r.kind == DEADLINE => self.deadline = Some(r.generation),
+                Some(r) => break r,
+                None => return Ok(None),
+            }
+        };
+
         let order = match r.kind {
             1 => {
                 let (image, rest) = split_u32(r.payload)?;

@@ -56,6 +56,14 @@ impl Message {
         self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());
     }
 
+    /// Appends the time until the daemon next has to act, or `None` if it has nothing scheduled. The keeper
+    /// pings the daemon after that time, unless another deadline has replaced it. It is not an [`Order`],
+    /// because that enum is released.
+    pub fn deadline(&mut self, within: Option<std::time::Duration>) {
+        let milliseconds = within.map_or(0, |within| within.as_millis().clamp(1, u64::MAX.into()) as u64);
+        self.push_record(super::DEADLINE, 0, 0, milliseconds, &[]);
+    }
+
     /// Appends a request. The caller must attach its descriptors and keep the message within [`MESSAGE`]
     /// bytes.
     pub fn order(&mut self, order: &Order) {

@@ -749,6 +749,14 @@ impl Client {
         }
     }
 
+    /// See [`crate::os::Os::announce_deadline`].
+    pub fn announce_deadline(&self, within: Option<std::time::Duration>) {
+        let table = &mut *self.lock();
+        self.send_batch(table);
+        table.message.deadline(within);
+        self.send_batch(table);
+    }
+
     /// See [`crate::os::Os::notify`].
     pub fn notify(&self, text: &str) {
         let text = &text.as_bytes()[..text.len().min(wire::MESSAGE / 2)];

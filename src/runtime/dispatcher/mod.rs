@@ -466,15 +466,15 @@ impl Dispatcher {
         }
 
         let next = if defer_publishing { Some(next) } else { self.publisher.deadline() };
-        let dues = [
+        let supervision = [
             self.engine.next_deadline(),
             self.monitor.next_due(),
             self.busy.deadline,
-            self.starts.deadline(now),
-            self.directory.deadline(),
             self.jobs_deadline(now),
-            next,
         ];
+        let supervision = supervision.into_iter().flatten().min();
+        self.timer.announce(supervision, now, &self.context.os);
+        let dues = [supervision, self.starts.deadline(now), self.directory.deadline(), next];
         self.timer.set(dues.into_iter().flatten().min());
 
         self.finish_if_done();
