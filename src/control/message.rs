@@ -195,6 +195,16 @@ impl Step {
     }
 }
 
+/// A line with the paths whose work the command has cut short, or would. The released [`Step`] has no such field.
+#[derive(Serialize)]
+pub(crate) struct WithCutWork<'a> {
+    #[serde(flatten)]
+    pub step: &'a Step,
+    /// It is `None` if the command has not waited to find out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cut: Option<Vec<String>>,
+}
+
 /// A line in a followed stream that replaces the items that a slow follower missed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Dropped {

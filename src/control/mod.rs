@@ -52,7 +52,7 @@
 //! | `POST /v1/upgrade` | Switches the daemon and the keeper to a new binary |
 //! | `POST /v1/signal`, `reload` `?path=…` | Sends a signal to a service, or makes it reload its configuration |
 //! | `POST /v1/attach?path=`, `/v1/exec?path=` | Upgrades the connection to the byte stream in `stream` |
-//! | `POST /v1/shutdown` | JSON lines of events until all services and the daemon have exited |
+//! | `POST /v1/shutdown?when_idle=` | JSON lines of events until all services and the daemon have exited |
 //! | `POST /v1/start`, `stop`, `restart`, `hold`, `release` `?path=…` | JSON lines: progress, then the outcome |
 
 #[cfg(feature = "full")]

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::api::DaemonApi;
 use super::backend::Backend;
 use super::follow;
-use super::message::{Problem, Step};
+use super::message::{Problem, Step, WithCutWork};
 use super::params::Params;
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json};
 use crate::plan::ChildPath;
@@ -24,9 +24,10 @@ use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
 use crate::record::typed::{Event, Notice};
-use crate::runtime::apply::{Operation, Refused};
+use crate::record::work::{CutWork, WorkAtRisk};
+use crate::runtime::apply::{Forecast, Operation, Refused, What};
 use crate::runtime::changes::machine::Stage;
-use crate::runtime::changes::{Following, Outcome, Refusal, Terms, Update};
+use crate::runtime::changes::{Following, Outcome, Refusal, Terms, Update, notice};
 
 use crate::util::report::{Code, Failure};
 use crate::util::task::spawn;
@@ -189,6 +190,7 @@ pub(super) async fn respond<H: DaemonApi>(
         deferred: None,
         rolls_back: terms.rollback,
         is_paused: false,
+        cut: CutWork::default(),
     };
     spawn(relay.run(first, following, terms, wait));
     Ok(response)
@@ -225,6 +227,7 @@ struct Relay<H> {
     rolls_back: bool,
     /// Whether events are held back, so that those of a rollback come after its forecast.
     is_paused: bool,
+    cut: CutWork,
 }
 
 impl<H: DaemonApi> Relay<H> {
@@ -245,6 +248,7 @@ impl<H: DaemonApi> Relay<H> {
                         self.deferred = Some(ChildPath::new(&event.path).tree().to_owned());
                     }
 
+                    self.cut.note(&event);
                     self.send(&Step::Fact(event)).await;
                     if let Some(tree) = self.deferred.take_if(|_| !wait) {
                         self.trees.push(tree);
@@ -256,9 +260,10 @@ impl<H: DaemonApi> Relay<H> {
                     self.is_paused = false;
                     for forecast in forecasts {
                         self.trees.push(forecast.tree.clone());
-                        self.send(&Step::Forecast(forecast)).await;
+                        self.send_forecast(forecast, &terms).await;
                     }
                     for event in events {
+                        self.cut.note(&event);
                         self.send(&Step::Fact(event)).await;
                     }
 
@@ -287,8 +292,27 @@ impl<H: DaemonApi> Relay<H> {
         for Outcome { tree, revision, failure } in outcomes {
             let row = self.daemon.view().row(&tree).cloned().map(Box::new);
             let lines = self.output.remove(&tree).filter(|_| failure.is_some()).unwrap_or_default();
+            let cut =
+                wait.then(|| self.cut.paths().into_iter().filter(|path| is_within(path, &tree)).collect());
             let step = Step::Outcome { path: tree, row, problem: failure.map(problem), lines };
-            self.send(&Numbered { step, revision }).await;
+            self.send(&Numbered { step: WithCutWork { step: &step, cut }, revision }).await;
+        }
+    }
+
+    /// Sends a forecast. That of a dry run also says which work the change would wait for or cut short.
+    async fn send_forecast(&self, forecast: Forecast, terms: &Terms) {
+        if !terms.dry {
+            return self.send(&Step::Forecast(forecast)).await;
+        }
+
+        let tree = forecast.tree.clone();
+        let stops = forecast.paths.iter().filter(|it| matches!(it.what, What::Restart | What::Stop));
+        let stops = stops.map(|it| it.path.as_str()).collect();
+        let work = WorkAtRisk::find(&self.daemon.states_around(&tree), &stops, !terms.now);
+
+        self.send(&WithCutWork { step: &Step::Forecast(forecast), cut: Some(work.cut.clone()) }).await;
+        for line in work.describe() {
+            self.send(&Step::Fact(notice(&tree, format!("the change {line}")))).await;
         }
     }
 
@@ -366,6 +390,7 @@ impl<H: DaemonApi> Relay<H> {
         if !is_private && self.trees.iter().any(|tree| is_within(&fact.path, tree)) {
             self.is_paused =
                 self.rolls_back && matches!(fact.event(), Event::Revision { state: Some(Stage::Failed), .. });
+            self.cut.note(fact);
             self.send(&Step::Fact(fact.clone())).await;
         }
     }
@@ -378,8 +403,8 @@ impl<H: DaemonApi> Relay<H> {
 
 /// An outcome with the number of its revision, for which the released [`Step`] has no field.
 #[derive(serde::Serialize)]
-struct Numbered {
+struct Numbered<'a> {
     #[serde(flatten)]
-    step: Step,
+    step: WithCutWork<'a>,
     revision: Option<u64>,
 }

@@ -44,6 +44,7 @@ pub(crate) mod state;
 mod tests;
 pub mod view;
 pub(crate) mod waits;
+pub(crate) mod work;
 
 use std::collections::BTreeMap;
 use std::io;

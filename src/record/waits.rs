@@ -49,6 +49,7 @@ pub(crate) enum WaitKind {
     Apply,
     RollingRestart,
     Handover,
+    Shutdown,
     #[default]
     #[serde(other)]
     Other,
@@ -120,6 +121,12 @@ impl WaitReason {
 pub(crate) struct Protection {
     /// Whether `drain` has been run, and `resume` has not succeeded since.
     pub drained: bool,
+    /// The dependency that an operation has stopped, and that must be up before the service is resumed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drained_for: Option<String>,
+    /// Whether the probe has never found the service busy, which may mean that the probe is wrong.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub never_busy: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probe_error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -131,5 +138,15 @@ pub(crate) struct Protection {
 impl Protection {
     pub(crate) fn has_error(&self) -> bool {
         self.probe_error.is_some() || self.drain_error.is_some() || self.resume_error.is_some()
+    }
+
+    /// Returns the clauses that it adds to the reason of a row.
+    pub(crate) fn clauses(&self) -> Vec<String> {
+        let drained = self.drained.then(|| match &self.drained_for {
+            Some(dependency) => format!("drained until {dependency} is up"),
+            None => "drained".to_owned(),
+        });
+
+        drained.into_iter().chain(self.never_busy.then(|| "not seen busy yet".to_owned())).collect()
     }
 }

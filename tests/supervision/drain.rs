@@ -33,7 +33,7 @@ fn wait_for_status(bed: &Bed, text: &str) {
 }
 
 #[test]
-fn all_services_are_drained_at_once_and_resumed_after_the_last_operation() {
+fn services_are_drained_and_resumed_after_the_last_operation() {
     let guider = format!(
         "[[child]]\nid = \"guider\"\ncommand = \"sleep 1000\"\n{}",
         DRAINED.replace("exposing", "guiding")
@@ -58,6 +58,114 @@ fn all_services_are_drained_at_once_and_resumed_after_the_last_operation() {
     bed.client_ok(&["restart", "--now", "guider"]);
     wait_for_calls(&bed, "drain drain resume resume drain");
     bed.stop();
+}
+
+/// Returns a service with `busy` that logs its drains and resumes, and is busy while the file `ID.busy` exists.
+fn logging_service(id: &str, keys: &str) -> String {
+    format!(
+        r#"[[child]]
+id = "{id}"
+command = ["sleep", "100${{release}}"]
+busy.file = "{id}.busy"
+busy.every = "50ms"
+busy.drain = ["sh", "-c", "echo drain-{id} >> calls"]
+busy.resume = ["sh", "-c", "echo resume-{id} >> calls"]
+{keys}
+"#
+    )
+}
+
+fn by_dependencies(services: &[String]) -> Bed {
+    Bed::up(&format!("id = \"t\"\norder = \"dependencies\"\nvars.release = \"1\"\n{}", services.concat()))
+}
+
+fn end_work(bed: &Bed, id: &str) {
+    std::fs::remove_file(bed.path().join(format!("{id}.busy"))).expect("the file exists");
+}
+
+#[test]
+fn a_service_is_drained_only_when_its_dependents_are_idle() {
+    let bed =
+        by_dependencies(&[logging_service("writer", ""), logging_service("camera", r#"after = ["writer"]"#)]);
+    bed.write("camera.busy", "");
+    bed.write("writer.busy", "");
+
+    let client = waiting_client(&bed, &["restart", "writer"]);
+    bed.wait("the drain", |bed| bed.client_ok(&["events", "--json"]).contains("busy_drained"));
+    assert_eq!(bed.read("calls"), "drain-camera\n");
+
+    end_work(&bed, "camera");
+    wait_for_calls(&bed, "drain-camera drain-writer");
+    end_work(&bed, "writer");
+    assert!(finish(client).0);
+    wait_for_calls(&bed, "drain-camera drain-writer resume-camera");
+    bed.stop();
+}
+
+#[test]
+fn a_service_stays_drained_until_the_dependency_that_was_stopped_is_up() {
+    let plain = |id: &str| format!("[[child]]\nid = \"{id}\"\ncommand = \"sleep 1000\"\n");
+    let bed = by_dependencies(&[
+        plain("lamp"),
+        plain("mount"),
+        logging_service("camera", r#"after = ["lamp", "mount"]"#),
+    ]);
+    // The camera works without the lamp, so the lamp must not keep it drained.
+    bed.client_ok(&["stop", "--now", "lamp"]);
+
+    assert!(bed.client_ok(&["stop", "mount"]).contains("stays drained until t/mount is up"));
+    kill_the_daemon(&bed);
+    wait_for_status(&bed, "drained until t/mount is up");
+    assert_eq!(bed.read("calls"), "drain-camera\n");
+
+    bed.client_ok(&["start", "mount"]);
+    wait_for_calls(&bed, "drain-camera resume-camera");
+    bed.stop();
+}
+
+#[test]
+fn a_drained_service_is_not_checked_until_it_is_resumed() {
+    let check = |script: &str| {
+        format!(
+            r#"health = {{ exec = ["sh", "-c", "{script}"], every = "50ms", misses = 1, start_after = "1ms", timeout = "1m" }}"#
+        )
+    };
+    let bed = by_dependencies(&[
+        logging_service("guider", &check("test ! -e idle")),
+        logging_service("science", &check("echo >> checks")),
+    ]);
+    let generation = bed.generation("t/guider");
+    bed.write("science.busy", "");
+    bed.client_ok(&["apply", "--no-wait", "--var", "release=2"]);
+    bed.wait("the drain", |bed| bed.row("t/guider")["protection"]["drained"] == true);
+
+    // The checks of the service that is still busy go on, and show that time passes.
+    bed.write("idle", "");
+    let checks = bed.read("checks").len();
+    bed.wait("many checks", |bed| bed.read("checks").len() > checks + 10);
+    assert_eq!(bed.generation("t/guider"), generation);
+
+    bed.client_ok(&["waits", "--cancel", &only_wait(&bed)]);
+    bed.wait("a failed check", |bed| bed.client_ok(&["events", "--json"]).contains(r#""sick""#));
+    std::fs::remove_file(bed.path().join("idle")).expect("the file exists");
+    bed.stop();
+}
+
+#[test]
+fn check_warns_about_a_drain_file_that_outlasts_the_process() {
+    let bed = Bed::new();
+    let warns = |keys: &str| {
+        bed.write("t.toml", &tree(keys));
+        finish(in_background(&bed, &["check", "t.toml"])).1.contains("may stay drained after a restart")
+    };
+    let by_file = r#"busy = { file = "x", drain = "touch paused", resume = "rm paused" }"#;
+
+    assert!(warns(by_file));
+    assert!(warns(
+        r#"busy = { file = "x", drain = ["sh", "-c", ": > paused"], resume = "/bin/rm -f paused" }"#
+    ));
+    assert!(!warns(&format!("{by_file}\nbefore_start = \"rm -f paused\"")));
+    assert!(!warns(DRAINED));
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod chaos;
 mod console;
 mod containment;
 mod credentials;
+mod cut_work;
 mod deploy;
 mod deploy_interrupted;
 pub mod devices;

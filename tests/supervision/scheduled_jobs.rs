@@ -146,7 +146,10 @@ fn an_overlapping_run_is_skipped_queued_or_replaced() {
     bed.wait("skipped runs", |bed| has_skipped(bed, "t/skip") && has_skipped(bed, "t/wait"));
     bed.wait("a replaced run", |bed| bed.read("replace").starts_with("start\nstart\n"));
     bed.wait("one run each", |bed| [bed.read("skip"), bed.read("wait")] == ["start\n"; 2]);
-    assert!(events(&bed, "job_failed").is_empty());
+    wait_for_event(&bed, "job_failed", "cut short because the next run was due");
+    assert!(events(&bed, "job_failed").iter().all(|event| event["path"] == "t/replace"));
+    bed.wait("the failure to show", |bed| bed.row("t/replace")["condition"] == "failed");
+    bed.wait("an incident", |bed| bed.client_ok(&["incidents"]).contains("t/replace"));
     bed.wait("the skips to show", |bed| {
         ["t/skip", "t/wait"].iter().all(|path| bed.row(path)["condition"] == "degraded")
     });

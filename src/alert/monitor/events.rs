@@ -61,6 +61,8 @@ pub(super) struct EventReader {
     has_caught_up: BTreeSet<String>,
     /// The failed runs whose rows are gone with their tree before they could become problems.
     lost_runs: Vec<Finding>,
+    /// The runs that were cut short by a stop of their supervisor, after which no row shows the failure.
+    cut_runs: Vec<Finding>,
     /// The applied revision of each tree, unless it has become live.
     deploys: BTreeMap<String, u64>,
     /// The paths that those revisions add or change.
@@ -162,6 +164,9 @@ impl EventReader {
                     Fault::new(path, ProblemKind::JobMissed, false, format!("It {}.", event.text)).into(),
                 );
             }
+            EventKind::JobFailed if matches!(event.event(), Event::JobFailed { stays_down: true, .. }) => {
+                self.cut_runs.push(lost_run(path, &event.text, "when its supervisor runs again"));
+            }
             EventKind::JobFailed if !tracker.is_open(path) => {
                 self.failed_runs.insert(path.clone(), event.text.clone());
             }
@@ -172,7 +177,9 @@ impl EventReader {
             EventKind::ProblemOpened => drop(self.failed_runs.remove(path)),
             EventKind::TreeEnded => {
                 let lost = self.failed_runs.iter().filter(|(job, _)| is_within(job, path));
-                self.lost_runs.extend(lost.map(|(job, text)| lost_run(job, text)));
+                self.lost_runs.extend(
+                    lost.map(|(job, text)| lost_run(job, text, "on the node that has the group now")),
+                );
                 self.failed_runs.retain(|job, _| !is_within(job, path));
             }
             _ => {}
@@ -228,6 +235,7 @@ impl EventReader {
                 self.unwritable.clear();
                 self.failed_runs.clear();
                 self.lost_runs.clear();
+                self.cut_runs.clear();
             }
             EventKind::Starting => drop(self.ended.remove(path)),
             EventKind::TreeEnded => {
@@ -264,11 +272,13 @@ impl EventReader {
         self.ended.retain(|path, _| exists(path));
     }
 
-    /// Returns the runs of jobs that were lost in these failover groups since the last call.
+    /// Returns the runs of jobs that were lost since the last call, in these failover groups or with their
+    /// supervisor.
     pub(super) fn take_lost_runs(&mut self, groups: &BTreeSet<String>) -> Vec<Finding> {
         self.lost_runs
             .drain(..)
             .filter(|run| groups.iter().any(|group| is_within(&run.path, group)))
+            .chain(self.cut_runs.drain(..))
             .collect()
     }
 
@@ -387,10 +397,10 @@ fn crashed(path: &str, how: &str) -> Finding {
     Finding { headline: Some(format!("{path} has crashed")), opens_after: Some(FAILED_FOR), ..fault.into() }
 }
 
-fn lost_run(path: &str, cause: &str) -> Finding {
+fn lost_run(path: &str, cause: &str, occasion: &str) -> Finding {
     let fault = Fault::new(path, ProblemKind::JobFailed, false, cause.to_owned());
     let command = format!("woodward start {path}");
-    let text = format!("If the run is needed, repeat it on the node that has the group now: {command}");
+    let text = format!("If the run is needed, repeat it {occasion}: {command}");
 
     Finding {
         headline: Some(format!("{path} has lost a run")),

@@ -11,13 +11,14 @@ use nix::sys::signal::{SigSet, Signal};
 use super::selection::{Selection, is_pattern};
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
 use crate::control::client::{Client, Endpoint, encode};
-use crate::control::message::{Problem, Shown, Step};
+use crate::control::message::{Problem, Shown, Step, WithCutWork};
 use crate::control::target::Target;
 use crate::control::waiting::describe;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::format::is_within;
 use crate::record::state::{Cause, ChildState};
+use crate::record::work::WorkAtRisk;
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::view::State;
 use crate::ui::own_wait;
@@ -119,7 +120,8 @@ fn locate_here<'c>(
 fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
     let _wait = WaitMonitor::start(&format!("preview the {}", request.command), &args.timeout);
     let client = args.target.client()?;
-    let is_only = request.query.iter().any(|(name, _)| name == "only");
+    let has_flag = |flag: &str| request.query.iter().any(|(name, _)| name == flag);
+    let is_only = has_flag("only");
 
     let mut restarted: HashSet<String> = HashSet::new();
     for (endpoint, path) in locate_here(&client, request)? {
@@ -137,8 +139,17 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         let stays_up = if request.command == "stop" { child.stays_up } else { Vec::new() };
         restarted.extend(goes_along.iter().filter(|_| request.command == "restart").cloned());
 
+        let rows = client.status(endpoint, ChildPath::new(&path).tree())?.rows;
+        let dropped = match request.command {
+            "restart" if !is_only => followers(&client, endpoint, &path, "/restart/stops"),
+            _ => Vec::new(),
+        };
+        let stops = goes_along.iter().chain(&dropped).chain([&path]).map(String::as_str).collect();
+        let work = WorkAtRisk::find(&rows, &stops, !has_flag("now"));
+
         if args.json {
-            let plan = serde_json::json!(Step::Plan { path, goes_along, stays_up });
+            let step = &Step::Plan { path, goes_along, stays_up };
+            let plan = serde_json::json!(WithCutWork { step, cut: Some(work.cut) });
             wait::print(&format!("{plan}\n"));
             continue;
         }
@@ -153,13 +164,17 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         if !stays_up.is_empty() {
             text += &format!("  would not stop its dependents: {}\n", stays_up.join(", "));
         }
+        if request.command == "stop" && rows.iter().any(|row| row.path == path && row.schedule().is_some()) {
+            text += "  would suspend its schedule\n";
+        }
+        text.extend(work.describe().iter().map(|line| format!("  {line}\n")));
         wait::print(&Style::for_stdout().for_locale(&text));
     }
 
     Ok(Code::Done)
 }
 
-/// Returns a list of siblings with `restart_with` from the impact of `path`. It is empty if the daemon does not
+/// Returns a list of paths from the impact of `path`. It is empty if the daemon does not
 /// report it.
 fn followers(client: &Client, endpoint: &Endpoint, path: &str, list: &str) -> Vec<String> {
     let impact = client.get::<serde_json::Value>(endpoint, &format!("/v1/impact?path={}", encode(path))).ok();

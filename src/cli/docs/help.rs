@@ -44,6 +44,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("rollback", "Return to the last earlier revision that was live", "shop"),
     ("rollback", "Show what a return to revision 12 would restart", "shop --to 12 --dry-run"),
     ("shutdown", "Stop all services and the daemon", ""),
+    ("shutdown", "Let busy services and running jobs finish first", "--when-idle"),
     ("shutdown", "Shut down the daemon that runs the tree shop", "shop"),
     ("upgrade", "Switch to the binary that you have just installed", ""),
     ("upgrade", "Switch to a particular binary", "/opt/woodward/bin/woodward"),

@@ -2,10 +2,12 @@
 
 use crate::cli::deploy::cluster::{confirm_shutdown, warn_before_shutdown};
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::{Problem, Step};
+use crate::control::message::{Problem, Step, WithCutWork};
 use crate::control::offline;
 use crate::control::resolve::listed;
 use crate::control::target::Target;
+use crate::record::format::is_within;
+use crate::record::work::CutWork;
 use crate::runtime::own_unit::Unit;
 use crate::settings::boot;
 use crate::tools::operations::shutdown::{Request, shut_down_with_progress};
@@ -31,6 +33,9 @@ pub struct Args {
     /// The reason, shown in the event log (not recorded on a cluster node)
     #[arg(short, long = "message", value_name = "TEXT")]
     message: Option<String>,
+    /// First wait until no service is busy and no scheduled job is running
+    #[arg(long, conflicts_with = "no_wait")]
+    when_idle: bool,
     /// Return as soon as the shutdown has begun
     #[arg(long)]
     no_wait: bool,
@@ -60,7 +65,13 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
         }
         client => client?,
     };
-    let request = Request { message: args.message.as_deref(), no_wait: args.no_wait, json: args.json };
+    let request = Request {
+        message: args.message.as_deref(),
+        no_wait: args.no_wait,
+        when_idle: args.when_idle,
+        json: args.json,
+        cut: CutWork::default(),
+    };
     let mut outcome = Ok(());
     let selected = select_daemons(args, &client, stops_unit.as_ref())?;
     selected.iter().for_each(|endpoint| announce_other_trees(&args.trees, &endpoint.daemon.trees));
@@ -82,7 +93,9 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
                 ..Problem::with_code(failure.code, failure.message.clone())
             });
             let step = Step::Outcome { path: tree.clone(), row: None, problem, lines: Vec::new() };
-            wait::print(&format!("{}\n", serde_json::json!(step)));
+            let cut = request.cut.paths().into_iter().filter(|path| is_within(path, tree));
+            let line = WithCutWork { step: &step, cut: (!args.no_wait).then(|| cut.collect()) };
+            wait::print(&format!("{}\n", serde_json::json!(line)));
         }
         if ended.is_ok() && !args.json && stops_unit.is_none() {
             announce_return_at_boot(&endpoint.daemon.trees);

@@ -82,7 +82,7 @@ impl<H: DaemonApi> CommandTask<H> {
             task: self,
             verb: "start",
             facts: self.daemon.follow_facts(),
-            concerned: Concern { paths: [self.path.clone()].into(), wait_id: None },
+            concerned: Concern { paths: [self.path.clone()].into(), ..Concern::default() },
             starts_instance: false,
             seen: SeenEvents::default(),
         };

@@ -19,12 +19,12 @@ impl<H: DaemonApi> CommandTask<H> {
         // Other clients start instances too, so only the events of this one are followed.
         let accepted = instance.path().await;
         let path = accepted.clone().unwrap_or_else(|| self.path.clone());
-        let task = CommandTask { daemon: self.daemon.clone(), path, sender: self.sender.clone() };
+        let task = CommandTask { daemon: self.daemon.clone(), path, sender: self.sender.clone(), cut: None };
         let follower = Follower {
             task: &task,
             verb: "start",
             facts,
-            concerned: Concern { paths: accepted.iter().cloned().collect(), wait_id: None },
+            concerned: Concern { paths: accepted.iter().cloned().collect(), ..Concern::default() },
             starts_instance: false,
             seen: SeenEvents::default(),
         };

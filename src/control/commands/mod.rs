@@ -17,7 +17,7 @@ use self::outcome::{Concern, Follower, SeenEvents};
 use super::api::DaemonApi;
 use super::backend::Backend;
 use super::follow;
-use super::message::{Problem, Step};
+use super::message::{Problem, Step, WithCutWork};
 use super::params::Params;
 use super::server::{self, ConnectInfo, Path, Peer, Response, ServerState, resolve_one};
 use crate::os::clock;
@@ -26,6 +26,7 @@ use crate::record::Line;
 use crate::record::format::parent;
 use crate::record::kinds::EventKind;
 use crate::record::waits::{OpenWait, WaitKind};
+use crate::record::work::CutWork;
 use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation, Update};
 use crate::runtime::verdict::{Goal, Judge, Phase, Proof, Uptimes};
 use crate::runtime::{Closed, Impact, InstanceError, ServiceAction, ServiceActionError, Who};
@@ -155,7 +156,8 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let path = resolve_one(&daemon, &asked)?;
     let (sender, response) = follow::json_lines_response();
     spawn(async move {
-        let task = CommandTask { daemon, path, sender };
+        let cut = (wait && matches!(command.name(), "stop" | "restart")).then(CutWork::default);
+        let task = CommandTask { daemon, path, sender, cut };
         #[cfg(feature = "full")]
         if let Some(cluster) = cluster
             && wait
@@ -178,7 +180,7 @@ pub(super) fn follow_wait<H: DaemonApi>(daemon: Backend<H>, wait: OpenWait) -> R
     };
 
     let (sender, response) = follow::json_lines_response();
-    spawn(CommandTask { daemon, path: wait.path, sender }.serve(
+    spawn(CommandTask { daemon, path: wait.path, sender, cut: Some(CutWork::default()) }.serve(
         command,
         Execution::Elsewhere(wait.id),
         true,
@@ -275,6 +277,8 @@ struct CommandTask<H> {
     daemon: Backend<H>,
     path: String,
     sender: Sender<Bytes>,
+    /// Set for a command that stops services, unless its client does not wait.
+    cut: Option<CutWork>,
 }
 
 impl<H: DaemonApi> CommandTask<H> {
@@ -315,7 +319,7 @@ impl<H: DaemonApi> CommandTask<H> {
 
             if is_delayed && !wait {
                 self.send(&self.outcome(&self.path, None, Vec::new())).await;
-                let CommandTask { daemon, path, sender } = self;
+                let CommandTask { daemon, path, sender, .. } = self;
                 drop(sender);
                 if deferral.over().await.is_ok() {
                     // The client has left, so only the events show the outcome.
@@ -377,6 +381,7 @@ impl<H: DaemonApi> CommandTask<H> {
             facts: self.daemon.follow_facts(),
             concerned: Concern {
                 paths: goes_along.into_iter().chain([self.path.clone()]).collect(),
+                stopped: impact.stops.iter().cloned().collect(),
                 wait_id: execution.wait_id().map(str::to_owned),
             },
             starts_instance: matches!(command, ChildCommand::Instance(_)),
@@ -426,7 +431,14 @@ impl<H: DaemonApi> CommandTask<H> {
     }
 
     async fn send(&self, step: &Step) {
+        let mut line = WithCutWork { step, cut: None };
+        match (step, &self.cut) {
+            (Step::Fact(fact), Some(cut)) => cut.note(fact),
+            (Step::Outcome { .. }, Some(cut)) => line.cut = Some(cut.paths()),
+            _ => {}
+        }
+
         // A client that has disconnected is not an error.
-        let _ = self.sender.send(follow::json_line(step)).await;
+        let _ = self.sender.send(follow::json_line(&line)).await;
     }
 }

@@ -17,6 +17,7 @@ use crate::control::message::{Problem, Step};
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
 use crate::record::typed::Marks;
+use crate::record::work::is_about_cut_work;
 use crate::runtime::dynamic::AddedChild;
 use crate::runtime::verdict::{Announcer, EndedEarly, Judge, Phase, Target, Unmet, Verdict, is_below_any};
 use woodward_engine::Exit;
@@ -43,9 +44,12 @@ enum Ending {
 }
 
 /// The events that are forwarded to the client of a command.
+#[derive(Default)]
 pub(super) struct Concern {
     /// The paths at and below which all events are forwarded.
     pub paths: HashSet<String>,
+    /// The other paths that the command stops, of which only the loss of work is forwarded.
+    pub stopped: HashSet<String>,
     /// The ID of the command's own wait, whose events may be about other services.
     pub wait_id: Option<String>,
 }
@@ -55,7 +59,9 @@ impl Concern {
         if self.wait_id.is_some() && fact.marks().wait == self.wait_id.as_deref() {
             return Some(Step::Fact(fact.clone().with_part(Marks { own: true, ..Marks::default() })));
         }
-        is_below_any(&fact.path, &self.paths).then(|| Step::Fact(fact.clone()))
+
+        let is_loss = is_about_cut_work(fact) && is_below_any(&fact.path, &self.stopped);
+        (is_loss || is_below_any(&fact.path, &self.paths)).then(|| Step::Fact(fact.clone()))
     }
 }
 
@@ -137,7 +143,7 @@ impl<H: DaemonApi> Follower<'_, H> {
     }
 
     async fn follow_judge(&mut self, mut request: Request, judge: &mut Judge, top: &str) -> Ending {
-        let CommandTask { daemon, path, sender } = self.task;
+        let CommandTask { daemon, path, sender, .. } = self.task;
         let mut announcer = Announcer::new();
 
         'judging: loop {

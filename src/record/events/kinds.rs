@@ -103,6 +103,9 @@ kinds! {
     BusyExpired "busy_expired" Warning
         "A busy service is interrupted"
         "An operation has waited for the service for as long as its `busy.max` allows, or its provider on another host went down without waiting for it.";
+    BusyNeverSeen "busy_never_seen" Notice
+        "An operation relies on a busy probe that has never found its service busy"
+        "If the service has been working, its `busy` probe is wrong and does not protect that work. Check the file name, command or URL in `busy`.";
     BusyProbeFailed "busy_probe_failed" Warning
         "The busy probe of a service gives no answer"
         "The probe cannot run or has timed out. Its last answer stays in effect. If it has never answered, the service counts as busy.";
@@ -268,6 +271,9 @@ kinds! {
     JobSkipped "job_skipped" Notice
         "A run of a scheduled job was skipped"
         "The job was due while its previous run was still in progress. To change what happens then, set `overlap` in its `schedule`.";
+    JobSuspended "job_suspended" Notice
+        "The schedule of a job is suspended"
+        "An operator has stopped the job, so no run is due until it is started again. To run it now and resume its schedule, run: woodward start @WOODWARD_PATH@.";
     JournalBack "journal_back" Notice
         "The journal accepts records again"
         "The message gives the number of records that were dropped. Dropped events are still in the history.";
@@ -469,6 +475,9 @@ kinds! {
     Unguarded "unguarded" Error
         "This node cannot run failover groups safely"
         "The keeper process cannot guarantee to kill failover groups when this node loses contact with the cluster, so none run on this node. The message gives the reason.";
+    WorkCut "work_cut" Warning
+        "A stop has interrupted work"
+        "The service was busy, or a run of the job had not finished, when woodward had to stop it. The events before this one show why it was stopped.";
     WorkerFailed "worker_failed" Error
         "Internal error in woodward"
         "A part of the daemon failed and was restarted. Services are not affected. Please report this bug and include this record.";

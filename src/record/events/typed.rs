@@ -69,6 +69,8 @@ events! {
     Revision { revision: Option<u64>, state: Option<RevisionState>, digest: Option<&'a str>, notice: Notice<'a> }
 
     JobDue { due: Option<&'a str> }
+    /// `cut` is set if woodward has stopped the run, and `stays_down` if the job does not become idle again.
+    JobFailed { cut: bool, stays_down: bool }
     JobReplaced { due: Option<&'a str> }
     JobSkipped { due: Option<&'a str> }
     /// `planned` is set if a stop or a hold by an operator has caused the miss.

@@ -41,6 +41,10 @@ pub(crate) enum Cause {
     },
     /// `runtime_max` of a job has passed.
     RuntimeExceeded,
+    /// woodward has stopped the run of a job before it had finished.
+    CutShort {
+        detail: String,
+    },
     Unhealthy {
         detail: Option<String>,
     },
@@ -163,6 +167,7 @@ impl Cause {
                 | Cause::StartFailed { .. }
                 | Cause::NotReady { .. }
                 | Cause::RuntimeExceeded
+                | Cause::CutShort { .. }
                 | Cause::Unhealthy { .. }
                 | Cause::Daemonized
                 | Cause::Unkillable

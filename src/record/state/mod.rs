@@ -49,7 +49,7 @@ pub(crate) struct ChildState {
     /// The planned operation that waits until the service is no longer busy.
     pub delayed: Option<Box<Delayed>>,
     pub is_busy: bool,
-    /// Set while the service is drained, or its `busy` probe gives no answer.
+    /// Set while the service is drained, or its `busy` probe gives no answer or has never found it busy.
     pub protection: Option<Box<Protection>>,
     /// The time from which it will have been busy or drained for too long. Only its own daemon knows this.
     pub overdue_from: Option<Time>,
@@ -112,7 +112,7 @@ pub(crate) enum LastRun {
     Failed {
         cause: Cause,
     },
-    /// It was stopped before it finished.
+    /// An operator has stopped the job itself, or its failover group has left this node.
     #[serde(other)]
     Stopped,
 }

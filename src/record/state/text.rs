@@ -7,6 +7,7 @@ use super::{Cause, ChildState, JobState, LastRun};
 use crate::record::Who;
 use crate::record::format::{self, leaf, span};
 use crate::record::view::State;
+use crate::record::waits::Protection;
 
 impl Display for Cause {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -22,6 +23,7 @@ impl Display for Cause {
             Cause::NotReady { detail: Some(detail) } => write!(f, "not ready in time: {detail}"),
             Cause::NotReady { detail: None } => f.write_str("not ready in time"),
             Cause::RuntimeExceeded => f.write_str("it exceeded `runtime_max`"),
+            Cause::CutShort { detail } => write!(f, "it was cut short because {detail}"),
             Cause::Unhealthy { detail: Some(detail) } => write!(f, "health: {detail}"),
             Cause::Unhealthy { detail: None } => f.write_str("its health check failed"),
             Cause::Daemonized => f.write_str("went into the background and was killed"),
@@ -133,8 +135,8 @@ impl ChildState {
             self.row.reason = job.reason(self.row.state);
             self.row.waits_for = Some(format!("schedule: {}", job.schedule));
         }
-        if self.protection.as_ref().is_some_and(|protection| protection.drained) {
-            self.add_to_reason("drained");
+        for clause in self.protection.as_deref().map(Protection::clauses).unwrap_or_default() {
+            self.add_to_reason(&clause);
         }
         if let Some(busy) = self.busy() {
             self.add_to_reason(&busy);

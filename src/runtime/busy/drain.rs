@@ -4,6 +4,7 @@
 //! * A command that failed or was cut off may have had its effect, so it is followed like one that succeeded.
 //! * A failed command is repeated for as long as its effect is wanted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,8 @@ pub(in crate::runtime) struct SavedDrain {
     /// The `resume` command, which an apply may remove from the plan while it is still needed.
     pub resume: Option<Vec<String>>,
     pub resume_error: Option<String>,
+    /// Its dependencies that an operation has stopped. It is resumed only when they are up again.
+    pub dependencies: BTreeSet<String>,
 }
 
 impl Drain {

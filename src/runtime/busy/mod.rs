@@ -1,8 +1,8 @@
 //! Defers planned interruptions while a service is busy.
 //!
 //! The code that carries out a planned operation first calls [`Handle::defer`], and changes nothing until the
-//! dispatcher lets it continue. Crashes, failed health checks, shutdowns and an expired lease never come
-//! here, so they never wait.
+//! dispatcher lets it continue. Crashes, failed health checks, an expired lease and shutdowns without
+//! `--when-idle` never come here, so they never wait.
 //!
 //! [`wait`] decides for one operation, [`drain`] for one process, and [`probe`] queries one service.
 //! `dispatcher/busy` connects them.
@@ -60,6 +60,8 @@ pub(crate) enum Operation {
     Recycle(u64),
     /// A planned move, failback or stop of a failover group.
     Handover,
+    /// A shutdown that was asked to wait. It also waits for the runs of jobs without `busy`, and is never saved.
+    Shutdown,
     /// An operation of another host that stops the provider of this external child.
     Provider {
         node: String,
@@ -99,6 +101,7 @@ impl Operation {
             Operation::Apply { .. } => WaitKind::Apply,
             Operation::Roll(_) => WaitKind::RollingRestart,
             Operation::Handover => WaitKind::Handover,
+            Operation::Shutdown => WaitKind::Shutdown,
             Operation::Start | Operation::Provider { .. } => WaitKind::Other,
         }
     }
@@ -123,6 +126,7 @@ impl fmt::Display for Interruption {
             Operation::Apply { .. } => "apply",
             Operation::Roll(_) => "rolling restart",
             Operation::Handover => "handover",
+            Operation::Shutdown => "shutdown",
         };
         write!(f, "the {name} of {}", self.path)?;
         if self.who.by.is_empty() { Ok(()) } else { write!(f, " by {}", self.who.by) }

@@ -4,7 +4,7 @@
 //!   begun since the last regular probe.
 //! * Each service delays it by at most that service's `max`, counted from the request.
 //! * A service that has exited while it was busy no longer delays it. Neither does its successor, which may
-//!   have inherited a stale file.
+//!   have inherited a stale file. The runs of a job are expected to exit, so each of them counts.
 //! * Services that pause, but never at the same time, are stopped in turn, each in a pause of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +29,7 @@ pub(in crate::runtime) struct Service {
     pub is_unprobed: bool,
     /// Whether the operation stops the service itself, so that its stop signal can wait for a pause.
     pub can_take_turns: bool,
+    pub is_job: bool,
 }
 
 /// The state of one waiting operation. The next daemon continues with the part that is serialized.
@@ -100,6 +101,17 @@ impl Wait {
         Time(self.since) + max
     }
 
+    fn has_replaced_busy_process(&self, service: &Service) -> bool {
+        !service.is_job
+            && self.delayed_by.get(&*service.path).is_some_and(|&first| first != service.generation)
+    }
+
+    /// Returns whether a service may still be doing work that the operation waits for.
+    pub fn may_be_working(&self, now: Time, service: &Service) -> bool {
+        let is_known_idle = !service.is_busy && service.probed_at >= Some(self.since());
+        !is_known_idle && now < self.deadline(service.max) && !self.has_replaced_busy_process(service)
+    }
+
     /// Decides whether the operation still has to wait. Call it whenever an answer, a service or the time has
     /// changed.
     pub fn step(&mut self, now: Time, services: &[Service]) -> Step {
@@ -107,7 +119,7 @@ impl Wait {
         let mut open = Vec::new();
         for (at, service) in services.iter().enumerate() {
             let path = &*service.path;
-            if self.delayed_by.get(path).is_some_and(|&first| first != service.generation) {
+            if self.has_replaced_busy_process(service) {
                 continue;
             }
             if !service.is_busy && service.probed_at.is_some() && self.delayed_by.remove(path).is_some() {
@@ -167,6 +179,7 @@ mod tests {
             probed_at,
             is_unprobed: false,
             can_take_turns: false,
+            is_job: false,
         }
     }
 

@@ -154,7 +154,7 @@ impl Progress {
 }
 
 /// Returns an event for the client of a change.
-pub(super) fn notice(tree: &str, text: String) -> FactLine {
+pub(crate) fn notice(tree: &str, text: String) -> FactLine {
     let notice = Notice { notice: true, ..Notice::default() };
     let event = typed::Event::Revision { revision: None, state: None, digest: None, notice };
 

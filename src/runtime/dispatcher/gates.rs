@@ -152,6 +152,8 @@ impl Dispatcher {
 
     /// Sends the signal of a generation whose timeout has been running `since` that time.
     fn send_ending(&mut self, generation: Gen, ending: Ending, since: Time) {
+        self.report_cut_work(generation);
+
         let Some(live) = self.live.get(&generation) else { return };
         if matches!(ending, Ending::Kill) || self.stop_means_kill(generation) {
             live.worker.kill();

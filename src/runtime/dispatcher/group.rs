@@ -80,27 +80,9 @@ impl Dispatcher {
         self.trees.shutdown == ShutdownState::Killing || of_group().is_some_and(|group_run| group_run.killing)
     }
 
-    /// Returns a failure if `line` is the end of a job's run that was stopped because its group is leaving
-    /// this node. No other node repeats that run.
-    pub(super) fn report_run_cut_short(&self, what: What, line: &FactLine) -> Option<FactLine> {
-        let is_leaving = self
-            .active
-            .0
-            .get(ChildPath::new(&line.path).tree())
-            .is_some_and(|group_run| group_run.is_leaving);
-        (is_leaving && matches!(what, What::Ended { asked: true, .. }) && self.jobs.contains(&line.path))
-            .then(|| {
-                let text =
-                    "the run failed: its failover group left this node, and no other node repeats the run";
-                FactLine::note(
-                    line.at,
-                    line.incident,
-                    &line.path,
-                    line.generation,
-                    "job_failed",
-                    text.to_owned(),
-                )
-            })
+    /// Returns whether the failover group that contains `path` is leaving this node.
+    pub(super) fn is_group_leaving(&self, path: &str) -> bool {
+        self.active.0.get(ChildPath::new(path).tree()).is_some_and(|group_run| group_run.is_leaving)
     }
 
     pub(super) fn activate_group(&mut self, group: &Arc<str>, epoch: u64) {

@@ -46,11 +46,23 @@ impl Dispatcher {
         self.update_watches();
         let now = clock::now();
         while let Some((generation, late)) = self.monitor.pop_due(now) {
+            if self.busy.is_resting(generation) {
+                self.postpone_health_checks(generation);
+                continue;
+            }
+
             let Dispatcher { engine, monitor, live, .. } = self;
             let Some(live) = live.get_mut(&generation) else { continue };
             let Some(watched) = &mut live.watched else { continue };
             let outcomes = monitor.handle_due(engine, &live.worker, watched, late);
             self.apply_health_outcomes(generation, outcomes);
+        }
+    }
+
+    /// Gives a generation that is drained, or has just been resumed, time to do some work before its next check.
+    pub(super) fn postpone_health_checks(&mut self, generation: Gen) {
+        if let Some(watched) = self.live.get_mut(&generation).and_then(|live| live.watched.as_mut()) {
+            self.monitor.postpone(generation, watched);
         }
     }
 
@@ -138,6 +150,10 @@ impl Dispatcher {
 
     /// Handles the result of health check number `n`.
     pub(super) fn handle_check_result(&mut self, generation: Gen, n: u32, answer: Result<(), NotReady>) {
+        if self.busy.is_resting(generation) {
+            return self.postpone_health_checks(generation);
+        }
+
         let Dispatcher { engine, monitor, live, .. } = self;
         let Some(live) = live.get_mut(&generation) else { return };
         let Some(watched) = &mut live.watched else { return };

@@ -223,20 +223,14 @@ impl Dispatcher {
             self.trees.not_ready.retain(|tree| *tree != fact.path);
         }
         self.report_group_fact(fact, &line.path);
-        let job_failure = if self.jobs.is_empty() {
-            None
-        } else {
-            self.jobs
-                .observe(fact.what, &line, self.annotations.cause(&line.path))
-                .or_else(|| self.report_run_cut_short(fact.what, &line))
-        };
+        let job_event = self.observe_job(fact.what, &line, row.as_ref());
 
         if let Some(standing) = self.new_standing(fact.what, &line.path, row.as_ref()) {
             line.add_standing(standing);
         }
 
         self.record.fact(line);
-        leftovers.into_iter().chain(job_failure).for_each(|fact| self.record.fact(fact));
+        leftovers.into_iter().chain(job_event).for_each(|fact| self.record.fact(fact));
         self.note_for_evidence(fact);
     }
 
@@ -332,7 +326,10 @@ impl Dispatcher {
             |path| vanished.push(path.to_owned()),
         );
 
-        vanished.iter().for_each(|path| self.forget(path));
+        for path in &vanished {
+            self.forget(path);
+            self.busy.forget(path);
+        }
         sockets::close_unused(&self.context.os, &self.engine, &self.table, self.children.values());
     }
 }

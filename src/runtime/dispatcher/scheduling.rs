@@ -1,10 +1,13 @@
 //! Runs the scheduled jobs that are due. See [`crate::runtime::jobs`].
 
 use woodward_engine::Input as EngineInput;
-use woodward_engine::Time;
+use woodward_engine::view::Row;
+use woodward_engine::{Time, What};
 
-use super::Dispatcher;
+use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::runtime::jobs::result::Situation;
 use crate::runtime::jobs::{JobAction, JobContext};
 
 impl Dispatcher {
@@ -29,6 +32,21 @@ impl Dispatcher {
             }
             self.collect_effects();
         }
+    }
+
+    /// Shows an event to the jobs, and returns the event about a job that follows from it.
+    pub(super) fn observe_job(&mut self, what: What, line: &FactLine, row: Option<&Row>) -> Option<FactLine> {
+        if self.jobs.is_empty() {
+            return None;
+        }
+
+        let situation = Situation {
+            cause: self.annotations.cause(&line.path),
+            is_suspended: row.is_some_and(|row| row.stopped_by_hand),
+            is_leaving: self.is_group_leaving(&line.path),
+            is_shutting_down: self.trees.shutdown != ShutdownState::NotRequested,
+        };
+        self.jobs.observe(what, line, &situation)
     }
 
     /// Returns when the jobs need the next turn.

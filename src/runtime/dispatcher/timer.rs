@@ -6,8 +6,8 @@ use tokio::sync::watch;
 use woodward_engine::Time;
 
 use super::super::inbox::Inbox;
-use crate::util::task::spawn;
 use crate::os::{Os, clock};
+use crate::util::task::spawn;
 
 /// The timer is not reset for a deadline that moves later by at most this much.
 const SLACK: Duration = Duration::from_millis(20);

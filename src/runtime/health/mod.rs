@@ -256,6 +256,24 @@ impl HealthMonitor {
         self.failing.remove(&watched.path);
     }
 
+    /// Forgets the misses of a service, and delays its next check until a working service would pass it.
+    pub(super) fn postpone(&mut self, generation: Gen, watched: &mut Watched) {
+        let delay = match watched.health.check {
+            Check::Fresh { max_age, .. } => max_age.max(watched.health.start_after),
+            _ => watched.health.start_after,
+        };
+        let at = Some(watched.watch.next_due());
+
+        watched.running_check.take().inspect(AbortHandle::abort);
+        watched.watch.skip(clock::now() + delay);
+        if !watched.is_unhealthy() {
+            watched.health_record.forget_misses();
+            watched.health_record.set_unhealthy_since(None);
+        }
+        self.schedule.set(generation, at, Some(watched.watch.next_due()));
+        self.failing.remove(&watched.path);
+    }
+
     /// Handles the result of check number `n`.
     pub(super) fn handle_result(
         &mut self,

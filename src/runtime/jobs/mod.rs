@@ -1,12 +1,14 @@
 //! Keeps the state of scheduled jobs, and tells the dispatcher when to run them.
 //!
 //! The due times come from [`crate::plan::schedule`], and the engine decides whether a job can start. This
-//! module adds the clock, the saved progress ([`saved`]) and the claims of a failover group ([`claims`]).
+//! module adds the clock, the saved progress ([`saved`]), the results of runs ([`result`]) and the claims of a
+//! failover group ([`claims`]).
 //!
 //! `engine/requests/job.rs` keeps a job idle or running, and never restarts it. `cluster/job_claims.rs`
 //! claims each due time in etcd.
 
 pub(crate) mod claims;
+pub(super) mod result;
 mod saved;
 
 use std::collections::{BTreeMap, HashSet};
@@ -16,7 +18,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use woodward_engine::job::JobStatus;
-use woodward_engine::{Engine, PathId, Reason, What};
+use woodward_engine::{Engine, PathId};
 
 use super::compact_view::CompactRow;
 use super::durable::Durable;
@@ -88,6 +90,10 @@ struct Job {
     absence: &'static str,
     /// Whether an operator's decision kept the job from running at its open due time.
     is_blocked_on_purpose: bool,
+    /// Whether the current run is being stopped for the next one.
+    is_replaced: bool,
+    /// Whether the stop signal of the current run is being held back, so that the run can still finish.
+    is_spared: bool,
     /// The progress that the nodes share, if the job is in a failover group.
     shared: Option<SharedProgress>,
 }
@@ -106,6 +112,10 @@ impl Jobs {
 
     pub(super) fn contains(&self, path: &str) -> bool {
         self.by_path.contains_key(path)
+    }
+
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.by_path.keys()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -182,12 +192,15 @@ impl Jobs {
                         job.saved.is_miss_planned = was_planned && job.is_blocked_on_purpose;
                         job.saved.miss = Some(job.describe(path, decision, now).text);
                     }
-                    Decision::Run(_) => job.saved.miss = None,
+                    Decision::Run(_) => {
+                        job.saved.miss = None;
+                        job.is_replaced = false;
+                    }
                     Decision::Skipped { .. } => {
                         (job.saved.skip, job.saved.is_overrunning) =
                             (Some(job.describe(path, decision, now).text), true);
                     }
-                    Decision::Replace(_) => {}
+                    Decision::Replace(_) => job.is_replaced = true,
                 }
             }
 
@@ -225,54 +238,6 @@ impl Jobs {
     /// Returns how long after `now` the next call of [`Jobs::poll`] is needed.
     pub(super) fn sleep(&self, now: u64) -> Duration {
         Duration::from_millis(self.quiet.end.saturating_sub(now).min(MAX_SLEEP))
-    }
-
-    /// Notes the result of a run, given an event of the engine and the `cause` that its row would show.
-    /// Returns an additional event if the run has failed.
-    pub(super) fn observe(&mut self, what: What, line: &FactLine, cause: Option<&Cause>) -> Option<FactLine> {
-        if !line.path.contains('/') {
-            // A failover group may have started or stopped.
-            self.quiet = 0..0;
-        }
-        let job = self.by_path.get_mut(&*line.path)?;
-        let result = match what {
-            What::Done => LastRun::Succeeded,
-            What::Ended { reason: Reason::NotReady, .. } => LastRun::Failed { cause: Cause::RuntimeExceeded },
-            What::Ended { asked: true, .. } => LastRun::Stopped,
-            What::Ended { reason, .. } if reason.is_normal() => return None,
-            What::Ended { .. } | What::StartFailed { .. } => {
-                LastRun::Failed { cause: cause.cloned().unwrap_or(Cause::Unknown) }
-            }
-            _ => return None,
-        };
-
-        let mut failure = None;
-        match &result {
-            LastRun::Succeeded => job.saved.last_success = Some(line.at),
-            LastRun::Failed { cause } => {
-                let text = format!("the run failed: {cause}");
-                failure = Some(FactLine::note(
-                    line.at,
-                    line.incident,
-                    &line.path,
-                    line.generation,
-                    "job_failed",
-                    text,
-                ));
-            }
-            LastRun::Stopped => {}
-        }
-
-        job.saved.miss = None;
-        if !std::mem::take(&mut job.saved.is_overrunning) {
-            job.saved.skip = None;
-        }
-        job.saved.result = Some(result.to_string());
-        job.saved.last_run = Some(result);
-        job.is_unsaved = true;
-        self.quiet = 0..0;
-
-        failure
     }
 
     /// Returns the standing of a job after a run, which is that of the run's result.
@@ -365,6 +330,8 @@ impl Job {
             next: None,
             absence: DAEMON_WAS_DOWN,
             is_blocked_on_purpose: false,
+            is_replaced: false,
+            is_spared: false,
             shared: None,
         }
     }

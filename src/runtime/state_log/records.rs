@@ -137,6 +137,9 @@ pub(in crate::runtime) struct NotifiedState {
     /// The value of `X_WOODWARD_BUSY=`.
     #[serde(skip_serializing_if = "is_default")]
     pub(in crate::runtime) busy: bool,
+    /// Whether its `busy` probe has found this generation or an earlier one busy.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(in crate::runtime) seen_busy: bool,
     /// Set from the start of `busy.drain` until `busy.resume` has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) drained: Option<Box<SavedDrain>>,

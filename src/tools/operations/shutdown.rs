@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a foreground command runs systemctl; it is not a service")]
 
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,9 +14,14 @@ use crate::control::message::{Problem, Step};
 use crate::control::resolve::listed;
 use crate::control::target::invalid_response;
 use crate::daemon::existing::keeper_of;
-use crate::os::clock;
+use crate::os::{self, clock};
+use crate::record::fact::FactLine;
 use crate::record::format::printable;
+use crate::record::kinds::EventKind;
+use crate::record::state::ChildState;
+use crate::record::work::{CutWork, WorkAtRisk};
 use crate::runtime::own_unit::{TIMEOUT, Unit, UnitState};
+use crate::ui::own_wait;
 use crate::ui::progress::ProgressPrinter;
 use crate::ui::style::Style;
 use crate::ui::wait::{self, WaitMonitor};
@@ -32,10 +38,21 @@ const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Request<'a> {
     pub(crate) message: Option<&'a str>,
     pub(crate) no_wait: bool,
+    pub(crate) when_idle: bool,
     pub(crate) json: bool,
+    /// Collects the work that the shutdown cuts short.
+    pub(crate) cut: CutWork,
 }
 
 impl Request<'_> {
+    fn uri(&self) -> String {
+        let text = self.message.map(|text| format!("text={}", encode(text)));
+        let query: Vec<String> =
+            text.into_iter().chain(self.when_idle.then(|| "when_idle=true".to_owned())).collect();
+
+        format!("/v1/shutdown{}{}", if query.is_empty() { "" } else { "?" }, query.join("&"))
+    }
+
     /// Prints `text`, unless the output is JSON.
     fn print(&self, text: &str) {
         if !self.json {
@@ -62,25 +79,41 @@ pub(crate) fn shut_down_with_progress(
     let keeper = keeper_of(daemon);
     let unit = restarting_unit(daemon);
     let started = clock::started(keeper);
-    let mut services = if no_wait { Vec::new() } else { running_services(client, endpoint) };
+
+    // If the daemon does not answer, the shutdown request reports that.
+    let rows = client.status(endpoint, "").unwrap_or_default().rows;
+    let mut services = Processes::of(&rows);
+    if !request.when_idle {
+        warn_about_work(&rows, &endpoint.daemon.trees);
+    }
 
     let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::for_stdout());
-    let query = request.message.map(|text| format!("?text={}", encode(text))).unwrap_or_default();
-    let question = vec![(endpoint, format!("/v1/shutdown{query}"))];
+    let question = vec![(endpoint, request.uri())];
     let mut begun = false;
     let mut unwritten = Vec::new();
     wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
     let streamed = client.stream(&Method::POST, question, |text| {
-        begun = true;
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+        match &step {
+            Step::Outcome { problem: Some(problem), .. } => return Err(problem.clone()),
+            Step::Fact(fact) if is_before_shutdown(fact) && request.when_idle && !begun => {
+                follow_wait(fact, endpoint, wait);
+            }
+            _ if begun => {}
+            _ => {
+                begun = true;
+                own_wait::forget();
+                wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
+            }
+        }
         if no_wait {
             // The shutdown has begun, so abort the stream instead of waiting for the rest.
             return Err(Problem::new(0, ""));
         }
-        if let Step::Fact(fact) = &step
-            && let Some(pid) = fact.started_pid()
-        {
-            services.push(MainProcess::new(&fact.path, pid));
+
+        if let Step::Fact(fact) = &step {
+            request.cut.note(fact);
+            services.note(fact);
         }
         if let Step::Fact(fact) = &step
             && fact.marks().at_exit
@@ -90,6 +123,16 @@ pub(crate) fn shut_down_with_progress(
         wait::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
         Ok(())
     });
+    own_wait::forget();
+
+    // A daemon that is replaced while the shutdown waits closes the stream, and the services keep running.
+    let streamed = match streamed {
+        Ok(()) if request.when_idle && !begun => {
+            let lost = "cannot shut down: the daemon was replaced while the shutdown was waiting";
+            Err(Problem::with_code(Code::TryAgain, lost).hint("repeat the command"))
+        }
+        streamed => streamed,
+    };
 
     if no_wait && begun {
         request.print(&format!("{trees}: shutdown requested; not waiting for the result\n"));
@@ -135,30 +178,66 @@ pub(crate) fn shut_down_with_progress(
     Ok(())
 }
 
-/// The main process of a service.
-struct MainProcess {
-    path: String,
-    pid: i32,
-    started: u64,
-}
+/// Says which work is under way, and is about to be cut short.
+fn warn_about_work(rows: &[ChildState], trees: &[String]) {
+    let work = WorkAtRisk::find(rows, &trees.iter().map(String::as_str).collect(), false);
 
-impl MainProcess {
-    fn new(path: &str, pid: i32) -> MainProcess {
-        MainProcess { path: path.to_owned(), pid, started: clock::started(pid) }
+    if !work.cut.is_empty() {
+        print_stderr(format_args!(
+            "warning: the shutdown cuts short the work of: {}\n\
+             hint: woodward shutdown --when-idle waits for busy services and running jobs",
+            work.cut.join(", ")
+        ));
     }
 }
 
-/// Returns the main processes of a daemon's services. If it does not answer, the shutdown request reports
-/// that.
-fn running_services(client: &Client, endpoint: &Endpoint) -> Vec<MainProcess> {
-    let report = client.status(endpoint, "").unwrap_or_default();
-    report.rows.iter().filter_map(|row| Some(MainProcess::new(&row.path, row.pid?))).collect()
+/// Returns whether an event belongs to the wait of a shutdown, during which nothing is stopped.
+fn is_before_shutdown(fact: &FactLine) -> bool {
+    fact.marks().own || fact.has_kind(EventKind::DependentsSkipped)
 }
 
-/// Fails if services have outlived woodward, as they do when the keeper is killed.
-fn require_exited(trees: &str, services: &[MainProcess]) -> Result<(), Failure> {
-    let left = services.iter().filter(|service| is_running(service.pid, service.started));
-    let left: Vec<String> = left.map(|service| format!("{}, pid {}", service.path, service.pid)).collect();
+/// Makes Ctrl-C and `--timeout` cancel the wait that an event announces.
+fn follow_wait(fact: &FactLine, endpoint: &Endpoint, wait: Option<&WaitMonitor>) {
+    if let Some(id) = fact.marks().wait.filter(|_| fact.has_kind(EventKind::Deferred)) {
+        own_wait::cancel_on_interrupt(&endpoint.socket, id);
+        wait.inspect(|wait| wait.waiting_for(format!("{}, which is busy", fact.path)));
+    }
+}
+
+/// The known processes of the services, by PID. Each has the path of its service and its start time.
+#[derive(Default)]
+struct Processes(BTreeMap<i32, (String, u64)>);
+
+impl Processes {
+    fn of(rows: &[ChildState]) -> Processes {
+        let mut processes = Processes::default();
+        for (path, pid) in rows.iter().filter_map(|row| Some((&row.path, row.pid?))) {
+            processes.add(path, pid);
+        }
+        processes
+    }
+
+    /// Adds a process and its descendants.
+    fn add(&mut self, path: &str, pid: i32) {
+        let mut pending = vec![pid];
+        while let Some(pid) = pending.pop() {
+            if self.0.insert(pid, (path.to_owned(), clock::started(pid))).is_none() {
+                pending.extend(os::children_of(pid));
+            }
+        }
+    }
+
+    fn note(&mut self, fact: &FactLine) {
+        if let Some(pid) = fact.started_pid() {
+            self.add(&fact.path, pid);
+        }
+    }
+}
+
+/// Fails if processes of services have outlived woodward, as they do when the keeper is killed.
+fn require_exited(trees: &str, services: &Processes) -> Result<(), Failure> {
+    let left = services.0.iter().filter(|(pid, (_, started))| is_running(**pid, *started));
+    let left: Vec<String> = left.map(|(pid, (path, _))| format!("{path}, pid {pid}")).collect();
     if left.is_empty() {
         return Ok(());
     }

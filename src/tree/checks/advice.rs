@@ -204,6 +204,7 @@ pub fn worker(
         check_host(report, programs, settings, plan);
         check_busy(report, programs, settings, plan);
     }
+    warn_about_lasting_drain(report, settings, plan);
 }
 
 /// Returns whether `text` contains a `$NAME` that a shell would expand.
@@ -284,6 +285,38 @@ fn check_busy(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
         report.warning(span, format!("directory {} of `busy.file` does not exist on this host", directory.display()))
   .hint("the service counts as idle while the file is missing; correct the path, or add the directory to `directories`");
     }
+}
+
+/// Warns about a `drain` that creates a file which nothing removes for the next process. That process is not
+/// resumed, so it would never begin to work.
+fn warn_about_lasting_drain(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
+    let (Some(table), Some(busy)) = (settings.table("busy"), &plan.busy) else { return };
+    let Some(span) = table.span("drain") else { return };
+    let created = busy.drain.as_deref().and_then(|drain| operand_of(drain, &["touch", "mkdir"]));
+    let removed = busy.resume.as_deref().and_then(|resume| operand_of(resume, &["rm", "rmdir", "unlink"]));
+    // A file that is named after the process does not affect the next one.
+    let Some(file) = removed.or(created).filter(|file| !file.contains("MAINPID")) else { return };
+
+    let name = file.rsplit('/').next().unwrap_or(file);
+    let hooks = plan.before_start.iter().chain(&plan.after_ready).chain(&plan.after_stop);
+    if !hooks.flatten().any(|argument| argument.contains(name)) {
+        let message =
+            format!("{} may stay drained after a restart, because {file} outlasts its process", plan.path);
+        let flags = if operand_of(busy.drain.as_deref().unwrap_or_default(), &["mkdir"]).is_some() {
+            "-fd"
+        } else {
+            "-f"
+        };
+        report.warning(span, message).hint(format!("add before_start = \"rm {flags} {file}\""));
+    }
+}
+
+/// Returns the first operand of one of these programs in a command, which may be a shell script.
+fn operand_of<'a>(command: &'a [String], programs: &[&str]) -> Option<&'a str> {
+    let words = command.iter().flat_map(|argument| argument.split([' ', '\n', ';', '&', '|', '"', '\'']));
+    let is_program = |word: &str| programs.contains(&word.rsplit('/').next().unwrap_or(word));
+
+    words.skip_while(|word| !is_program(word)).skip(1).find(|word| !word.is_empty() && !word.starts_with('-'))
 }
 
 /// Warns about an existing directory that the service cannot write to: a start never changes its owner.

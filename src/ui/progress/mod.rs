@@ -153,8 +153,11 @@ impl ProgressPrinter {
             | EventKind::Killed
             | EventKind::Stuck
             | EventKind::LimitExceeded
+            | EventKind::JobSuspended
+            | EventKind::WorkCut
             | EventKind::Signalled
             | EventKind::Reloaded => fact.text.clone(),
+            EventKind::BusyNeverSeen | EventKind::BusyDrained if fact.marks().own => fact.text.clone(),
             _ if is_about_busy(fact) => printable(&fact.text).into_owned(),
             _ => return String::new(),
         };

@@ -12,7 +12,7 @@ import { readLines, SilenceError } from "./stream.js";
  *   next: string | null, exit: string | null, strategy: string | null, order?: string, limit: Budget | null,
  *   waits_for: string | null, dropped_lines: number, status_text: string | null, manual?: boolean,
  *   condition: Condition, condition_reason: string, services?: { up: number, total: number },
- *   health: Health | null, runbook?: string, job?: object, busy?: boolean, protection?: { drained?: boolean }, waits?: Wait[] }} Row
+ *   health: Health | null, runbook?: string, job?: object, busy?: boolean, protection?: { drained?: boolean, never_busy?: boolean }, waits?: Wait[] }} Row
  * @typedef {{ id: string, path: string, operation: string, since: string, can_cancel: boolean,
  *   services: { path: string, host?: string | null, reason: string, until?: string | null }[] }} Wait
  * @typedef {{ seq: number, at: number, incident: number, path: string, generation: number, kind: string,

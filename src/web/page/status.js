@@ -200,6 +200,7 @@ export function describe(row) {
   const parts = [];
   if (row.busy) parts.push("busy");
   if (row.protection?.drained) parts.push("drained");
+  if (row.protection?.never_busy) parts.push("not seen busy yet");
   if (row.held) parts.push(`held by ${row.held.by}${row.held.text ? `: ${row.held.text}` : ""}`);
   if (row.services && row.state === "up" && row.condition !== "unknown") parts.push(`${row.services.up} of ${row.services.total} up`);
   else if (row.condition !== "healthy") parts.push(row.condition_reason.replace(/^It is |^It /, "").replace(" (left down) until its next retry", "").replace(/^Its /, "its ").replace(/\.$/, ""));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use woodward_engine::view::State;
 use woodward_engine::{Gen, Time};
 
 use super::BusyServices;
@@ -27,11 +28,19 @@ pub(super) struct Drained {
     pub state: Drain,
     pub saved: SavedDrain,
     pub drain_error: Option<String>,
+    /// The dependency that keeps it drained now that no operation does.
+    pub kept_for: Option<String>,
     /// Dropping the task kills its command.
     task: Option<Task>,
 }
 
 impl BusyServices {
+    /// Returns whether a generation does no work because woodward has drained it.
+    pub(in crate::runtime::dispatcher) fn is_resting(&self, generation: Gen) -> bool {
+        self.drains.get(&generation).is_some_and(|drained| drained.drain_error.is_none())
+            && !self.is_busy(generation)
+    }
+
     pub(super) fn restore_drain(&mut self, generation: Gen, saved: &SavedDrain) {
         self.is_used = true;
         self.drains.entry(generation).or_insert_with(|| Drained {
@@ -43,18 +52,15 @@ impl BusyServices {
 }
 
 impl Dispatcher {
-    /// Drains the services that an operation protects, and resumes all others.
+    /// Drains the services that are to be drained, and resumes all others.
     pub(super) fn advance_drains(&mut self, now: Time) {
         // Work that began now would only be cut short.
         if self.trees.shutdown != ShutdownState::NotRequested {
             return;
         }
 
-        let busy = &self.busy;
-        let protected = busy.operations.iter().flat_map(|planned| &planned.protected);
-        let has_drain = |it: &Gen| busy.services.get(it).is_some_and(|watched| watched.busy.drain.is_some());
-        let wanted: BTreeSet<Gen> = protected.copied().filter(has_drain).collect();
-        let concerned: BTreeSet<Gen> = wanted.iter().chain(busy.drains.keys()).copied().collect();
+        let wanted = self.drained_by_operations(now);
+        let concerned: BTreeSet<Gen> = wanted.iter().chain(self.busy.drains.keys()).copied().collect();
 
         for generation in concerned {
             if !self.is_at_work(generation) {
@@ -64,13 +70,37 @@ impl Dispatcher {
                 continue;
             }
 
+            let is_wanted = self.follow_dependencies(generation) || wanted.contains(&generation);
             let state = &mut self.busy.drains.entry(generation).or_default().state;
-            if let Some(command) = state.step(now, wanted.contains(&generation)) {
+            if let Some(command) = state.step(now, is_wanted) {
                 self.start_busy_command(generation, command);
             } else if let Drain::Failed { retry_at, .. } = *state {
                 self.busy.wake_at(retry_at);
             }
         }
+    }
+
+    /// Notes the dependencies of a drained generation that are being stopped. Returns whether one of them keeps
+    /// it drained after its operations.
+    fn follow_dependencies(&mut self, generation: Gen) -> bool {
+        let stopping = self.stopping_dependencies(generation);
+        let dependencies = &mut self.busy.drains.entry(generation).or_default().saved.dependencies;
+        let known = dependencies.len();
+        dependencies.extend(stopping);
+        let has_grown = dependencies.len() > known;
+
+        let missing = self.first_missing(&self.busy.drains[&generation].saved.dependencies);
+        // Within an operation, the order of the drains may need the service to work until its dependency stops.
+        let is_protected = self.busy.operations.iter().any(|planned| planned.protected.contains(&generation));
+        let missing = missing.filter(|path| !is_protected || !self.is_in_state(path, &[State::Stopping]));
+
+        let is_kept = missing.is_some();
+        let kept_for = &mut self.busy.drains.entry(generation).or_default().kept_for;
+        if has_grown || *kept_for != missing {
+            *kept_for = missing;
+            self.save_drain(generation);
+        }
+        is_kept
     }
 
     /// Starts a command. Its task runs only after this turn, when the state log says that the process may be
@@ -129,6 +159,7 @@ impl Dispatcher {
             }
             (Command::Resume, Ok(())) => {
                 self.busy.drains.remove(&generation);
+                self.postpone_health_checks(generation);
                 Some((EventKind::BusyResumed, "resumed: it accepts work again".to_owned()))
             }
             (Command::Resume, Err(why)) => {

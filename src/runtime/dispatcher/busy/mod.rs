@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`services`] | Keeps the answers of the probes, and shows them in the rows. |
 //! | [`bounds`] | Measures for how long a service has been busy or drained. |
+//! | [`drain_order`] | Decides which services are to be drained. |
 //! | [`drains`] | Runs the `drain` and `resume` commands. |
 //! | [`requests`] | Adds, supersedes, cancels and restores operations. |
 //! | [`operations`] | Takes each operation from its wait to its end. |
@@ -11,6 +12,7 @@
 //! | [`signals`] | Holds back each stop signal of an operation until the service is idle. |
 
 mod bounds;
+mod drain_order;
 mod drains;
 mod operations;
 mod peers;
@@ -20,15 +22,17 @@ mod services;
 mod signals;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 use woodward_engine::{Gen, Time};
 
 use super::Dispatcher;
 use crate::os::clock;
+use crate::plan::Probe;
 use crate::record::state::Delayed;
 use crate::record::waits::OpenWait;
-use crate::runtime::busy::{SavedOperations, SavedWait};
+use crate::runtime::busy::{Operation, SavedOperations, SavedWait};
 use planned::Owner;
 pub(super) use planned::Planned;
 
@@ -42,6 +46,8 @@ pub(super) struct BusyServices {
     /// Whether any service has had `busy`. A service that is down now may be back before an operation stops
     /// it.
     is_used: bool,
+    /// The paths that have been found busy, each with the probe that did so.
+    seen_busy: BTreeMap<Arc<str>, Probe>,
     drains: BTreeMap<Gen, drains::Drained>,
     pub(super) operations: Vec<Planned>,
     held: BTreeMap<Gen, signals::HeldSignal>,
@@ -65,6 +71,11 @@ pub(super) struct BusyServices {
 impl BusyServices {
     pub(super) fn new(published: watch::Sender<Vec<OpenWait>>) -> BusyServices {
         BusyServices { published, ..BusyServices::default() }
+    }
+
+    /// Forgets a path that no longer exists.
+    pub(super) fn forget(&mut self, path: &str) {
+        self.seen_busy.remove(path);
     }
 
     fn wake_at(&mut self, at: Time) {
@@ -118,7 +129,8 @@ impl Dispatcher {
 
         let mut waiting = Vec::new();
         let mut others = SavedOperations { ended: busy.ended.clone(), under_way: Vec::new() };
-        for planned in &busy.operations {
+        // A waiting shutdown ends with its daemon, and earlier releases could not read it.
+        for planned in busy.operations.iter().filter(|it| it.interruption.operation != Operation::Shutdown) {
             if planned.proceeding.is_some() || matches!(planned.owner, Owner::Peer) {
                 others.under_way.push(planned.to_saved());
             } else if planned.was_delayed {

@@ -1,6 +1,7 @@
 //! Takes each planned operation from its wait to its end.
 
 use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -11,7 +12,7 @@ use woodward_engine::{Event, Gen, Time, Verb};
 use super::{Owner, Planned};
 use crate::os::clock;
 use crate::plan::ChildPath;
-use crate::record::format::{self, about, from_rfc3339, rfc3339, span};
+use crate::record::format::{self, about, from_rfc3339, is_within, rfc3339, span};
 use crate::record::kinds::EventKind;
 use crate::record::state::Delayed;
 use crate::record::typed;
@@ -29,6 +30,8 @@ const POOL_RECHECK: Duration = Duration::from_secs(1);
 const BEGIN_WITHIN: Duration = Duration::from_secs(5);
 /// An operation that has begun keeps a service drained for its `max`, but at least for this time.
 const MIN_DRAINED: Duration = Duration::from_secs(600);
+/// How long a shutdown waits for the run of a job that has no `busy` of its own.
+const JOB_MAX: Duration = Duration::from_secs(30 * 60);
 /// A `drain` that finishes within this time is not reported as a delay.
 const QUICK_DRAIN: Duration = Duration::from_secs(1);
 
@@ -167,7 +170,7 @@ impl Dispatcher {
         self.engine.row(self.engine.find(path)?)
     }
 
-    fn is_in_state(&self, path: &str, states: &[State]) -> bool {
+    pub(super) fn is_in_state(&self, path: &str, states: &[State]) -> bool {
         self.row_at(path).is_some_and(|row| states.contains(&row.state))
     }
 
@@ -176,6 +179,9 @@ impl Dispatcher {
         let verb = match &interruption.operation {
             Operation::Start => return Vec::new(),
             Operation::Apply { stops, .. } => return stops.clone(),
+            Operation::Shutdown => {
+                return self.trees.running.iter().map(|&tree| self.engine.path(tree)).collect();
+            }
             Operation::Roll(_) | Operation::Handover => return vec![interruption.path.clone()],
             Operation::Stop { .. } | Operation::Remove => Verb::Stop { with_dependents: false },
             &Operation::Restart { only } => Verb::Restart { only },
@@ -213,6 +219,14 @@ impl Dispatcher {
     }
 
     fn services_of(&self, planned: &Planned) -> Vec<Service> {
+        // The signals of a shutdown never wait, so its services cannot take turns.
+        if planned.interruption.operation == Operation::Shutdown {
+            let protected = planned.protected.iter().filter_map(|generation| self.busy_service(*generation));
+            return protected
+                .chain(self.jobs.paths().filter_map(|path| self.unprotected_run(path)))
+                .collect();
+        }
+
         let stops: HashSet<&str> = planned.stops.iter().map(String::as_str).collect();
         let describe = |generation: &Gen| {
             let service = self.busy_service(*generation)?;
@@ -222,6 +236,22 @@ impl Dispatcher {
         };
 
         planned.protected.iter().filter_map(describe).collect()
+    }
+
+    /// Describes the current run of a job without `busy` as a busy service.
+    fn unprotected_run(&self, path: &Arc<str>) -> Option<Service> {
+        let row = self.row_at(path).filter(|row| matches!(row.state, State::Starting | State::Up))?;
+
+        (!self.busy.services.contains_key(&row.generation)).then(|| Service {
+            path: path.clone(),
+            generation: row.generation.0,
+            max: JOB_MAX,
+            is_busy: true,
+            probed_at: Some(Time(u64::MAX)),
+            is_unprobed: false,
+            can_take_turns: false,
+            is_job: true,
+        })
     }
 
     /// Requests the probes that a step needs, and reports the services that it waits for or has given up on.
@@ -258,10 +288,12 @@ impl Dispatcher {
             if now < deadline {
                 self.busy.wake_at(deadline);
             }
-            self.busy.delays.entry(generation).or_insert_with(|| Delayed {
-                operation: what.clone(),
-                until: format::clock(until, clock::zone(until)),
-            });
+            if self.busy.services.contains_key(&generation) {
+                self.busy.delays.entry(generation).or_insert_with(|| Delayed {
+                    operation: what.clone(),
+                    until: format::clock(until, clock::zone(until)),
+                });
+            }
 
             let awaited =
                 AwaitedService { path: service.path.to_string(), host: None, reason, until: rfc3339(until) };
@@ -298,20 +330,37 @@ impl Dispatcher {
         });
     }
 
-    /// Lets an operation begin.
-    fn proceed(&mut self, planned: &mut Planned, now: Time) {
+    /// Tells the requester of an operation that is about to begin what its services' protection leaves open.
+    fn report_caveats(&self, planned: &Planned) {
+        let Interruption { operation, path, .. } = &planned.interruption;
+
         for generation in &planned.protected {
             let Some(watched) = self.busy.services.get(generation) else { continue };
+            let report =
+                |kind, text| planned.report(&watched.path, generation.0, typed::Event::Plain(kind), text);
+
             if let Some(why) = &watched.error {
-                let text = format!("it may be busy, because its probe gives no answer: {why}");
-                planned.report(
-                    &watched.path,
-                    generation.0,
-                    typed::Event::Plain(EventKind::BusyProbeFailed),
-                    text,
+                report(
+                    EventKind::BusyProbeFailed,
+                    format!("it may be busy, because its probe gives no answer: {why}"),
                 );
+            } else if !watched.was_seen_busy && !planned.is_hurried && self.is_at_work(*generation) {
+                let text =
+                    "its busy probe has never found it busy; if it has been working, correct the probe";
+                self.record.fact(report(EventKind::BusyNeverSeen, text.to_owned()));
+            }
+
+            let keeps_running = !planned.stops.iter().any(|stop| is_within(&watched.path, stop));
+            let is_lasting = matches!(operation, Operation::Stop { .. }) && !self.jobs.contains(path);
+            if is_lasting && keeps_running && self.busy.drains.contains_key(generation) {
+                report(EventKind::BusyDrained, format!("it stays drained until {path} is up again"));
             }
         }
+    }
+
+    /// Lets an operation begin.
+    fn proceed(&mut self, planned: &mut Planned, now: Time) {
+        self.report_caveats(planned);
         planned.send(Update::Over(Ok(())));
 
         let Interruption { operation, path, who } = planned.interruption.clone();
@@ -397,11 +446,6 @@ impl Dispatcher {
             return true;
         }
 
-        // A drained dependent that keeps running must not begin work before its dependency is back.
-        let has_drained =
-            planned.protected.iter().any(|generation| self.busy.drains.contains_key(generation));
-        let states: &[State] =
-            if has_drained { &[State::Stopping, State::Starting] } else { &[State::Stopping] };
-        proceeding.stops.iter().any(|path| self.is_in_state(path, states))
+        proceeding.stops.iter().any(|path| self.is_in_state(path, &[State::Stopping]))
     }
 }

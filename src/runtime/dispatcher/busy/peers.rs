@@ -62,7 +62,7 @@ impl Dispatcher {
         stopping.map(|planned| planned.to_intent(node)).collect()
     }
 
-    fn stops_provider(&self, planned: &Planned, path: &str) -> bool {
+    pub(super) fn stops_provider(&self, planned: &Planned, path: &str) -> bool {
         // `stops` lacks completed one-shots, whose dependents restart when they run again.
         (planned.is_assessed || planned.proceeding.is_some())
             && self.stopped_by(&planned.interruption).iter().any(|stop| is_within(path, stop))

@@ -143,7 +143,9 @@ impl Dispatcher {
             self.busy.hurried_trees.extend(trees.iter().filter(|_| now).cloned());
         }
 
-        let is_untracked = self.has_nothing_to_protect() && self.busy.operations.is_empty();
+        let is_untracked = self.has_nothing_to_protect()
+            && self.busy.operations.is_empty()
+            && interruption.operation != Operation::Shutdown;
         if is_untracked || interruption.operation == Operation::Start {
             return drop(updates.send((Update::Over(Ok(())), None)));
         }

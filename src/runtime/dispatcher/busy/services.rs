@@ -39,6 +39,8 @@ pub(super) struct Watched {
     /// Whether it is busy as published, or `None` while it cannot be busy.
     shown: Option<bool>,
     pub spells: super::bounds::Spells,
+    /// Whether this probe has found the service busy, in this generation or an earlier one.
+    pub was_seen_busy: bool,
 }
 
 impl BusyServices {
@@ -63,7 +65,7 @@ impl BusyServices {
     }
 
     /// Returns the time from which an idle answer counts, or `None` if the service has to be drained first.
-    fn settled_at(&self, generation: Gen) -> Option<Time> {
+    pub(super) fn settled_at(&self, generation: Gen) -> Option<Time> {
         match self.services.get(&generation)?.busy.drain {
             Some(_) => self.drains.get(&generation)?.state.settled_at(),
             None => Some(Time(0)),
@@ -79,6 +81,8 @@ impl BusyServices {
         let drained = self.drains.get(&generation);
         let protection = Protection {
             drained: drained.is_some(),
+            drained_for: drained.and_then(|it| it.kept_for.clone()),
+            never_busy: self.services.get(&generation).is_some_and(|watched| !watched.was_seen_busy),
             probe_error: self.services.get(&generation).and_then(|watched| watched.error.clone()),
             drain_error: drained.and_then(|it| it.drain_error.clone()),
             resume_error: drained.and_then(|it| it.saved.resume_error.clone()),
@@ -118,8 +122,15 @@ impl Dispatcher {
         }
 
         self.publisher.touch(self.engine.path_of(generation));
-        let rolls_now = self.busy.services.remove(&generation).is_some_and(|watched| watched.rolls_now);
+        let earlier = self.busy.services.remove(&generation);
+        let rolls_now = earlier.as_ref().is_some_and(|watched| watched.rolls_now);
         let Some(busy) = plan.busy.as_deref().cloned() else { return };
+
+        // The saved mark belongs to the previous daemon's probe, unless an apply has just replaced that probe.
+        let is_marked =
+            self.live.get(&generation).and_then(|live| live.notified()).is_some_and(|it| it.seen_busy);
+        let was_seen_busy = is_marked && earlier.is_none()
+            || self.busy.seen_busy.get(&worker.child.path) == Some(&busy.probe);
 
         let watched = Watched {
             path: worker.child.path.clone(),
@@ -131,9 +142,26 @@ impl Dispatcher {
             rolls_now,
             shown: None,
             spells: Default::default(),
+            was_seen_busy,
         };
         self.busy.is_used = true;
         self.busy.services.insert(generation, watched);
+        if was_seen_busy || is_marked {
+            self.set_seen_busy(generation, was_seen_busy);
+        }
+    }
+
+    /// Notes for later generations and daemons whether the probe of a generation has found its service busy.
+    fn set_seen_busy(&mut self, generation: Gen, was_seen_busy: bool) {
+        let Some(watched) = self.busy.services.get_mut(&generation) else { return };
+        let Some(live) = self.live.get_mut(&generation) else { return };
+
+        watched.was_seen_busy = was_seen_busy;
+        if was_seen_busy {
+            self.busy.seen_busy.insert(watched.path.clone(), watched.busy.probe.clone());
+        }
+        live.details_mut().notified.seen_busy = was_seen_busy;
+        self.notification_changed(generation);
     }
 
     /// Takes the result of a probe. A probe without an answer leaves the last answer in effect.
@@ -235,6 +263,7 @@ impl Dispatcher {
             probed_at: Some(probed_at).filter(|_| counts),
             is_unprobed: watched.prober.is_some() && watched.answer.is_none() && watched.error.is_none(),
             can_take_turns: false,
+            is_job: live.worker.child.plan.schedule.is_some(),
         })
     }
 
@@ -254,6 +283,12 @@ impl Dispatcher {
             if watched.shown != shown || before.get(&generation) != delayed {
                 watched.shown = shown;
                 self.publisher.touch(self.engine.path_of(generation));
+            }
+
+            // A probe that has never answered only makes its service count as busy.
+            let has_answered = watched.prober.is_none() || watched.answer.is_some();
+            if shown == Some(true) && has_answered && !watched.was_seen_busy {
+                self.set_seen_busy(generation, true);
             }
         }
     }

@@ -60,7 +60,25 @@ impl Dispatcher {
 
         self.busy.held.insert(generation, held);
         self.busy.wake_at(now);
+        self.jobs.set_spared(&worker.child.path, true);
         Some(until)
+    }
+
+    /// Records that the signal which a generation is about to get interrupts its work, if it does.
+    pub(in crate::runtime::dispatcher) fn report_cut_work(&mut self, generation: Gen) {
+        let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else { return };
+        let is_job = worker.child.plan.schedule.is_some();
+        let is_busy = self.busy_service(generation).is_some_and(|service| service.is_busy);
+        if !(is_job || is_busy) || !worker.is_at_work() {
+            return;
+        }
+
+        self.jobs.set_spared(&worker.child.path, false);
+        if !self.is_stopped_as_hung(generation) {
+            let text = if is_job { "its run is cut short" } else { "it is busy, so its work is cut short" };
+            self.record_pending_facts();
+            self.record_about(generation, EventKind::WorkCut, text.to_owned());
+        }
     }
 
     /// Reports busy work that is cut because a provider has ended without an operation that this host has

@@ -1,0 +1,74 @@
+//! Finds the work that a command would interrupt, and collects the work that it has interrupted. *Work* is the
+//! busy period of a service, or the run of a scheduled job.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use super::fact::FactLine;
+use super::kinds::EventKind;
+use super::state::ChildState;
+use super::typed::Event;
+use super::view::State;
+use crate::plan::ChildPath;
+use crate::util::sync::Locked;
+
+/// The work that is under way in the children that a command would stop.
+#[derive(Default)]
+pub(crate) struct WorkAtRisk {
+    /// The paths that the command would wait for.
+    pub awaited: Vec<String>,
+    /// The paths whose work it would interrupt.
+    pub cut: Vec<String>,
+}
+
+impl WorkAtRisk {
+    /// Examines the rows at and below `stops`. `waits` is whether the command waits for busy services.
+    pub(crate) fn find(rows: &[ChildState], stops: &BTreeSet<&str>, waits: bool) -> WorkAtRisk {
+        let is_stopped =
+            |row: &&ChildState| ChildPath::new(&row.path).with_ancestors().any(|it| stops.contains(it));
+        let mut work = WorkAtRisk::default();
+
+        for row in rows.iter().filter(is_stopped) {
+            if row.is_busy && waits {
+                work.awaited.push(row.path.clone());
+            } else if row.is_busy || row.schedule().is_some() && row.state == State::Up {
+                work.cut.push(row.path.clone());
+            }
+        }
+        work
+    }
+
+    /// Returns the lines of a preview.
+    pub(crate) fn describe(&self) -> Vec<String> {
+        let lists =
+            [("would wait for the work of", &self.awaited), ("would cut short the work of", &self.cut)];
+        let lists = lists.into_iter().filter(|(_, paths)| !paths.is_empty());
+
+        lists.map(|(what, paths)| format!("{what}: {}", paths.join(", "))).collect()
+    }
+}
+
+/// The paths whose work has been interrupted, according to the events of one command.
+#[derive(Default)]
+pub(crate) struct CutWork(Mutex<BTreeSet<String>>);
+
+impl CutWork {
+    pub(crate) fn note(&self, event: &FactLine) {
+        if is_about_cut_work(event) {
+            self.0.locked().insert(event.path.clone());
+        }
+    }
+
+    pub(crate) fn paths(&self) -> Vec<String> {
+        self.0.locked().iter().cloned().collect()
+    }
+}
+
+/// Returns whether an event says that work was interrupted.
+pub(crate) fn is_about_cut_work(event: &FactLine) -> bool {
+    match event.event_kind() {
+        EventKind::WorkCut | EventKind::BusyExpired => true,
+        EventKind::JobFailed => matches!(event.event(), Event::JobFailed { cut: true, .. }),
+        _ => false,
+    }
+}

@@ -1,0 +1,132 @@
+//! Decides how a run has ended. A run that woodward has stopped has failed, unless an operator has acted on
+//! that job itself.
+
+use woodward_engine::{Exit, Reason, What};
+
+use super::Jobs;
+use crate::record::fact::FactLine;
+use crate::record::format::parent;
+use crate::record::kinds::EventKind;
+use crate::record::state::{Cause, LastRun};
+use crate::record::typed::Event;
+
+/// What the dispatcher knows about a job when one of its events is recorded.
+pub(in crate::runtime) struct Situation<'a> {
+    /// The cause that its row would show.
+    pub cause: Option<&'a Cause>,
+    /// Whether an operator has stopped the job itself.
+    pub is_suspended: bool,
+    /// Whether its failover group is leaving this node.
+    pub is_leaving: bool,
+    pub is_shutting_down: bool,
+}
+
+/// Why woodward has stopped a run.
+struct Cut {
+    /// The clause that completes "it was cut short because …".
+    why: String,
+    /// Whether the job does not become idle again, so that its row cannot show the failure.
+    stays_down: bool,
+}
+
+impl Situation<'_> {
+    /// Returns why a run was stopped, or `None` if an operator has stopped, restarted or removed the job itself.
+    fn cut(&self, is_replaced: bool) -> Option<Cut> {
+        let (why, stays_down) = match self.cause {
+            _ if self.is_suspended => return None,
+            // The monitor announces such a run when the group's tree has ended.
+            _ if self.is_leaving => {
+                ("its failover group left this node, and no other node repeats the run".into(), false)
+            }
+            _ if self.is_shutting_down => ("woodward was shut down".into(), true),
+            _ if is_replaced => ("the next run was due".into(), false),
+            Some(Cause::Stopped { .. } | Cause::Restarted { .. } | Cause::Removed) => return None,
+            Some(Cause::RestartedWith { path }) => (format!("{path} was restarted"), false),
+            Some(Cause::StoppedWith { path }) => (format!("{path} was stopped"), true),
+            Some(Cause::Applied { .. }) => ("an apply restarted its restart group".into(), false),
+            _ => ("its supervisor was stopping".into(), true),
+        };
+
+        Some(Cut { why, stays_down })
+    }
+}
+
+impl Jobs {
+    /// Notes whether the stop signal of a job's run is being held back.
+    pub(in crate::runtime) fn set_spared(&mut self, path: &str, is_spared: bool) {
+        if let Some(job) = self.by_path.get_mut(path) {
+            job.is_spared = is_spared;
+        }
+    }
+
+    /// Notes the result of a run, given an event of the engine. Returns an additional event if the run has
+    /// failed, or the schedule is now suspended.
+    pub(in crate::runtime) fn observe(
+        &mut self,
+        what: What,
+        line: &FactLine,
+        situation: &Situation<'_>,
+    ) -> Option<FactLine> {
+        if !line.path.contains('/') {
+            // A failover group may have started or stopped.
+            self.quiet = 0..0;
+        }
+        let job = self.by_path.get_mut(&*line.path)?;
+        let event =
+            |event, text| FactLine::new(line.at, line.incident, &line.path, line.generation, event, text);
+
+        let mut cut = None;
+        let result = match what {
+            What::StoppedByHand => {
+                return Some(event(Event::Plain(EventKind::JobSuspended), suspension(&line.path)));
+            }
+            What::Done => LastRun::Succeeded,
+            What::Ended { reason: Reason::NotReady, .. } => LastRun::Failed { cause: Cause::RuntimeExceeded },
+            What::Ended { asked: true, exit: Exit::Code(0), .. } if job.is_spared => LastRun::Succeeded,
+            What::Ended { asked: true, exit, .. } if job.is_spared => {
+                LastRun::Failed { cause: Cause::of_exit(exit) }
+            }
+            What::Ended { asked: true, .. } => {
+                cut = situation.cut(job.is_replaced);
+                let cause = cut.as_ref().map(|cut| Cause::CutShort { detail: cut.why.clone() });
+                cause.map_or(LastRun::Stopped, |cause| LastRun::Failed { cause })
+            }
+            What::Ended { reason, .. } if reason.is_normal() => return None,
+            What::Ended { .. } | What::StartFailed { .. } => {
+                LastRun::Failed { cause: situation.cause.cloned().unwrap_or(Cause::Unknown) }
+            }
+            _ => return None,
+        };
+
+        let mut failure = None;
+        match &result {
+            LastRun::Succeeded => job.saved.last_success = Some(line.at),
+            LastRun::Failed { cause } => {
+                let stays_down = cut.as_ref().is_some_and(|cut| cut.stays_down);
+                let failed = Event::JobFailed { cut: cut.is_some(), stays_down };
+                failure = Some(event(failed, format!("the run failed: {cause}")));
+            }
+            LastRun::Stopped => {}
+        }
+        // The later runs on other nodes would never clear a failure that this node keeps.
+        let result = if cut.is_some() && situation.is_leaving { LastRun::Stopped } else { result };
+
+        job.saved.miss = None;
+        if !std::mem::take(&mut job.saved.is_overrunning) {
+            job.saved.skip = None;
+        }
+        job.saved.result = Some(result.to_string());
+        job.saved.last_run = Some(result);
+        job.is_replaced = false;
+        job.is_spared = false;
+        job.is_unsaved = true;
+        self.quiet = 0..0;
+
+        failure
+    }
+}
+
+fn suspension(job: &str) -> String {
+    let supervisor = parent(job).unwrap_or(job);
+    format!("its schedule is suspended; woodward start {supervisor} resumes it without a run")
+}
