@@ -176,7 +176,7 @@ async fn supervise(
     let signals = os.signals();
     let read = settings::load(&args.set);
     let InitialTrees { plans, warnings, applied, is_successor, saved } =
-        load_initial_trees(&args, read.as_ref().ok().map(|loaded| &loaded.settings), running)?;
+        load_initial_trees(&args, read.as_ref().ok().map(|loaded| &loaded.settings), running).await?;
     if !running {
         warnings.iter().for_each(print_stderr);
         capacity::warning(&plans).inspect(|warning| print_stderr(warning));

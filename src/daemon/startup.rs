@@ -15,7 +15,8 @@ use crate::runtime::boot::NextStart;
 use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
 use crate::runtime::saved::Saved;
 use crate::settings::{self, Loaded, Refused, Setting, Settings};
-use crate::tree::{Options, head};
+use crate::tree::named_files::Hashing;
+use crate::tree::{Files, Options, head};
 use crate::util::atomic_file;
 use crate::util::diagnostic::Diagnostic;
 use crate::util::report::{Code, Failure, print_stderr};
@@ -53,7 +54,7 @@ fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>),
 /// Services that are found running are then compared with the files as in an apply. The files are then read
 /// with the environment and host name that the run started with, so that a different login or systemd
 /// invocation restarts nothing.
-pub(super) fn load_initial_trees(
+pub(super) async fn load_initial_trees(
     args: &Args,
     settings: Option<&Settings>,
     running: bool,
@@ -94,7 +95,7 @@ pub(super) fn load_initial_trees(
         return Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true, saved });
     }
 
-    let options = match earlier.as_ref().filter(|_| running) {
+    let mut options = match earlier.as_ref().filter(|_| running) {
         Some(earlier) => Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() },
         None => trees::options(&args.trees),
     };
@@ -115,7 +116,7 @@ pub(super) fn load_initial_trees(
     }
 
     let with_vars = files.iter().zip(&vars).map(|(file, vars)| (file.as_path(), vars.as_slice()));
-    let (plans, warnings) = match trees::read(with_vars, &options) {
+    let (mut plans, mut warnings) = match trees::read(with_vars, &options) {
         Ok(read) => read,
         Err(mut failure) => {
             let options = Options { vars: args.trees.vars.clone(), ..options };
@@ -135,7 +136,15 @@ pub(super) fn load_initial_trees(
         file: trees::absolute(file),
         vars,
     };
-    let sources = files.iter().zip(&plans).zip(vars).map(of).collect();
+    let sources: Vec<Source> = files.iter().zip(&plans).zip(vars).map(of).collect();
+    if plans.iter().flat_map(|plan| &plan.workers).any(|worker| !worker.files.is_empty()) {
+        options.files = files_to_hash(&options, &sources, earlier.as_ref().filter(|_| running));
+        let (with_digests, mut more) = read_in_background(sources.clone(), options.clone()).await?;
+        more.retain(|new| warnings.iter().all(|known| known.message != new.message));
+        warnings.extend(more);
+        plans = with_digests;
+    }
+
     let mut applied = Applied::new(Some(args.run.clone()), &options, sources).started_by(command);
     applied.invalid = invalid;
     let applied = match &earlier {
@@ -154,6 +163,29 @@ pub(super) fn load_initial_trees(
     }
 
     Ok(InitialTrees { plans, warnings, applied, is_successor: running, saved })
+}
+
+/// Returns a source that has the tree files that were read with `options`, and that reads the files which their
+/// services name. The services of an `earlier` run keep their digests, so that they need not wait for that.
+fn files_to_hash(options: &Options, sources: &[Source], earlier: Option<&Applied>) -> Files {
+    let mut seen = options.files.seen();
+    for source in sources {
+        if let Some((_, recorded)) = earlier.and_then(|earlier| earlier.named_files(&source.id)) {
+            seen.set_named(&source.file, recorded);
+        }
+    }
+    Files::as_seen(seen).hashing(Hashing::Lenient)
+}
+
+/// Reads trees on another thread, because the keeper kills a daemon that does not respond.
+async fn read_in_background(
+    sources: Vec<Source>,
+    options: Options,
+) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
+    let read =
+        move || trees::read(sources.iter().map(|it| (it.file.as_path(), it.vars.as_slice())), &options);
+    let result = tokio::task::spawn_blocking(read).await;
+    result.unwrap_or_else(|error| Err(Failure::new(Code::Failed, format!("cannot read the trees: {error}"))))
 }
 
 /// Returns whether this run starts the trees of a host. No operator is there to fix an invalid file and try
@@ -316,9 +348,10 @@ mod tests {
             set: vec![trees::variable(set).expect("a setting")],
             notified: false,
         };
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let load = |args: &Args, running| runtime.block_on(load_initial_trees(args, None, running));
         let start = |set: &str| {
-            let begun =
-                load_initial_trees(&args(set), None, false).unwrap_or_else(|failure| panic!("{failure}"));
+            let begun = load(&args(set), false).unwrap_or_else(|failure| panic!("{failure}"));
             choose_settings(&args(set), settings::load(&args(set).set), begun.is_successor)
                 .map(|(_, why)| why.is_some())
                 .map_err(|failure| failure.code)
@@ -328,7 +361,7 @@ mod tests {
         assert_eq!(start("chaos=on"), Ok(false));
         assert_eq!(start("chaos=perhaps"), Ok(true));
         let full = Args { run: dir.path().join("nowhere"), ..args("chaos=on") };
-        assert!(load_initial_trees(&full, None, false).is_err());
-        assert!(load_initial_trees(&full, None, true).is_ok(), "services that were found are looked after");
+        assert!(load(&full, false).is_err());
+        assert!(load(&full, true).is_ok(), "services that were found are looked after");
     }
 }

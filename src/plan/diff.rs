@@ -59,6 +59,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         container: _,
         command: _,
         command_on_restart: _,
+        files,
         identity,
         working_directory,
         directories,
@@ -100,6 +101,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
 
     let mut keys = ChangeList::default();
     keys.program(old, new);
+    keys.service(*files != new.files, "files");
     keys.identity(identity, &new.identity);
     keys.service(*working_directory != new.working_directory, "working_directory");
     keys.service(*directories != new.directories, "directories");

@@ -13,6 +13,7 @@ pub mod diff;
 pub(crate) mod external;
 pub mod failing;
 pub mod failover;
+pub(crate) mod files;
 mod instance;
 pub mod outline;
 pub mod patience;
@@ -67,7 +68,7 @@ pub struct Plan {
     pub secrets: Vec<String>,
     /// The path of the subtree that the plan is restricted to, or `None` for the whole tree.
     pub at: Option<String>,
-    /// A hash of the text of all the tree's files, or 0 if it has no files.
+    /// A hash of the text of all the tree's files and of the digests in `files`, or 0 if it has no files.
     pub version: u64,
 }
 
@@ -152,6 +153,8 @@ pub struct WorkerPlan {
     pub command: Vec<String>,
     /// The command for every start after the first one in this run of the tree.
     pub command_on_restart: Option<Vec<String>>,
+    /// The files and directories that the service is made of, sorted by path.
+    pub files: Vec<files::NamedPath>,
     /// The user, groups and process attributes.
     pub identity: Identity,
     /// The working directory, or `None` for that of woodward.

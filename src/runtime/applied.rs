@@ -28,6 +28,7 @@ use crate::os::clock;
 use crate::plan::{Plan, WorkerPlan, diff};
 use crate::safe_path;
 use crate::tree::files::{Files, Seen};
+use crate::tree::named_files::Recorded;
 use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::report::print_stderr;
@@ -249,6 +250,12 @@ impl Applied {
         Some(Snapshot::new(source.clone(), seen))
     }
 
+    /// Returns the file of a tree, and what is recorded about the files that its services name.
+    pub(crate) fn named_files(&self, tree: &str) -> Option<(PathBuf, Recorded)> {
+        let source = self.sources.iter().find(|source| source.id == tree)?;
+        Some((source.file.clone(), self.seen.named(&source.file)))
+    }
+
     /// Finds out which files belong to which tree, and returns the snapshot of each.
     pub(super) fn narrow_snapshots(&mut self) -> Vec<Snapshot> {
         for source in self.sources.iter().filter(|_| self.sources.len() > 1) {
@@ -392,6 +399,7 @@ impl Applied {
 
         let read = options.files.used();
         self.needed.insert(source.id.clone(), read.paths());
+        self.seen.set_named(&source.file, Recorded::default());
         match self.sources.iter_mut().find(|old| old.id == source.id) {
             Some(old) => *old = source,
             None => self.sources.push(source),

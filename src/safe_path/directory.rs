@@ -276,6 +276,17 @@ impl Directory {
         entries.into_iter().flatten().flatten().map(|entry| entry.file_name()).collect()
     }
 
+    /// Like [`Directory::names`], but fails unless the list is complete.
+    pub(crate) fn read_names(&self) -> io::Result<Vec<OsString>> {
+        self.links.require_reachable()?;
+        fs::read_dir(self.path.join("."))?.map(|entry| Ok(entry?.file_name())).collect()
+    }
+
+    /// Opens the directory that a name in this directory leads to.
+    pub(crate) fn subdirectory(&self, name: &OsStr) -> io::Result<Directory> {
+        self.clone().walk(name.as_ref(), Last::Enter, None).map(|entry| entry.directory)
+    }
+
     /// Finds the file that a name in this directory leads to.
     pub(crate) fn resolve(&self, name: &OsStr) -> io::Result<Entry> {
         self.clone().walk(name.as_ref(), Last::Follow, None)

@@ -77,7 +77,7 @@ impl Entry {
         self.metadata().is_ok_and(|found| (found.dev(), found.ino()) == (file.dev(), file.ino()))
     }
 
-    pub(super) fn check_readable(&self, accept: Accept) -> io::Result<()> {
+    pub(crate) fn check_readable(&self, accept: Accept) -> io::Result<()> {
         self.check(&self.handle()?.metadata, Right::Read, accept)
     }
 

@@ -20,6 +20,7 @@ pub mod failover;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub(crate) mod keys;
+pub(crate) mod named_files;
 pub(crate) mod packaged;
 mod released;
 pub mod schema;
@@ -29,8 +30,7 @@ mod syntax;
 #[doc(hidden)]
 pub mod units;
 
-use crate::util::values::fnv1a;
-use crate::util::values::nearest;
+use crate::util::values::{fnv1a, fnv1a_continued, nearest};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -221,6 +221,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
 
     checks::rules::report_unknown_siblings(&mut reader);
     sockets::twice(&mut reader);
+    let digests = named_files::add_digests(&mut reader, path);
     let failed = reader.report().errors() > 0;
 
     let Reader { mut vars, mut workers, supervisors, left_out, written, child_keys, environments, .. } =
@@ -231,7 +232,8 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
     // A plan stays in memory as long as its tree runs.
     workers.shrink_to_fit();
 
-    let version = vars.report.sources.version();
+    let add = |version, digest: &u64| fnv1a_continued(version, &digest.to_le_bytes());
+    let version = digests.iter().fold(vars.report.sources.version(), add);
     let plan = tree.filter(|_| !failed).map(|(tree, mut failover, before_apply)| Plan {
         before_apply,
         secrets: Vec::new(),

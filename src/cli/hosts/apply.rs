@@ -148,8 +148,8 @@ fn steps(
         Planned {
             host: number,
             tree: bundle.id.clone(),
-            preview: Some(Preview::Files(bundle.clone())),
-            check: Request::Check(bundle.clone()),
+            preview: Some(Preview::Files(bundle.without_named_contents())),
+            check: Request::Check(bundle.without_named_contents()),
             step: Step { description: format!("apply {}", file.display()), request },
         }
     };

@@ -20,20 +20,24 @@ use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
 use tokio::sync::{RwLock, mpsc};
 
+use super::first_deployment::EmptyHost;
 use super::own_waits::OwnWaits;
 use crate::control::client::REQUESTER_VARIABLE;
 use crate::control::hosts::Process;
 use crate::control::hosts::bundle::Bundle;
-use crate::control::hosts::deploy::{Deploy, Outcome};
+use crate::control::hosts::deploy::{Deploy, Finished, Outcome};
 use crate::control::hosts::install::Installation;
 use crate::control::hosts::mux::Mux;
 use crate::control::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request, Revert};
-use crate::control::hosts::revert::Retiring;
+use crate::control::hosts::revert::{Retiring, describe_named_files};
 use crate::control::message::Problem;
 use crate::record::format::span;
 use crate::util::report::{self, Code, Failure};
 use crate::util::task::{spawn, spawn_blocking};
 use crate::util::values::quantities::duration;
+
+/// How long the services of a first deployment may take to prove themselves, after the unit has started.
+const FIRST_START_WAIT: &str = "1h";
 
 /// Serve the requests of -H on standard input and output
 #[derive(clap::Args)]
@@ -109,6 +113,9 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
             Request::Check(bundle) => check(bundle, &sender).await,
             Request::Apply(bundle, command) => apply(bundle, command, &sender, deploying).await,
             Request::Revert(target, command) => revert(target, command, &sender, deploying).await,
+            Request::CheckRevert(target) => {
+                print_lines(blocking(move || describe_named_files(&target)).await, &sender).await
+            }
             Request::Survey(_) | Request::Connect(_) => return,
         };
         if let Err(problem) = &code {
@@ -202,7 +209,18 @@ async fn blocking<T: Send + 'static>(
 }
 
 async fn check(bundle: Bundle, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
-    for line in blocking(move || Installation::prepare(&bundle)).await?.summary {
+    let prepare = move || match EmptyHost::find(bundle.socket.as_ref()) {
+        Some(host) => host.prepare(&bundle),
+        None => Installation::prepare(&bundle),
+    };
+    print_lines(blocking(prepare).await.map(|installation| installation.summary), outputs).await
+}
+
+async fn print_lines(
+    lines: Result<Vec<String>, Problem>,
+    outputs: &mpsc::Sender<Output>,
+) -> Result<u8, Problem> {
+    for line in lines? {
         let _ = outputs.send(Output::Stdout(line)).await;
     }
     Ok(0)
@@ -216,6 +234,15 @@ async fn apply(
     deploying: Arc<RwLock<()>>,
 ) -> Result<u8, Problem> {
     let rolls_back = command.args.iter().any(|arg| arg == "--rollback");
+    let socket = bundle.socket.clone();
+    if let Some(host) = blocking(move || Ok(EmptyHost::find(socket.as_ref()))).await? {
+        let timeout = take_timeout(&mut command);
+        // With `--rollback`, the timeout ends the deployment, and not only the wait for it.
+        let (limit, wait) = if rolls_back { (timeout, None) } else { (None, timeout) };
+        let work = deploy_first(host, bundle, command, limit, outputs.clone());
+        return detached(work, wait, deploying).await;
+    }
+
     // With `--rollback`, the daemon enforces the timeout.
     let timeout = if rolls_back { None } else { take_timeout(&mut command) };
     let outputs = outputs.clone();
@@ -227,6 +254,36 @@ async fn apply(
         deploy(files, lock, command, rolls_back, &outputs).await
     };
     detached(work, timeout, deploying).await
+}
+
+/// Stores the first tree of a host, and starts woodward's unit. If the tree is not up within `limit`, or not at
+/// all, the host becomes empty again, so that the command can be repeated.
+async fn deploy_first(
+    host: EmptyHost,
+    bundle: Bundle,
+    command: Command,
+    limit: Option<Duration>,
+    outputs: mpsc::Sender<Output>,
+) -> Result<u8, Problem> {
+    let waits = !command.args.iter().any(|arg| arg == "--no-wait");
+    let (preparing, starting) = (host.clone(), host.clone());
+    let stored = blocking(move || preparing.prepare(&bundle)?.store()).await?;
+
+    let start = async {
+        blocking(move || starting.start(waits)).await?;
+        let args = vec!["is-up".to_owned(), format!("--wait={FIRST_START_WAIT}")];
+        if waits { execute(Command { args, ..command }, &outputs).await } else { Ok(0) }
+    };
+    let code = tokio::time::timeout(limit.unwrap_or(Duration::MAX), start).await.unwrap_or_else(|_| {
+        Err(Problem::with_code(Code::TryAgain, "cannot apply: the tree was not up before the timeout"))
+    });
+
+    if !matches!(code, Ok(0)) {
+        blocking(move || host.stop().and_then(|()| stored.undo())).await?;
+        let _ =
+            outputs.send(Output::Stderr("the tree was stopped, and its files were removed".to_owned())).await;
+    }
+    code
 }
 
 /// Rolls a tree back or removes it, together with its files.
@@ -301,26 +358,55 @@ async fn deploy(
     rolls_back: bool,
     outputs: &mpsc::Sender<Output>,
 ) -> Result<u8, Problem> {
+    let rollback = rollback_of(&command, &deploy.installation.tree);
     let (sender, mut receiver) = mpsc::channel(1);
     let relay = async move {
         let mut lock = Some(lock);
+        let mut errors = Vec::new();
         while let Some(output) = receiver.recv().await {
             // The command prints nothing here until the daemon has read the files.
             if matches!(output, Output::Stdout(_)) {
                 drop(lock.take());
             }
-            let _ = outputs.send(output).await;
+            match output {
+                // A rollback may yet succeed where the error says that it has failed.
+                Output::Error(problem) if rolls_back => errors.push(problem),
+                output => drop(outputs.send(output).await),
+            }
         }
+        errors
     };
 
-    let (code, ()) = tokio::join!(async move { execute(command, &sender).await }, relay);
+    let (code, mut errors) = tokio::join!(async move { execute(command, &sender).await }, relay);
     let outcome = match code {
         Ok(0) => Outcome::Live,
         _ if rolls_back => Outcome::Abandoned,
         _ => Outcome::NotLive,
     };
-    if blocking(move || deploy.finish(outcome)).await? {
+    let finished = blocking(move || deploy.finish(outcome)).await;
+    if matches!(finished, Ok(Finished::Restored | Finished::RestoredForRollback)) {
         let _ = outputs.send(Output::Stderr("the previous files were restored".to_owned())).await;
     }
-    code
+
+    if matches!(finished, Ok(Finished::RestoredForRollback)) && rolls_back {
+        let has_succeeded = matches!(execute(rollback, outputs).await, Ok(0));
+        let result =
+            if has_succeeded { "rolled back to the previous files" } else { "the rollback failed too" };
+        for problem in &mut errors {
+            problem.error = format!("{}; {result}", problem.error.lines().next().unwrap_or_default());
+        }
+    }
+    for problem in errors {
+        let _ = outputs.send(Output::Error(problem)).await;
+    }
+    finished.and(code)
+}
+
+/// Returns the command that takes `tree` back after `apply` has failed.
+fn rollback_of(apply: &Command, tree: &str) -> Command {
+    let shared = ["--socket=", "--timeout=", "--rollout=", "--json", "--now"];
+    let mut args = vec!["rollback".to_owned(), "--message=rollback of a failed apply".to_owned()];
+    args.extend(apply.args.iter().filter(|arg| shared.iter().any(|it| arg.starts_with(it))).cloned());
+    args.push(tree.to_owned());
+    Command { args, ..apply.clone() }
 }

@@ -129,5 +129,6 @@ fn tree_files(source: &Path) -> Vec<(String, PathBuf)> {
 }
 
 fn contents(bundle: &Bundle) -> u64 {
-    fnv1a(bundle.files.values().flat_map(|file| file.base64.bytes().chain([0])))
+    let named = bundle.named.values().flat_map(|listing| listing.digest().to_le_bytes());
+    fnv1a(bundle.files.values().flat_map(|file| file.base64.bytes().chain([0])).chain(named))
 }

@@ -8,6 +8,7 @@ pub(super) mod bridge;
 mod change;
 mod cluster;
 mod drift;
+mod first_deployment;
 mod identity;
 mod invocation;
 mod is_up;

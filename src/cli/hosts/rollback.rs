@@ -200,7 +200,12 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
 }
 
 /// Checks and orders the steps, and gives the other hosts their results.
-async fn prepare<'a>(site: &'a Site, hosts: &'a [Surveyed], ways: Ways, planned: Vec<Planned>) -> Change<'a> {
+async fn prepare<'a>(
+    site: &'a Site,
+    hosts: &'a [Surveyed],
+    ways: Ways,
+    mut planned: Vec<Planned>,
+) -> Change<'a> {
     let mut change = Change::new(site, hosts);
     for (number, host) in hosts.iter().enumerate() {
         let Some(survey) = host.survey() else { continue };
@@ -226,6 +231,15 @@ async fn prepare<'a>(site: &'a Site, hosts: &'a [Surveyed], ways: Ways, planned:
             Way::Back(_) => {}
             Way::Stay(why) => change.skip(number, why),
             Way::Refused(problem) => change.fail(number, problem),
+        }
+    }
+
+    for one in &mut planned {
+        let restorable = hosts[one.host].survey().map_or(&[][..], |survey| &survey.restorable);
+        if let Some(Preview::Revision(revert)) = &one.preview
+            && restorable.contains(&revert.tree)
+        {
+            one.check = Request::CheckRevert(revert.clone());
         }
     }
 

@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::first_deployment::EmptyHost;
 use crate::cli::control::selection::{LocateError, Selection};
 use crate::control::client::Client;
 use crate::control::cluster::condition::{ClusterReport, Failsafe};
@@ -50,10 +51,13 @@ pub(super) fn survey(query: &Query) -> Survey {
             if query.with_revisions {
                 survey.revisions = read_revisions(&client);
             }
-            preview::describe(query, &mut survey);
+            preview::describe(query, None, &mut survey);
         }
         Err(problem) if problem.code == Code::NoDaemon.number() && socket.is_none() => {
             survey.problem = Some(denied_access(&places).unwrap_or(problem));
+            if let Some(host) = query.previews.first().and_then(|_| EmptyHost::find(None)) {
+                preview::describe(query, Some(&host.trees), &mut survey);
+            }
         }
         Err(problem) => survey.problem = Some(problem),
     }

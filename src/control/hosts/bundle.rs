@@ -1,4 +1,4 @@
-//! Collects a tree file with its layers and includes, to be sent to a host.
+//! Collects a tree file with its layers, its includes and the files that its services name, to be sent to a host.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -9,12 +9,15 @@ use std::sync::{Arc, Mutex};
 use base64ct::{Base64, Encoding};
 use serde::{Deserialize, Serialize};
 
+use super::copy::{Contents, Listing};
 use crate::tree::files::Overlay;
+use crate::tree::named_files::{Digest, Hashing, LeftOut, Recorded};
 use crate::tree::{self, Files, Options, describe_io_error};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
+use crate::util::values::encoding::to_path;
 
 /// The tree is read as if it were below this directory. A path outside it was therefore written as an
 /// absolute path, and names a file on the host.
@@ -29,6 +32,9 @@ pub(crate) struct Bundle {
     pub id: Option<String>,
     /// The files, by their paths relative to the directory of the tree file.
     pub files: BTreeMap<PathBuf, File>,
+    /// The paths in the key `files`, relative to that directory.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub named: BTreeMap<PathBuf, Listing>,
     /// The `--var` options.
     pub vars: Vec<(String, String)>,
     /// The `--socket` option.
@@ -52,7 +58,7 @@ impl Bundle {
         let root = to_virtual(&real);
         let recorder = Arc::new(Recorder::default());
         recorder.record(&real);
-        let files = Files::default().overlaid(recorder.clone());
+        let files = Files::default().overlaid(recorder.clone()).hashing(Hashing::Lenient);
         let options =
             Options { vars: vars.to_vec(), host: host.to_owned(), files, ..Options::of_this_process() };
         let id = tree::read(&root, &options).plan.map(|plan| plan.tree.id.to_string());
@@ -65,17 +71,54 @@ impl Bundle {
             }
             files.insert(name, File { base64: Base64::encode_string(&bytes), mode });
         }
+
+        let named = read_named(&options.files.named(&root), real.parent().unwrap_or(&real))?;
         let name = real.file_name().unwrap_or_default().into();
-        Ok(Bundle { name, id, files, vars: vars.to_vec(), socket: None })
+        Ok(Bundle { name, id, files, named, vars: vars.to_vec(), socket: None })
+    }
+
+    /// Returns a bundle that is enough for a check.
+    pub(crate) fn without_named_contents(&self) -> Bundle {
+        let mut bundle = self.clone();
+        bundle.named.values_mut().for_each(|listing| listing.contents = Contents::default());
+        bundle
     }
 }
 
+/// Reads the named paths that were written relative to the tree file. One that does not exist here is left to
+/// the host.
+fn read_named(recorded: &Recorded, dir: &Path) -> Result<BTreeMap<PathBuf, Listing>, Failure> {
+    /// The contents that have been read, by digest, so that the bundles of all hosts share them.
+    static SHARED: Mutex<BTreeMap<u64, Contents>> = Mutex::new(BTreeMap::new());
+
+    let left_out =
+        LeftOut::new(recorded.left_out().into_iter().map(|it| to_real(&it).unwrap_or(it)).collect());
+    let mut named = BTreeMap::new();
+    let mut size = 0;
+
+    for path in recorded.digests().into_keys().filter_map(|path| to_real(&to_path(path))) {
+        let listing = Listing::read(&path, &left_out, &mut size).map_err(|error| {
+            let why = describe_io_error(&error);
+            Failure::new(Code::Config, format!("cannot copy {}: {why}", path.display())).hint(
+                "to keep a path from being copied, install it on the hosts and name it by its absolute path",
+            )
+        })?;
+
+        if let Some(mut listing) = listing {
+            let digest = listing.digest();
+            listing.contents = SHARED.locked().entry(digest).or_insert(listing.contents).clone();
+            named.insert(relative_to(&path, dir), listing);
+        }
+    }
+    Ok(named)
+}
+
 /// The contents and the permissions of a file, or why it cannot be read.
-type Recorded = Result<(Vec<u8>, u32), String>;
+type RecordedFile = Result<(Vec<u8>, u32), String>;
 
 /// Maps each path below [`VIRTUAL_ROOT`] to a real file, reads that file, and records it under its real path.
 #[derive(Debug, Default)]
-struct Recorder(Mutex<BTreeMap<PathBuf, Recorded>>);
+struct Recorder(Mutex<BTreeMap<PathBuf, RecordedFile>>);
 
 impl Recorder {
     fn record(&self, real: &Path) {
@@ -114,6 +157,11 @@ impl Overlay for Recorder {
             self.record(&real);
         }
         normalize(path)
+    }
+
+    fn digest(&self, _: &Path, _: &Arc<LeftOut>) -> Option<io::Result<u64>> {
+        // Only the paths are needed now. Their files are read afterwards.
+        Some(Ok(Digest::EMPTY.0))
     }
 }
 

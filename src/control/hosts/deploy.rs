@@ -5,6 +5,7 @@
 //! that hangs. The files on disk belong to the newest deploy. It inherits the files to go back to from the
 //! deploy that it overtook, whose own files may be bad too.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -13,7 +14,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::bundle::Bundle;
-use super::install::{Destination, FileSet, Installation, cannot_write};
+use super::copy::Replacements;
+use super::install::{Destination, FileSet, Installation, Stored, cannot_write};
 use super::protocol::Revert;
 use super::revert;
 use crate::control::message::Problem;
@@ -23,6 +25,7 @@ use crate::util::atomic_file;
 /// Files that are stored, and whose apply has no outcome yet.
 pub(crate) struct Deploy {
     pub installation: Installation,
+    stored: Option<Stored>,
 }
 
 /// How the apply of a [`Deploy`] has ended.
@@ -35,6 +38,16 @@ pub(crate) enum Outcome {
     Abandoned,
 }
 
+/// What has become of the files of a [`Deploy`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Finished {
+    Kept,
+    /// The previous files are back.
+    Restored,
+    /// The previous files are back, but the daemon could not roll back without them.
+    RestoredForRollback,
+}
+
 /// The record of a tree's newest unfinished deploy, in the run state.
 #[derive(Serialize, Deserialize)]
 struct Newest {
@@ -42,6 +55,9 @@ struct Newest {
     bridge: (i32, u64),
     /// The files to go back to.
     previous: FileSet,
+    /// The digests to go back to, by named path.
+    #[serde(default)]
+    previous_named: BTreeMap<PathBuf, u64>,
 }
 
 impl Deploy {
@@ -63,36 +79,61 @@ impl Deploy {
     }
 
     fn store(installation: Installation, lock: File) -> Result<(Deploy, File), Problem> {
-        let deploy = Deploy { installation };
-        let Installation { old, new, .. } = &deploy.installation;
-        let overtaken = deploy.newest();
-        let mut previous = old.clone();
-        previous.0.extend(overtaken.iter().flat_map(|overtaken| overtaken.previous.0.clone()));
-        new.write()
-            .and_then(|()| deploy.record(&Newest { bridge: this_process(), previous }))
-            .inspect_err(|_| drop(old.write()))?;
+        let mut deploy = Deploy { installation, stored: None };
+        let mut previous = deploy.installation.old.clone();
+        let mut previous_named = deploy.installation.named.digests_before();
+        if let Some(overtaken) = deploy.newest() {
+            previous.0.extend(overtaken.previous.0);
+            previous_named.extend(overtaken.previous_named);
+        }
+
+        let stored = deploy.installation.store()?;
+        if let Err(problem) = deploy.record(&Newest { bridge: this_process(), previous, previous_named }) {
+            drop(stored.undo());
+            return Err(problem);
+        }
+        deploy.stored = Some(stored);
         Ok((deploy, lock))
     }
 
-    /// Leaves the files that the next boot should start. Returns whether the previous files were restored.
-    pub(crate) fn finish(&self, outcome: Outcome) -> Result<bool, Problem> {
-        let Installation { run, staged, .. } = &self.installation;
+    /// Leaves the files that the next boot should start.
+    pub(crate) fn finish(mut self, outcome: Outcome) -> Result<Finished, Problem> {
+        let stored = self.stored.take();
+        let Installation { run, file, staged, named, .. } = &self.installation;
         let _lock = lock(run)?;
         let is_in_effect = || outcome != Outcome::Abandoned && self.installation.is_in_effect();
+
         match self.newest() {
-            Some(Newest { bridge, previous }) if bridge == this_process() => {
+            Some(Newest { bridge, previous, previous_named }) if bridge == this_process() => {
                 let _ = fs::remove_file(self.record_path());
-                let restores = outcome != Outcome::Live && !is_in_effect() && !previous.0.is_empty();
-                if restores { previous.write().map(|()| true) } else { Ok(false) }
+                let has_previous = !previous.0.is_empty() || !previous_named.is_empty();
+                if outcome == Outcome::Live || !has_previous || is_in_effect() {
+                    return Ok(Finished::Kept);
+                }
+
+                // A service that has not restarted may be in a directory that was replaced, so that very
+                // directory must come back.
+                let restored = match stored.filter(|_| previous_named == named.digests_before()) {
+                    Some(stored) => stored.named.undo(),
+                    None => Replacements::restore(file, &previous_named),
+                };
+                previous.write().and(restored)?;
+
+                let needs_rollback = !previous_named.is_empty() && self.installation.is_in_effect();
+                Ok(if needs_rollback { Finished::RestoredForRollback } else { Finished::Restored })
             }
             // If the later deploy fails, it goes back to this revision.
             Some(mut later) if outcome == Outcome::Live => {
                 later.previous.0.extend(staged.0.clone());
-                self.record(&later).map(|()| false)
+                later.previous_named.extend(named.digests_after());
+                self.record(&later).map(|()| Finished::Kept)
             }
             // A later deploy has failed, and has restored the files from before both.
-            None if is_in_effect() => staged.write().map(|()| false),
-            _ => Ok(false),
+            None if is_in_effect() => {
+                Replacements::restore(file, &named.digests_after())?;
+                staged.write().map(|()| Finished::Kept)
+            }
+            _ => Ok(Finished::Kept),
         }
     }
 

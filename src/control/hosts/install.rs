@@ -15,13 +15,16 @@ use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, normalize};
+use super::copy::{Exchanged, Replacements};
+use super::staged;
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::Problem;
 use crate::control::target;
 use crate::plan::{Plan, diff};
 use crate::runtime::applied::Applied;
 use crate::settings::Setting;
-use crate::tree::files::Overlay;
+use crate::tree::files::list_of_copied_layers;
+use crate::tree::named_files::Hashing;
 use crate::tree::{self, Options, describe_io_error};
 use crate::util::atomic_file::{self, Access, Staged};
 use crate::util::diagnostic::Severity;
@@ -44,13 +47,21 @@ pub(crate) struct Installation {
     /// What will change, as lines of text.
     pub summary: Vec<String>,
     pub(super) run: PathBuf,
-    pub(super) tree: String,
+    pub tree: String,
     /// The hash of the tree's files.
     pub(super) version: u64,
     /// All files of the bundle, the ones that differ from the disk, and the contents that these replace.
     pub(super) staged: FileSet,
     pub(super) new: FileSet,
     pub(super) old: FileSet,
+    /// The changes to the files that the services name.
+    pub(super) named: Replacements,
+}
+
+/// The files that an installation has stored.
+pub(crate) struct Stored {
+    old: FileSet,
+    pub(super) named: Exchanged,
 }
 
 impl Installation {
@@ -60,24 +71,41 @@ impl Installation {
     }
 
     pub(super) fn with_plan(bundle: &Bundle) -> Result<(Installation, Plan), Problem> {
-        let Destination { socket, run, trees, applied, file } = Destination::find(bundle)?;
+        Installation::at(Destination::find(bundle)?, bundle)
+    }
+
+    /// Checks `bundle` as the first tree of a daemon that has yet to start from the directory `trees`.
+    pub(crate) fn first(bundle: &Bundle, trees: &Path) -> Result<(Installation, Plan), Problem> {
+        let destination = Destination {
+            socket: PathBuf::new(),
+            run: PathBuf::new(),
+            trees: trees.to_owned(),
+            applied: Applied::new(None, &Options::of_this_process(), Vec::new()),
+            file: trees.join(&bundle.name),
+        };
+        Installation::at(destination, bundle)
+    }
+
+    fn at(destination: Destination, bundle: &Bundle) -> Result<(Installation, Plan), Problem> {
+        let Destination { socket, run, trees, applied, file } = destination;
         let staged = stage(bundle, &file, &trees)?;
 
         let source = applied.sources().iter().find(|source| source.file == file);
         let mut vars = source.map(|source| source.vars.clone()).unwrap_or_default();
         vars.retain(|(name, _)| !bundle.vars.iter().any(|(given, _)| given == name));
         vars.extend(bundle.vars.iter().cloned());
-        let options = applied.options();
-        let files = options.files.clone().overlaid(Arc::new(staged.clone()));
-        let plan =
-            tree::load(&file, &Options { vars, files, ..options }).map(|(plan, _)| plan).map_err(|all| {
-                let errors = all.iter().filter(|one| one.severity == Severity::Error);
-                let details: String = errors.map(|error| format!("\n{error}")).collect();
-                Problem::with_code(
-                    Code::Config,
-                    format!("cannot apply {}: it is invalid{details}", bundle.name.display()),
-                )
-            })?;
+        let dir = file.parent().unwrap_or(&file);
+        let listings = bundle.named.iter().map(|(name, it)| (normalize(&dir.join(name)), it.clone()));
+        let overlay = Arc::new(staged::Staged::new(&file, staged.clone(), listings.collect()));
+        let options = overlay.options(applied.options(), Hashing::Strict);
+        let plan = tree::load(&file, &Options { vars, ..options }).map(|(plan, _)| plan).map_err(|all| {
+            let errors = all.iter().filter(|one| one.severity == Severity::Error);
+            let details: String = errors.map(|error| format!("\n{error}")).collect();
+            Problem::with_code(
+                Code::Config,
+                format!("cannot apply {}: it is invalid{details}", bundle.name.display()),
+            )
+        })?;
 
         let cannot = |why: String| {
             Problem::with_code(Code::Usage, format!("cannot apply {}: {why}", bundle.name.display()))
@@ -87,7 +115,9 @@ impl Installation {
                 return Err(cannot(format!("{} holds the running tree {}", file.display(), source.id))
                     .hint("give the new tree's file another name"));
             }
-            None if plan.pacemaker.is_some() || plan.failover.is_some() && !has_failover_group(&applied) => {
+            None if plan.pacemaker.is_some()
+                || plan.failover.is_some() && !accepts_failover_group(&applied) =>
+            {
                 let what =
                     if plan.pacemaker.is_some() { "a Pacemaker tree" } else { "the first failover group" };
                 return Err(cannot(format!("{what} cannot be added to a running daemon"))
@@ -109,9 +139,8 @@ impl Installation {
                 (Some(_), None) => "remove",
             };
 
-            let dir = path.ancestors().skip(1).find(|dir| dir.exists()).unwrap_or(&path);
-            access(dir, AccessFlags::W_OK).map_err(|error| cannot_write(&path, &error.into()))?;
-            if path != real_path(&manifest_path(&file)) {
+            check_writable(&path)?;
+            if path != real_path(&list_of_copied_layers(&file)) {
                 summary.push(format!("{action} {}", path.display()));
             }
             old.0.insert(path.clone(), before);
@@ -119,6 +148,13 @@ impl Installation {
         }
 
         let running = running_plan(&applied, &file);
+        let named = overlay.replacements(running.as_ref(), Some(&plan))?;
+        for path in named.targets() {
+            check_no_new_tree(&path, &trees)?;
+            check_writable(&path)?;
+        }
+
+        summary.extend(named.describe());
         summary.extend(describe_services(running.as_ref(), &plan));
         if summary.is_empty() {
             summary.push(format!("{} is up to date", file.display()));
@@ -126,7 +162,20 @@ impl Installation {
 
         let tree = plan.tree.id.to_string();
         let version = plan.version;
-        Ok((Installation { socket, file, summary, run, tree, version, staged, new, old }, plan))
+        Ok((Installation { socket, file, summary, run, tree, version, staged, new, old, named }, plan))
+    }
+
+    /// Stores the files. The tree file comes last, because it makes a reboot start the new release. After a
+    /// failure, nothing has changed.
+    pub(crate) fn store(&self) -> Result<Stored, Problem> {
+        let stored = Stored { named: self.named.carry_out()?, old: self.old.clone() };
+        match self.new.write() {
+            Ok(()) => Ok(stored),
+            Err(problem) => {
+                drop(stored.undo());
+                Err(problem)
+            }
+        }
     }
 
     /// Returns whether the daemon's configuration was read from these files.
@@ -134,6 +183,27 @@ impl Installation {
         let running = Applied::kept(&self.run).and_then(|applied| running_plan(&applied, &self.file));
         running.is_some_and(|plan| plan.version == self.version)
     }
+}
+
+impl Stored {
+    /// Brings back the files from before the installation.
+    pub(crate) fn undo(self) -> Result<(), Problem> {
+        self.old.write().and(self.named.undo())
+    }
+}
+
+fn check_writable(path: &Path) -> Result<(), Problem> {
+    let dir = path.ancestors().skip(1).find(|dir| dir.exists()).unwrap_or(path);
+    access(dir, AccessFlags::W_OK).map_err(|error| cannot_write(path, &error.into()))
+}
+
+/// Fails if a new file at `path` would start as a tree at the next boot.
+fn check_no_new_tree(path: &Path, trees: &Path) -> Result<(), Problem> {
+    if is_toml(path) && path.parent() == Some(&real_path(trees)) && !path.exists() {
+        let error = format!("cannot store {}: woodward would start it as a tree of its own", path.display());
+        return Err(Problem::with_code(Code::Config, error).hint("move that file into a subdirectory"));
+    }
+    Ok(())
 }
 
 /// A daemon, and the place of a tree's file.
@@ -238,15 +308,9 @@ fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem>
         };
         let path = real_path(&path);
 
-        let starts_at_boot = is_toml(&path) && path.parent() == Some(&real_path(trees));
-        if starts_at_boot && *name != bundle.name && !path.exists() {
-            let error =
-                format!("cannot store {}: woodward would start it as a tree of its own", path.display());
-            return Err(
-                Problem::with_code(Code::Config, error).hint("move included files into a subdirectory")
-            );
+        if *name != bundle.name {
+            check_no_new_tree(&path, trees)?;
         }
-
         if is_layer(&path) {
             layers.push(path.clone());
         }
@@ -271,13 +335,8 @@ pub(super) fn is_layer(path: &Path) -> bool {
 
 /// Returns the layers that were copied for a tree file.
 pub(super) fn copied_layers(file: &Path) -> Vec<PathBuf> {
-    let list = input::read(&manifest_path(file)).ok();
+    let list = input::read(&list_of_copied_layers(file)).ok();
     list.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
-}
-
-/// Returns the path of the file that lists the layers that were copied for a tree file.
-fn manifest_path(file: &Path) -> PathBuf {
-    hidden_sibling(file, "copied")
 }
 
 fn hidden_sibling(file: &Path, extension: &str) -> PathBuf {
@@ -290,10 +349,10 @@ pub(super) fn real_path(path: &Path) -> PathBuf {
     normalize(&path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned()))
 }
 
-/// A daemon joins a cluster only at its start, so only one that has a failover group can take another.
-fn has_failover_group(applied: &Applied) -> bool {
+/// A daemon joins a cluster only at its start, so a running one takes a failover group only if it has one.
+fn accepts_failover_group(applied: &Applied) -> bool {
     let mut plans = applied.sources().iter().filter_map(|source| running_plan(applied, &source.file));
-    plans.any(|plan| plan.failover.is_some())
+    applied.sources().is_empty() || plans.any(|plan| plan.failover.is_some())
 }
 
 pub(super) fn running_plan(applied: &Applied, file: &Path) -> Option<Plan> {
@@ -342,7 +401,7 @@ impl FileSet {
     /// Adds the list of the layers that were copied for a tree file.
     pub(super) fn list_layers(&mut self, file: &Path, layers: &[PathBuf]) {
         let list = serde_json::to_vec(layers).ok().filter(|_| !layers.is_empty());
-        self.0.insert(real_path(&manifest_path(file)), list.map(|list| (list, 0o644)));
+        self.0.insert(real_path(&list_of_copied_layers(file)), list.map(|list| (list, 0o644)));
     }
 
     /// Makes the disk match this set. It tries every file, and returns the first error.
@@ -364,31 +423,4 @@ fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     atomic_file::create_directory(path.parent().unwrap_or(path), 0o777)?;
     let temporary = hidden_sibling(path, &format!("{}.new", std::process::id()));
     Staged::write(&temporary, path, bytes, &Access::Exact(mode & 0o644).unless_existing(path))?.commit()
-}
-
-impl Overlay for FileSet {
-    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let real = real_path(path);
-        // The path may lead through a directory that exists only in this set, as in `new/../host.env`.
-        let Some(content) = self.0.get(&real) else { return input::read(&real) };
-        content.as_ref().map(|(bytes, _)| bytes.clone()).ok_or_else(|| ErrorKind::NotFound.into())
-    }
-
-    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        let real = real_path(dir);
-        let mut entries = match input::list(&real) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            entries => entries?,
-        };
-        for (path, content) in self.0.iter().filter(|(path, _)| path.parent() == Some(&real)) {
-            let entry = real.join(path.file_name().unwrap_or_default());
-            entries.retain(|other| other.file_name() != entry.file_name());
-            entries.extend(content.is_some().then_some(entry));
-        }
-        Ok(entries)
-    }
-
-    fn resolve(&self, path: &Path) -> PathBuf {
-        real_path(path)
-    }
 }

@@ -9,9 +9,10 @@
 //! Commands run on the host itself, because they also read its log files, its history and its processes.
 //! Interactive clients reach the sockets through the [`gateway`] instead.
 //!
-//! For an apply, `deploy` decides which of the copied files stay on a host.
+//! For an apply, `copy` transfers the files that services name, and `deploy` decides which files stay on a host.
 
 pub(crate) mod bundle;
+pub(crate) mod copy;
 pub(crate) mod deploy;
 pub(crate) mod gateway;
 pub(crate) mod install;
@@ -23,6 +24,7 @@ pub(crate) mod preview;
 pub(crate) mod protocol;
 mod rename;
 pub(crate) mod revert;
+mod staged;
 
 use std::process::{Child, ExitStatus};
 use std::time::Duration;

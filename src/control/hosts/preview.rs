@@ -1,5 +1,7 @@
 //! Describes the trees that a host is about to get, so that a rollout can be ordered by their dependencies.
 
+use std::path::Path;
+
 use serde_json::json;
 
 use super::install::{Destination, Installation, running_plan};
@@ -7,12 +9,18 @@ use super::protocol::{Preview, Query, Survey};
 use super::revert;
 use crate::plan::Plan;
 use crate::plan::external::External;
+use crate::tree::named_files::Hashing;
 use crate::tree::{self, Options};
 
 /// Fills in the versions and the planned rows. A tree that cannot be read is left out, and its check reports
-/// why.
-pub(crate) fn describe(query: &Query, survey: &mut Survey) {
-    for plan in query.previews.iter().flat_map(|preview| plans(preview, query)) {
+/// why. `first_trees` is the directory for the trees of a host that has no daemon yet.
+pub(crate) fn describe(query: &Query, first_trees: Option<&Path>, survey: &mut Survey) {
+    let mut all = Vec::new();
+    for preview in &query.previews {
+        all.extend(plans(preview, query, first_trees, &mut survey.restorable));
+    }
+
+    for plan in all {
         survey.versions.insert(plan.tree.id.to_string(), plan.version);
         survey.planned.extend(plan.supervisors.iter().map(|supervisor| json!({"path": supervisor.path})));
         survey.planned.extend(plan.workers.iter().map(|worker| match External::of(worker) {
@@ -30,22 +38,35 @@ pub(crate) fn describe(query: &Query, survey: &mut Survey) {
     }
 }
 
-fn plans(preview: &Preview, query: &Query) -> Vec<Plan> {
+fn plans(
+    preview: &Preview,
+    query: &Query,
+    first_trees: Option<&Path>,
+    restorable: &mut Vec<String>,
+) -> Vec<Plan> {
     let running = || Destination::of_running(query.socket.clone()).unwrap_or_default();
     match preview {
-        Preview::Files(bundle) => Installation::with_plan(bundle).into_iter().map(|(_, plan)| plan).collect(),
+        Preview::Files(bundle) => {
+            let checked = first_trees
+                .map_or_else(|| Installation::with_plan(bundle), |it| Installation::first(bundle, it));
+            checked.into_iter().map(|(_, plan)| plan).collect()
+        }
         Preview::Reread(vars) => {
             let reread = |Destination { applied, file, .. }: Destination| {
                 let mut all = applied.sources().iter().find(|source| source.file == file)?.vars.clone();
                 all.retain(|(name, _)| vars.iter().all(|(given, _)| given != name));
                 all.extend(vars.iter().cloned());
-                tree::read(&file, &Options { vars: all, ..applied.options() }).plan
+                let options = applied.options();
+                let files = options.files.hashing(Hashing::Lenient);
+                tree::read(&file, &Options { vars: all, files, ..options }).plan
             };
             running().into_values().filter_map(reread).collect()
         }
         Preview::Revision(target) => {
             let restored =
                 running().remove(&target.tree).and_then(|place| revert::restore(place, target).ok()?);
+            let has_files = restored.as_ref().is_some_and(|(it, _)| !it.named.digests_before().is_empty());
+            restorable.extend(has_files.then(|| target.tree.clone()));
             restored.and_then(|(_, plan)| plan).into_iter().collect()
         }
     }

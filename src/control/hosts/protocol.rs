@@ -42,6 +42,8 @@ pub(crate) enum Request {
     /// Runs a command that rolls a tree back or removes it, and makes the files on disk follow. Only a host
     /// that reports its revisions knows this request.
     Revert(Revert, Command),
+    /// Lists the named files that a rollback restores. It is only sent for [`Survey::restorable`].
+    CheckRevert(Revert),
 }
 
 /// The state that a tree returns to.
@@ -164,6 +166,9 @@ pub(crate) struct Survey {
     pub revisions: Option<Vec<Revision>>,
     /// For each previewed tree that is valid, a hash of its files.
     pub versions: BTreeMap<String, u64>,
+    /// The trees whose previewed revision needs named files that the bridge can restore. Their daemon would
+    /// refuse a dry run.
+    pub restorable: Vec<String>,
     /// Whether every previewed tree already runs with those files.
     pub is_up_to_date: bool,
     /// The paths and providers of the previewed trees, in the form of status rows.

@@ -2,19 +2,25 @@
 //!
 //! No edit is lost. A file is replaced or removed only if a stored revision has its present contents.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::bundle::normalize;
+use super::copy::{Kept, Listing};
 use super::install::{
     Destination, FileSet, Installation, cannot_write, copied_layers, is_layer, read_if_exists, real_path,
+    running_plan,
 };
 use super::protocol::Revert;
+use super::staged::Staged;
 use crate::control::message::Problem;
 use crate::plan::Plan;
 use crate::runtime::changes::store::stored_files;
+use crate::tree::named_files::{Hashing, Recorded};
 use crate::tree::{self, Options};
 use crate::util::atomic_file;
-use crate::util::values::encoding::to_path;
+use crate::util::values::encoding::{from_path, to_path};
 
 /// Returns the files of a revision as an installation, and their plan. Returns `None` if the revision cannot
 /// be read.
@@ -31,10 +37,9 @@ pub(super) fn restore(
     let is_stored = |path: &Path, bytes: &[u8]| {
         revisions.values().any(|revision| revision.files.get(path).is_some_and(|stored| stored == bytes))
     };
-    let read = |staged: &FileSet| {
-        let options = applied.options();
-        let files = options.files.clone().overlaid(Arc::new(staged.clone()));
-        let options = Options { vars: target.source.vars.clone(), files, ..options };
+    let read = |overlay: &Arc<Staged>, hashing| {
+        let options =
+            Options { vars: target.source.vars.clone(), ..overlay.options(applied.options(), hashing) };
         (tree::read(&file, &options).plan, options.files.used().paths())
     };
 
@@ -52,7 +57,8 @@ pub(super) fn restore(
     }
 
     // Layers, and the files that `each` matches, take effect by existing.
-    for path in read(&staged).1.iter().map(|path| to_path(path)) {
+    let overlay = Arc::new(Staged::new(&file, staged.clone(), BTreeMap::new()));
+    for path in read(&overlay, Hashing::Off).1.iter().map(|path| to_path(path)) {
         let is_later = summary.is_empty() && !target.files.contains_key(&path);
         if is_later && on_disk(&path).ok().flatten().is_some_and(|(present, _)| is_stored(&path, &present)) {
             staged.0.insert(real_path(&path), None);
@@ -74,10 +80,36 @@ pub(super) fn restore(
         }
     }
 
-    let plan = read(&staged).0;
+    let left_out = applied.named_files(&revert.tree).map(|(_, now)| now.left_out()).unwrap_or_default();
+    let kept = kept_files(&file, &target.named, &left_out);
+    let mut overlay = Staged::new(&file, staged.clone(), kept.unwrap_or_default());
+    overlay.left_out = left_out;
+
+    let overlay = Arc::new(overlay);
+    let plan = read(&overlay, Hashing::Lenient).0;
+    let named = overlay.replacements(running_plan(&applied, &file).as_ref(), plan.as_ref())?;
+
     let tree = revert.tree.clone();
     let version = plan.as_ref().map_or(0, |plan| plan.version);
-    Ok(Some((Installation { socket, file, summary, run, tree, version, staged, new, old }, plan)))
+    Ok(Some((Installation { socket, file, summary, run, tree, version, staged, new, old, named }, plan)))
+}
+
+/// Returns the kept files for the named paths that differ from `recorded`, or `None` unless all of them are
+/// kept. The daemon then refuses the rollback.
+fn kept_files(file: &Path, recorded: &Recorded, left_out: &[PathBuf]) -> Option<BTreeMap<PathBuf, Listing>> {
+    let digests = recorded.digests();
+    let kept = |path: PathBuf| {
+        let digest = (*digests.get(from_path(&path).as_str())?)?;
+        Some((normalize(&path), Kept::of(file, &path).read(digest)?.0))
+    };
+    recorded.changed(file, left_out.to_vec()).into_iter().map(kept).collect()
+}
+
+/// Returns what a rollback does to the files that the services name.
+pub(crate) fn describe_named_files(revert: &Revert) -> Result<Vec<String>, Problem> {
+    let destination = Destination::of_running(revert.socket.clone())?.remove(&revert.tree);
+    let restored = destination.map(|destination| restore(destination, revert)).transpose()?.flatten();
+    Ok(restored.map(|(installation, _)| installation.named.describe()).unwrap_or_default())
 }
 
 /// The file of a tree that is about to be removed.

@@ -7,6 +7,7 @@ use super::{Batch, Proposal, Refused};
 use crate::plan::Plan;
 use crate::record::fact::FactLine;
 use crate::record::typed::Notice;
+use crate::runtime::applied::{Applied, Source};
 use crate::runtime::changes::machine::{Cause, Ledger, Revision, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Revisions, notice};
@@ -37,6 +38,34 @@ fn describe(revision: &Revision, snapshot: &Snapshot) -> String {
     });
     parts.retain(|part| !part.is_empty());
     format!("revision {} ({})", revision.number, parts.join(", "))
+}
+
+/// Fails if the files that the services of revision `number` name are no longer on disk. Going back would
+/// start other code under the name of that revision.
+fn check_named_files(snapshot: &Snapshot, number: u64, applied: &Applied) -> Result<(), Failure> {
+    let Source { id, file, .. } = &snapshot.source;
+    let recorded = snapshot.seen.named(file);
+    if recorded.is_empty() {
+        return Ok(());
+    }
+
+    let left_out_now = applied.named_files(id).map(|(_, now)| now.left_out()).unwrap_or_default();
+    let changed = recorded.changed(file, left_out_now);
+    if changed.is_empty() {
+        return Ok(());
+    }
+
+    let paths: Vec<String> = changed.iter().map(|path| path.display().to_string()).collect();
+    let message = format!(
+        "cannot roll back {id}: the files of revision {number} are no longer on disk at {}, so nothing was changed",
+        paths.join(", ")
+    );
+    let how = match recorded.commands_to_restore(&changed) {
+        Some(commands) => format!("with `{}`", commands.join(" && ")),
+        None => "from version control or a backup".to_owned(),
+    };
+    let hint = format!("restore the files {how}, then run woodward rollback {id} --to {number}");
+    Err(Failure::new(Code::Failed, message).hint(hint))
 }
 
 impl Batch {
@@ -126,6 +155,8 @@ impl Batch {
             Failure::new(Code::Failed, format!("cannot roll back {tree}: {why}"))
                 .hint(format!("choose another one from woodward revisions {tree}"))
         })?;
+
+        check_named_files(&snapshot, number, &self.earlier)?;
 
         let source = source_of(&self.earlier, tree);
         let running_vars = source.map_or(&[][..], |source| &source.vars);

@@ -13,6 +13,7 @@ use crate::runtime::changes::store::Snapshot;
 use crate::runtime::programs::{GroupChange, not_supervisord};
 use crate::runtime::saved::Saved;
 use crate::runtime::set::{self, Set};
+use crate::tree::named_files::Hashing;
 use crate::tree::{self, Files, Options, TreeKeys, head};
 use crate::util::diagnostic::Severity;
 use crate::util::input;
@@ -121,11 +122,16 @@ pub(super) fn rebind(
     running: &[Arc<Plan>],
 ) -> Result<Vec<Proposal>, Refused> {
     let read = |source: Source| {
-        let mut options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
+        // The new values may select other paths in `files`.
+        let with = |options: Options| {
+            let files = options.files.hashing(Hashing::Lenient);
+            Options { vars: source.vars.clone(), files, ..options }
+        };
+        let mut options = with(applied.options_as_seen());
         let (mut reading, mut keys) = tree::read_for_apply(&source.file, &options);
         if reading.plan.is_none() {
             // The new values may select a file that has not been read before.
-            options = Options { vars: source.vars.clone(), ..applied.options() };
+            options = with(applied.options());
             (reading, keys) = tree::read_for_apply(&source.file, &options);
         }
         let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
@@ -336,7 +342,8 @@ fn read_proposal(
 
     // Diagnostics show the relative path.
     let shown = tree::relative(file);
-    let options = Options { vars: all, ..applied.options() };
+    let options = applied.options();
+    let options = Options { vars: all, files: options.files.hashing(Hashing::Strict), ..options };
     let (reading, keys) = tree::read_for_apply(&shown, &options);
     let errors =
         reading.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();

@@ -194,6 +194,7 @@ impl Revisions {
                     listed.shared_digest = super::release::shared_digest(&self.applied.load(), tree);
                 }
                 listed.notices = self.next_start(tree, revision.stage, true).await;
+                listed.notices.extend(self.new_code(tree).await);
                 listed.notices.extend(self.store().error(tree));
                 if !self.store().has_state_directory() && revision.number > 1 {
                     listed.notices.push(

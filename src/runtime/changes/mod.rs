@@ -17,6 +17,7 @@ mod first_start;
 mod following;
 mod list;
 pub(crate) mod machine;
+mod new_code;
 mod next_start;
 #[cfg(feature = "full")]
 pub(crate) mod release;
@@ -469,9 +470,12 @@ impl Changes {
     }
 
     async fn refuse(&self, id: u64, refusal: Refusal, invalid: Option<(String, Configuration)>) {
-        let Failure { code, message, .. } = &refusal.failure;
+        let Failure { code, message, hint } = &refusal.failure;
         // Any diagnostics precede the error itself.
-        let error = message.lines().next_back().unwrap_or_default().to_owned();
+        let mut error = message.lines().next_back().unwrap_or_default().to_owned();
+        // No client follows an automatic rollback, so its hint would be lost.
+        let is_automatic = self.revisions.stored().change(id).is_some_and(|change| change.reverts.is_some());
+        error.extend(hint.iter().filter(|_| is_automatic).map(|hint| format!("; {hint}")));
         let fault = Fault::Refused { code: code.number(), error };
         self.progress.with_pending(id, |pending| pending.refusal = Some(refusal));
         self.progress.notify_apply_finished();

@@ -10,6 +10,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 #[cfg(feature = "full")]
 use super::machine::Cause;
 use super::machine::{Ledger, Machine};
+use super::new_code::Comparisons;
 use super::store::{Snapshot, Store};
 use crate::runtime::applied::Applied;
 use crate::runtime::durable::Durable;
@@ -24,6 +25,7 @@ pub(crate) struct Revisions {
     pub(super) applied: Arc<ArcSwap<Applied>>,
     /// The saved variables, which the next start will use.
     pub(super) saved: Arc<Saved>,
+    pub(super) comparisons: Comparisons,
 }
 
 impl Revisions {
@@ -46,7 +48,8 @@ impl Revisions {
         }
 
         let stored = ArcSwap::from_pointee(machine.clone());
-        Revisions { machine: Arc::new(Mutex::new(machine)), stored, store, applied, saved }
+        let comparisons = Comparisons::default();
+        Revisions { machine: Arc::new(Mutex::new(machine)), stored, store, applied, saved, comparisons }
     }
 
     /// Locks the machine for a step. The caller holds the lock until the step has been stored.

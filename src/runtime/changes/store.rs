@@ -72,6 +72,7 @@ struct RunFile<M> {
 pub(crate) struct StoredFiles {
     pub source: Source,
     pub files: BTreeMap<PathBuf, Vec<u8>>,
+    pub named: crate::tree::named_files::Recorded,
 }
 
 /// Reads the revisions of a tree from outside its daemon, whose run state is in `run`. Unreadable ones are
@@ -87,7 +88,8 @@ pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles>
         let Ok(snapshot) = store.read_snapshot(tree, &revision.configuration.identity) else { continue };
         let files = snapshot.files().into_iter().map(|(path, content)| (to_path(path), content.to_vec()));
         let files = files.filter(|(path, _)| is_toml(path) || *path == snapshot.source.file).collect_map();
-        all.insert(revision.number, StoredFiles { source: snapshot.source.clone(), files });
+        let named = snapshot.seen.named(&snapshot.source.file);
+        all.insert(revision.number, StoredFiles { source: snapshot.source.clone(), files, named });
     }
     all
 }

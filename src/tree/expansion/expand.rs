@@ -16,6 +16,7 @@ use crate::plan::{LeftOut, SupervisorPlan, WorkerPlan};
 use crate::tree::checks::advice::Programs;
 use crate::tree::checks::{advice, rules};
 use crate::tree::keys;
+use crate::tree::named_files::Mention;
 use crate::tree::service::environment::{EnvironmentKeys, Environments};
 use crate::tree::service::worker;
 use crate::tree::syntax::decode::{self, Section};
@@ -52,6 +53,8 @@ pub struct Reader {
     pub(in crate::tree) child_keys: Option<Vec<ChildKeys>>,
     /// The programs that have been looked up on this host.
     pub(in crate::tree) programs: Programs,
+    /// The paths in the `files` keys of all services.
+    pub(in crate::tree) named_paths: BTreeMap<PathBuf, Mention>,
     including: Vec<PathBuf>,
     children: usize,
     pools: u32,
@@ -121,6 +124,7 @@ impl Reader {
             unknown_siblings: Vec::new(),
             child_keys: None,
             programs: Programs::default(),
+            named_paths: BTreeMap::new(),
             including: Vec::new(),
             children: 0,
             pools: 0,

@@ -169,6 +169,16 @@ pub const INHERITED: &[Key] = &[
         "Run the service in a container. The command, if given, runs inside it.",
     )
     .means(Apply::Restart, Unit::Conflicts, Container::Configures),
+    key(
+        "files",
+        Kind::Paths,
+        "",
+        "The files and directories that the service is made of, relative to the tree file. An apply restarts \
+         the service if they have changed. A leading - marks a path as optional.",
+    )
+    .path(PathUse::Guarded)
+    .means(Apply::Restart, Unit::Allowed, Container::OnHost)
+    .sample("['env']"),
     RESTART_TYPE,
     key(
         "shutdown",

@@ -27,6 +27,7 @@ use crate::tree::checks::rules;
 use crate::tree::expansion::expand::{Level, NamedSiblings, Reader};
 use crate::tree::expansion::variables::{Context, Mode, Variables};
 use crate::tree::keys;
+use crate::tree::named_files;
 use crate::tree::supervisor;
 use crate::tree::syntax::decode::{self, Section};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
@@ -136,6 +137,9 @@ pub fn worker(
         paths::advise(&mut reader.vars, own, &settings, &plan);
     }
 
+    if !task && !is_external {
+        plan.files = named_files::read(reader, &settings, &path);
+    }
     plan.runbook = read_runbook(&mut reader.vars, own, &settings, &path);
     let named = read_siblings(&mut reader.vars, own, &context);
     let key = reader.add_worker(plan);
@@ -315,6 +319,7 @@ fn build_plan(
             None => settings.strings("command").unwrap_or_default(),
         },
         command_on_restart: settings.strings("command_on_restart"),
+        files: Vec::new(),
         identity: identity(settings),
         sandbox: Sandbox::of(settings, &directories, at),
         directories,

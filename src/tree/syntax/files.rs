@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::safe_path;
+use crate::tree::named_files::{Hashing, LeftOut, Recorded};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input::{self, hang};
 use crate::util::sort::StableSort;
@@ -28,6 +29,7 @@ pub struct Files {
     /// In-memory layers, by tree file. Each has a path and its text, and is applied last.
     memory_layers: Arc<BTreeMap<PathBuf, (PathBuf, String)>>,
     overlay: Option<Arc<dyn Overlay>>,
+    hashing: Hashing,
 }
 
 /// Overlays the file system, so that a tree can be read as it would be in another place. Paths are
@@ -39,6 +41,10 @@ pub(crate) trait Overlay: std::fmt::Debug + Send + Sync + std::panic::RefUnwindS
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
     /// Returns the path of an included file without symbolic links.
     fn resolve(&self, path: &Path) -> PathBuf;
+    /// Returns the digest of a path in the key `files`, or `None` if the files on the disk apply.
+    fn digest(&self, _path: &Path, _left_out: &Arc<LeftOut>) -> Option<io::Result<u64>> {
+        None
+    }
 }
 
 /// A snapshot of the files that were read, by absolute path. The paths are encoded as strings, because a path
@@ -51,6 +57,9 @@ pub struct Seen {
     /// The reason why `safe_path` has refused a file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     refusals: BTreeMap<String, String>,
+    /// The files that the services name, by tree file. Two trees may have seen one path at different times.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    named: BTreeMap<String, Recorded>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -82,6 +91,29 @@ impl Files {
     #[cfg(feature = "full")]
     pub(crate) fn overlaid(self, overlay: Arc<dyn Overlay>) -> Files {
         Files { overlay: Some(overlay), ..self }
+    }
+
+    /// Chooses whether the files that services name are read too.
+    pub(crate) fn hashing(self, hashing: Hashing) -> Files {
+        Files { hashing, ..self }
+    }
+
+    pub(crate) fn hashing_mode(&self) -> Hashing {
+        self.hashing
+    }
+
+    /// Returns the digest that the overlay has for a path in the key `files`, if it has one.
+    pub(crate) fn overlaid_digest(&self, path: &Path, left_out: &Arc<LeftOut>) -> Option<io::Result<u64>> {
+        self.overlay.as_ref()?.digest(path, left_out)
+    }
+
+    /// Returns what is recorded about the files that the services of a tree file name.
+    pub(crate) fn named(&self, tree: &Path) -> Recorded {
+        self.lock().named(tree)
+    }
+
+    pub(crate) fn record_named(&self, tree: &Path, recorded: Recorded) {
+        self.lock().set_named(tree, recorded);
     }
 
     /// Returns the text of the in-memory layer at `path`, if there is one.
@@ -241,6 +273,21 @@ impl Seen {
         self.files.extend(later.files);
         self.layers.extend(later.layers);
         self.links.extend(later.links);
+        self.named.extend(later.named);
+    }
+
+    /// Returns what is recorded about the files that the services of a tree file name.
+    pub(crate) fn named(&self, tree: &Path) -> Recorded {
+        self.named.get(&from_path(&absolute(tree))).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn set_named(&mut self, tree: &Path, recorded: Recorded) {
+        let key = from_path(&absolute(tree));
+        if recorded.is_empty() {
+            self.named.remove(&key);
+        } else {
+            self.named.insert(key, recorded);
+        }
     }
 
     /// Returns every path about which the snapshot has an entry.
@@ -263,7 +310,13 @@ impl Seen {
         self.layers.retain(|path, _| is_needed(path));
         self.links.retain(|path, _| is_needed(path));
         self.refusals.retain(|path, _| is_needed(path));
+        self.named.retain(|path, _| is_needed(path));
     }
+}
+
+/// Returns the path of the file in which `apply -H` lists the layers that it has copied for a tree file.
+pub(crate) fn list_of_copied_layers(file: &Path) -> PathBuf {
+    file.with_file_name(format!(".{}.copied", file.file_name().unwrap_or_default().display()))
 }
 
 fn absolute(path: &Path) -> PathBuf {

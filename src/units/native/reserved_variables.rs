@@ -6,6 +6,7 @@
 //! systemd. The unit therefore has those under other names, and each of the service's own commands runs
 //! through `woodward units service-environment`, which restores the names.
 
+use crate::plan::files;
 use crate::plan::{Sandbox, WorkerPlan};
 use crate::tree::packaged::DIGEST_VARIABLE;
 use crate::units::{Options, Scope, Unit, escape};
@@ -27,7 +28,8 @@ const COMMAND_PREFIXES: [char; 3] = ['-', ':', '+'];
 pub(crate) fn is_reserved(name: &str) -> bool {
     let is_read_early = ["LD_", "GLIBC_", "MALLOC_", "WOODWARD_"].iter().any(|start| name.starts_with(start));
 
-    is_read_early && name != DIGEST_VARIABLE || FROM_SYSTEMD.contains(&name)
+    is_read_early && ![DIGEST_VARIABLE, files::DIGEST_VARIABLE].contains(&name)
+        || FROM_SYSTEMD.contains(&name)
 }
 
 /// Renames the reserved variables of a service's unit, and wraps the service's commands.

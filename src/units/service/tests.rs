@@ -4,6 +4,7 @@ use crate::tree::{self, keys::samples};
 use crate::units::{self, Mode, Options};
 
 /// The keys that do not affect how a unit runs. Only woodward shows a `runbook`.
+/// The digest of `files` is added by the commands that install units.
 /// A unit writes to its destination itself, so it always waits for it.
 /// External children, `health.memory` and `limit.min_uptime` are refused as native units,
 /// the deviations of `max_size` and of a `busy` probe also cover their options, and the other keys are
@@ -12,6 +13,7 @@ const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "each",
     "only",
     "enabled",
+    "files",
     "runbook",
     "lost_timeout",
     "ready.service",

@@ -23,6 +23,7 @@ use nix::fcntl::{AT_FDCWD, AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::signal::SigSet;
 use nix::sys::stat::{FileStat, fstatat};
 
+use super::READ_TIMEOUT;
 use crate::util::sync::Locked;
 
 /// How long a check that can only produce a warning waits for a file system.
@@ -193,6 +194,36 @@ pub(crate) fn within<T: Send + 'static>(
         Err(_) => {
             STUCK.locked().push((blocker(path), since, thread));
             Err(timed_out())
+        }
+    }
+}
+
+/// Makes a long series of calls for `path`, and gives up once `calls` has not advanced its counter for
+/// [`READ_TIMEOUT`]. While that thread is stuck, further series for the path fail at once.
+pub(crate) fn while_advancing<T: Send + 'static>(
+    path: &Path,
+    calls: impl FnOnce(&Path, &AtomicUsize) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let place = Blocker::Behind(path.to_owned());
+    if STUCK.locked().iter().any(|(at, _, thread)| *at == place && !thread.is_finished()) {
+        return Err(timed_out());
+    }
+
+    let (sender, receiver) = mpsc::channel();
+    let steps = Arc::new(AtomicUsize::new(0));
+    let (its_path, its_steps) = (path.to_owned(), steps.clone());
+    #[allow(clippy::disallowed_methods, reason = "this module is below `os`, which has the clock")]
+    let since = Instant::now();
+    let thread = spawn(move || drop(sender.send(calls(&its_path, &its_steps))))?;
+
+    loop {
+        match receiver.recv_timeout(READ_TIMEOUT) {
+            Ok(result) => return result,
+            Err(_) if steps.swap(0, Ordering::Relaxed) > 0 => {}
+            Err(_) => {
+                STUCK.locked().push((place, since, thread));
+                return Err(timed_out());
+            }
         }
     }
 }

@@ -31,6 +31,10 @@ pub(crate) const TOML_NESTING: Limit = Limit::count("TOML nesting", 80);
 pub(crate) const VALUE_SIZE: Limit = Limit::bytes("value size", MIB);
 /// Everything that `each`, `include`, variables and their equivalents in other formats produce for one tree.
 pub(crate) const EXPANDED_SIZE: Limit = Limit::bytes("expanded size", 256 * MIB);
+/// Files and directories below one path in the key `files`.
+pub(crate) const NAMED_FILES: Limit = Limit::count("named files", 500_000);
+/// The contents of those files together.
+pub(crate) const NAMED_SIZE: Limit = Limit::bytes("named files size", 4000 * MIB);
 /// Entries in the `listen` key of one service.
 pub(crate) const SOCKETS: Limit = Limit::count("sockets per service", 10);
 /// All credentials of one service together. systemd has the same limit.
@@ -63,6 +67,8 @@ mod full {
     pub(crate) const YAML_NODES: Limit = Limit::count("YAML nodes", 500_000);
     /// Mappings and lists inside each other in a Compose file.
     pub(crate) const YAML_NESTING: Limit = Limit::count("YAML nesting", 64);
+    /// The named files of one tree that `apply -H` copies.
+    pub(crate) const COPY_SIZE: Limit = Limit::bytes("copied files size", 64 * MIB);
     /// The header fields of a request, together.
     pub(crate) const REQUEST_HEADERS: Limit = Limit::bytes("request header size", 64 * KIB);
     /// The body of a request.
@@ -136,6 +142,9 @@ mod tests {
             TOML_NESTING,
             VALUE_SIZE,
             EXPANDED_SIZE,
+            NAMED_FILES,
+            NAMED_SIZE,
+            COPY_SIZE,
             SOCKETS,
             CREDENTIALS_SIZE,
             RAW_LINE,

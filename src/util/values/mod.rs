@@ -15,8 +15,19 @@ pub(crate) use nearest::nearest;
 /// Returns the 64-bit FNV-1a hash of the bytes. It detects accidental changes, not tampering. The hashes are
 /// stored in files and compared between nodes, so the function must never change.
 pub(crate) fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
-    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    bytes.into_iter().fold(0xcbf2_9ce4_8422_2325, step)
+    bytes.into_iter().fold(FNV_START, fnv_step)
+}
+
+/// The FNV-1a hash of no bytes.
+pub(crate) const FNV_START: u64 = 0xcbf2_9ce4_8422_2325;
+
+/// Returns the FNV-1a hash of the bytes whose hash is `hash`, followed by `bytes`.
+pub(crate) fn fnv1a_continued(hash: u64, bytes: &[u8]) -> u64 {
+    bytes.iter().fold(hash, |hash, byte| fnv_step(hash, *byte))
+}
+
+fn fnv_step(hash: u64, byte: u8) -> u64 {
+    (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
 }
 
 /// Quotes a command so that it can be pasted into a shell.

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Installing the package starts the services, and removing it stops them. An
 /// upgrade restarts the services whose settings or packaged files have changed. The
 /// package has the files that the tree names, except for data, and those given with
-/// --include. They are listed on standard error. It depends on the packages that
+/// the key files or --include. They are listed on standard error. It depends on the packages that
 /// provide the tree's other programs.
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("kind").required(true)))]

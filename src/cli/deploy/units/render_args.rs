@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use super::options::Dropped;
 use crate::cli::develop::check::read_tree;
 use crate::daemon::trees::variable;
+use crate::plan::files::add_digest_variable;
 use crate::tools::systemd::systemctl::{self, Manager};
 use crate::tools::systemd::unit_dir::UnitDir;
 use crate::tools::systemd::{Rendered, this_program};
+use crate::tree::named_files::Hashing;
 use crate::tree::packaged::Packaged;
 use crate::tree::{self};
 use crate::units::all_deviations::AnyDeviation;
@@ -137,8 +139,13 @@ impl RenderArgs {
         installed: Option<&UnitDir>,
         packaged: &Packaged,
     ) -> Result<Rendered, Failure> {
-        let how = self.tree_options(vars);
+        let mut how = self.tree_options(vars);
+        // The files here say nothing about those on another host or in another directory.
+        if self.host.is_none() && self.dir.is_none() {
+            how.files = how.files.hashing(Hashing::Lenient);
+        }
         let (reading, mut plan) = read_tree(&self.tree, &how)?;
+        plan.workers.iter_mut().for_each(add_digest_variable);
         packaged.mark(&mut plan.workers);
 
         let mut options = self.render_options(how);

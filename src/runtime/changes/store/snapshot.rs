@@ -69,6 +69,19 @@ impl Snapshot {
         Programs::from_text(text).map(|_| without_log_suffix(&String::from_utf8_lossy(text), suffix))
     }
 
+    /// Returns a hash for each path in the key `files` that `counts` accepts. `counts` gets the path relative
+    /// to the tree file if it is beside that, because the tree may be elsewhere on another host.
+    fn named_digests(&self, counts: &dyn Fn(&Path) -> bool) -> BTreeSet<u64> {
+        let directory = self.source.file.parent().unwrap_or(&self.source.file);
+        let hash = |(path, digest): (&str, Option<u64>)| {
+            let path = to_path(path);
+            let name = path.strip_prefix(directory).unwrap_or(&path);
+            let digest = digest.into_iter().flat_map(u64::to_le_bytes);
+            counts(name).then(|| fnv1a(from_path(name).bytes().chain(digest)))
+        };
+        self.seen.named(&self.source.file).digests().into_iter().filter_map(hash).collect()
+    }
+
     /// Returns a digest of the contents and variables, followed by one of the paths.
     pub(in crate::runtime) fn identity(&self) -> String {
         let mut vars = self.vars();
@@ -83,6 +96,7 @@ impl Snapshot {
         let mut parts: Vec<u64> = files.values().map(|content| fnv1a(content.iter().copied())).collect();
         parts.stable_sort();
         parts.extend(vars.iter().map(|(name, value)| fnv1a(format!("{name}={value}").bytes())));
+        parts.extend(self.named_digests(&|_| true));
         let places = files.iter().flat_map(|(path, content)| path.bytes().chain(content.iter().copied()));
         format!("{:016x}-{:016x}", fnv1a(parts.iter().flat_map(|part| part.to_le_bytes())), fnv1a(places))
     }
@@ -92,16 +106,18 @@ impl Snapshot {
     #[cfg(feature = "full")]
     pub(in crate::runtime) fn shared_files_digest(&self, host: &str) -> u64 {
         let directory = self.source.file.parent().unwrap_or(&self.source.file);
+        let is_of_host = |name: &Path| {
+            name.iter().any(|part| Path::new(part).file_stem().is_some_and(|stem| stem == host))
+        };
         let is_shared = |path: &Path| {
             let name = path.strip_prefix(directory).unwrap_or(path);
-            let is_of_host =
-                name.iter().any(|part| Path::new(part).file_stem().is_some_and(|stem| stem == host));
-            path == self.source.file || !is_of_host && (is_toml(path) || name.is_relative())
+            path == self.source.file || !is_of_host(name) && (is_toml(path) || name.is_relative())
         };
 
         let shared = self.files().into_iter().filter(|(path, _)| is_shared(&to_path(path)));
         let mut parts: Vec<u64> = shared.map(|(_, content)| fnv1a(content.iter().copied())).collect();
         parts.stable_sort();
+        parts.extend(self.named_digests(&|name| !is_of_host(name)));
 
         fnv1a(parts.iter().flat_map(|part| part.to_le_bytes()))
     }
@@ -132,6 +148,12 @@ impl Snapshot {
             new.iter().filter(|(path, content)| old.get(*path) != Some(*content)).map(|(path, _)| path);
         let removed = old.keys().filter(|path| !new.contains_key(*path));
         let mut paths: Vec<&str> = edited.chain(removed).copied().collect();
+
+        let [named, named_earlier] = [self, earlier].map(|it| it.seen.named(&it.source.file));
+        let before = named_earlier.digests();
+        let changed = named.digests().into_iter().filter(|(path, digest)| before.get(path) != Some(digest));
+        paths.extend(changed.map(|(path, _)| path));
+
         paths.dedup_by_key(|path| leaf(path));
         paths.into_iter().map(str::to_owned).collect()
     }

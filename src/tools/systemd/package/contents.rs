@@ -7,19 +7,15 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::references::{References, collect_tree_files, normalize};
+use super::references::{References, collect_tree_files};
 use crate::plan::Plan;
+use crate::plan::files::{has_data_name, is_litter, normalize};
 use crate::safe_path;
 use crate::tools::systemd::unit_dir::file_error;
 use crate::util::report::{Code, Failure};
 
 pub(super) type Paths = BTreeSet<PathBuf>;
 
-/// The extensions of files that services usually write.
-const DATA_EXTENSIONS: &[&str] =
-    &["aof", "db", "db-shm", "db-wal", "log", "pid", "rdb", "sqlite", "sqlite3", "state"];
-/// What development and packaging leave in a directory.
-const LITTER: &[&str] = &[".git", ".hg", ".svn", "__pycache__"];
 /// How many of the files that are left out are named.
 const MAX_LISTED: usize = 20;
 
@@ -54,7 +50,10 @@ impl Contents {
         let here = source.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let services: Vec<References> =
             plan.workers.iter().map(|worker| References::of(worker, there, here)).collect();
-        let included = relative_paths(&selection.include, here)?;
+        let excluded = relative_paths(&selection.exclude, here)?;
+        let mut included = relative_paths(&selection.include, here)?;
+        let declared = services.iter().flat_map(|service| &service.declared);
+        included.extend(declared.filter(|path| path.ancestors().all(|it| !excluded.contains(it))).cloned());
 
         let mut tree_files = collect_tree_files(here, source.file_name().unwrap_or_default().into());
         tree_files.extend(services.iter().flat_map(|service| service.environment_files.iter().cloned()));
@@ -66,7 +65,7 @@ impl Contents {
             here: here.to_owned(),
             files: Paths::new(),
             written: services.iter().flat_map(|service| service.written.iter().cloned()).collect(),
-            excluded: relative_paths(&selection.exclude, here)?,
+            excluded,
             tree_files,
             services,
         };
@@ -157,7 +156,7 @@ impl Contents {
     }
 
     fn is_data(&self, path: &Path) -> bool {
-        self.written.contains(path) || has_extension(path, DATA_EXTENSIONS)
+        self.written.contains(path) || has_data_name(path)
     }
 
     /// Lists the files as they are installed in `there`, followed by those that are left out.
@@ -192,14 +191,6 @@ impl Contents {
         }
         text
     }
-}
-
-fn is_litter(path: &Path) -> bool {
-    LITTER.iter().any(|name| path.ends_with(name)) || has_extension(path, &["deb", "rpm"])
-}
-
-fn has_extension(path: &Path, extensions: &[&str]) -> bool {
-    path.extension().is_some_and(|end| extensions.iter().any(|known| end == *known))
 }
 
 /// Makes the paths of `--include` or `--exclude` relative to the tree's directory.

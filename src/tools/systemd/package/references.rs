@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use super::contents::Paths;
 use super::programs_of;
-use crate::plan::{Check, Output, Probe, WorkerPlan, for_each_string};
+use crate::plan::files::{SEPARATORS, normalize, written_paths};
+use crate::plan::{WorkerPlan, for_each_string};
 
 /// The paths that one service names, relative to the tree's directory. The empty path is that directory.
 pub(super) struct References {
@@ -14,6 +15,8 @@ pub(super) struct References {
     pub path: String,
     /// The paths that exist on this host.
     pub named: Paths,
+    /// Those of `named` that are in its key `files`.
+    pub declared: Paths,
     pub programs: Paths,
     pub environment_files: Paths,
     pub working_directory: Option<PathBuf>,
@@ -42,9 +45,13 @@ impl References {
             named.extend(existing(Path::new(word)).filter(is_meant));
         }
 
+        let declared: Paths = worker.files.iter().filter_map(|named| existing(&named.path)).collect();
+        named.extend(declared.iter().cloned());
+
         References {
             path: worker.path.clone(),
             named,
+            declared,
             programs: programs_of(worker).filter_map(|program| existing(Path::new(program))).collect(),
             environment_files: worker
                 .environment_files
@@ -61,33 +68,6 @@ impl References {
     pub(super) fn of_commands(commands: &[Vec<String>], there: &Path, here: &Path) -> Paths {
         commands.iter().flatten().flat_map(|word| referenced_paths(word, there, here)).collect()
     }
-}
-
-/// The characters that may end a path within an argument.
-const SEPARATORS: [char; 12] = [' ', '\n', '"', '\'', ':', ';', ',', '=', ')', '&', '|', '<'];
-
-fn written_paths(worker: &WorkerPlan) -> Vec<&Path> {
-    let directories = worker.directories.iter().chain(worker.sandbox.strict.iter().flatten());
-    let mut paths: Vec<&Path> = directories.map(PathBuf::as_path).collect();
-
-    for output in worker.outputs() {
-        if let Output::File { file, .. } = output {
-            paths.push(file);
-        }
-    }
-    if let Some(Probe::File { path, .. }) = &worker.ready {
-        paths.push(path);
-    }
-    if let Some(Check::Fresh { path, .. }) = worker.health.as_ref().map(|health| &health.check) {
-        paths.push(path);
-    }
-
-    // The targets of a shell's redirections.
-    let redirected = worker.command.iter().flat_map(|word| word.split('>').skip(1));
-    paths.extend(
-        redirected.filter_map(|rest| rest.split(SEPARATORS).find(|word| !word.is_empty())).map(Path::new),
-    );
-    paths
 }
 
 /// Collects the tree file, its layers, and the files that they refer to by relative path: included trees,
@@ -120,19 +100,6 @@ pub(super) fn collect_tree_files(here: &Path, tree: PathBuf) -> BTreeSet<PathBuf
 
 fn is_uncollected_file(here: &Path, path: &Path, found: &BTreeSet<PathBuf>) -> bool {
     here.join(path).is_file() && !found.contains(path)
-}
-
-/// Removes `.` and `x/..` from a path without accessing the file system.
-pub(super) fn normalize(path: &Path) -> PathBuf {
-    let mut out = PathBuf::new();
-    for part in path.components() {
-        match part {
-            Component::CurDir => {}
-            Component::ParentDir if out.file_name().is_some() => drop(out.pop()),
-            part => out.push(part),
-        }
-    }
-    out
 }
 
 /// Returns the paths in a text that are below the install directory `there` and exist below the source

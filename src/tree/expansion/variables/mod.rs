@@ -137,6 +137,11 @@ impl Variables {
         self.read_with(path, Files::read_untrusted)
     }
 
+    /// Returns the paths of the files that this tree has tried to read.
+    pub(crate) fn files_read(&self) -> Vec<PathBuf> {
+        self.contents.borrow().keys().cloned().collect()
+    }
+
     fn read_with(
         &mut self,
         path: &Path,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 
 use super::Change;
+use crate::plan::files;
 use crate::tree::packaged::DIGEST_VARIABLE;
 use crate::ui::style::{blanks, width};
 use crate::units::forecast::{Because, Fate, What};
@@ -120,10 +121,18 @@ impl Change<'_> {
 
     /// Returns the name under which a changed key is shown.
     fn name_of<'k>(&self, fate: &Fate, key: &'k str) -> &'k str {
-        let [old, new] = [&self.old, &self.new].map(|tree| {
-            let words = tree.model.unit(&fate.unit)?.words("Service", "Environment");
-            words.into_iter().map(|(_, word)| word.text).find(|word| word.starts_with(DIGEST_VARIABLE))
-        });
-        if key == "Environment" && old != new { "a packaged file" } else { key }
+        let differs = |variable: &str| {
+            let [old, new] = [&self.old, &self.new].map(|tree| {
+                let words = tree.model.unit(&fate.unit)?.words("Service", "Environment");
+                words.into_iter().map(|(_, word)| word.text).find(|word| word.starts_with(variable))
+            });
+            old != new
+        };
+
+        match key {
+            "Environment" if differs(DIGEST_VARIABLE) => "a packaged file",
+            "Environment" if differs(files::DIGEST_VARIABLE) => "a named file",
+            _ => key,
+        }
     }
 }

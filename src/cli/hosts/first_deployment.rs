@@ -1,0 +1,78 @@
+//! The first `apply -H` on a host. woodward's unit is skipped as long as it has no tree, so no daemon can take
+//! the files. The bridge stores them, and starts the unit.
+
+use std::path::PathBuf;
+
+use crate::control::client::Client;
+use crate::control::hosts::bundle::Bundle;
+use crate::control::hosts::install::Installation;
+use crate::control::message::Problem;
+use crate::control::target::{self, Target};
+use crate::runtime::boot::tree_files_in;
+use crate::settings;
+use crate::tools::systemd::systemctl::Manager;
+use crate::units::Scope;
+use crate::util::report::{Code, Failure};
+
+const UNIT: &str = "woodward.service";
+
+/// A host on which woodward's unit is enabled, and has no tree.
+#[derive(Clone)]
+pub(super) struct EmptyHost {
+    scope: Scope,
+    /// The directory from which the unit starts its trees.
+    pub trees: PathBuf,
+}
+
+impl EmptyHost {
+    /// Returns `None` if a daemon runs, if a socket is chosen, or if the unit would start another tree too.
+    pub(super) fn find(socket: Option<&PathBuf>) -> Option<EmptyHost> {
+        if socket.is_some() || Target::any().socket().is_some() {
+            return None;
+        }
+        Client::find(None, &target::host())
+            .err()
+            .filter(|problem| problem.code == Code::NoDaemon.number())?;
+
+        let scope = if nix::unistd::geteuid().is_root() { Scope::System } else { Scope::User };
+        let unit = Manager::new(scope, None).properties("UnitFileState,Environment", [UNIT]).ok()?.pop()?;
+        let variables = shlex::split(unit.get("Environment")).unwrap_or_default();
+        let trees = match variables.iter().rev().find_map(|it| it.strip_prefix("WOODWARD_TREES=")) {
+            Some(trees) => trees.into(),
+            None => settings::load(&[]).ok()?.settings.trees,
+        };
+
+        let is_empty = tree_files_in(&trees).unwrap_or_default().is_empty();
+        (is_empty && unit.get("UnitFileState") == "enabled").then_some(EmptyHost { scope, trees })
+    }
+
+    /// Checks a bundle, and describes what its deployment does.
+    pub(super) fn prepare(&self, bundle: &Bundle) -> Result<Installation, Problem> {
+        if !bundle.vars.is_empty() {
+            let error = format!("cannot use --var in the first deployment: {UNIT} starts without variables");
+            return Err(Problem::with_code(Code::Usage, error)
+                .hint("put the values into [vars] of the tree file or of a layer"));
+        }
+
+        let (mut installation, _) = Installation::first(bundle, &self.trees)?;
+        installation.summary.push(format!("start {UNIT}"));
+        Ok(installation)
+    }
+
+    /// Starts the unit. With `waits`, it returns when the daemon has reported the start of its trees.
+    pub(super) fn start(&self, waits: bool) -> Result<(), Problem> {
+        let manager = Manager::new(self.scope, None);
+        let started = manager.systemctl(if waits { &["start"] } else { &["start", "--no-block"] }, [UNIT]);
+
+        started.map(drop).map_err(|_: Failure| {
+            let flag = manager.scope_flag();
+            Problem::with_code(Code::Failed, format!("cannot apply: {UNIT} has failed to start the tree"))
+                .hint(format!("find the cause on that host with journalctl{flag} -u {UNIT}"))
+        })
+    }
+
+    pub(super) fn stop(&self) -> Result<(), Problem> {
+        let stopped = Manager::new(self.scope, None).systemctl(&["stop"], [UNIT]);
+        stopped.map(drop).map_err(|failure| Problem::with_code(failure.code, failure.message))
+    }
+}

@@ -1,0 +1,216 @@
+//! Writes new files under hidden names, and exchanges them with the present ones.
+//!
+//! A service may own the directories, so everything is done through descriptors.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, Write};
+use std::ops::Bound;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, RenameFlags, openat, renameat2};
+use nix::sys::signal::kill;
+use nix::sys::stat::{Mode, mkdirat};
+use nix::unistd::{Pid, geteuid, syncfs};
+
+use super::{Replacement, below};
+use crate::control::hosts::install::cannot_write;
+use crate::control::message::Problem;
+use crate::plan::files::STAGING_PREFIX;
+use crate::safe_path::{self, Directory, NewDirectories};
+
+/// More files than this are synced by syncing their whole file system, which is then faster.
+const MAX_SYNCED_SINGLY: usize = 200;
+
+/// It makes the hidden names of this process unique.
+static NEXT_NUMBER: AtomicUsize = AtomicUsize::new(0);
+
+/// The files that have been put in place. The replaced ones stay under hidden names until this is dropped,
+/// because a service that still runs may have its working directory among them.
+#[derive(Default)]
+pub(in crate::control::hosts) struct Exchanged {
+    directories: BTreeMap<PathBuf, Directory>,
+    pairs: Vec<Pair>,
+}
+
+/// A name and its hidden counterpart. Either may not exist.
+struct Pair {
+    directory: Directory,
+    name: OsString,
+    hidden: OsString,
+}
+
+impl Exchanged {
+    /// Writes what `replacement` wants at `name`, under a hidden name beside it.
+    pub(super) fn stage(&mut self, replacement: &Replacement, name: &Path) -> io::Result<()> {
+        let path = below(&replacement.root, name);
+        let (above, own_name) = path.parent().zip(path.file_name()).ok_or(Errno::EBUSY)?;
+        let directory = self.open(above)?;
+
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let hidden = OsString::from(format!("{STAGING_PREFIX}{}-{number}", std::process::id()));
+        self.pairs.push(Pair { directory: directory.clone(), name: own_name.into(), hidden: hidden.clone() });
+
+        let writer = Writer { replacement, above: directory.metadata() };
+        if replacement.wanted.directories.contains_key(name) {
+            writer.directory(&directory, &hidden, name)
+        } else if replacement.wanted.has(name) {
+            writer.file(directory.as_fd(), Path::new(&hidden), name)?.sync_all()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Opens a directory, and removes what killed copies have left in it.
+    fn open(&mut self, path: &Path) -> io::Result<Directory> {
+        if let Some(directory) = self.directories.get(path) {
+            return Ok(directory.clone());
+        }
+        let new = NewDirectories { device: None, set_up: &|_, _| Ok(()) };
+        let directory = safe_path::directory(path, Some(new))?;
+        directory.require_changeable()?;
+
+        let is_abandoned = |name: &&OsString| {
+            let pid =
+                name.to_str().and_then(|it| it.strip_prefix(STAGING_PREFIX)?.split_once('-')?.0.parse().ok());
+            pid.is_some_and(|pid| kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH))
+        };
+        directory.names().iter().filter(is_abandoned).for_each(|name| remove(&directory, name));
+
+        self.directories.insert(path.to_owned(), directory.clone());
+        Ok(directory)
+    }
+
+    /// Exchanges every pair, or none.
+    pub(super) fn commit(&self) -> Result<(), Problem> {
+        for (done, pair) in self.pairs.iter().enumerate() {
+            if let Err(error) = pair.exchange() {
+                self.pairs[..done].iter().for_each(|pair| drop(pair.exchange()));
+                return Err(cannot_write(&pair.directory.path().join(&pair.name), &error));
+            }
+        }
+
+        // Some network file systems cannot sync a directory, because their server makes each change itself.
+        for directory in self.directories.values() {
+            let _ = open_directory(directory.as_fd(), Path::new(".")).and_then(|file| file.sync_all());
+        }
+        Ok(())
+    }
+
+    /// Brings the replaced files back.
+    pub(in crate::control::hosts) fn undo(self) -> Result<(), Problem> {
+        self.commit()
+    }
+}
+
+impl Drop for Exchanged {
+    fn drop(&mut self) {
+        self.pairs.iter().for_each(|pair| remove(&pair.directory, &pair.hidden));
+    }
+}
+
+impl Pair {
+    fn exchange(&self) -> io::Result<()> {
+        let Pair { directory, name, hidden } = self;
+        if !directory.locate(name)?.exists() {
+            return directory.rename(hidden, name);
+        }
+        if !directory.locate(hidden)?.exists() {
+            return directory.rename(name, hidden);
+        }
+
+        match renameat2(directory, &**name, directory, &**hidden, RenameFlags::RENAME_EXCHANGE) {
+            // On a file system such as NFS, the name is missing for a moment.
+            Err(Errno::EINVAL | Errno::ENOSYS) => {
+                let aside = OsString::from(format!("{}-old", hidden.display()));
+                directory.rename(name, &aside)?;
+                directory.rename(hidden, name).inspect_err(|_| drop(directory.rename(&aside, name)))?;
+                directory.rename(&aside, hidden)
+            }
+            result => Ok(result?),
+        }
+    }
+}
+
+/// Removes a file or a directory without following a link. After a failure, a later copy tries again.
+fn remove(directory: &Directory, name: &OsStr) {
+    let path = PathBuf::from(format!("/proc/self/fd/{}", directory.as_fd().as_raw_fd())).join(name);
+    let _ = directory.remove(name).or_else(|_| fs::remove_dir_all(path));
+}
+
+fn open_directory(above: BorrowedFd<'_>, path: &Path) -> io::Result<File> {
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    Ok(openat(above, path, flags, Mode::empty())?.into())
+}
+
+/// Writes the files of one step.
+struct Writer<'a> {
+    replacement: &'a Replacement,
+    /// The directory in which the step takes place.
+    above: &'a Metadata,
+}
+
+impl Writer<'_> {
+    /// Writes the directory `name` of the listing as `hidden`. No other account can enter it until it is
+    /// complete, so the paths inside it are safe.
+    fn directory(&self, above: &Directory, hidden: &OsStr, name: &Path) -> io::Result<()> {
+        mkdirat(above, hidden, Mode::S_IRWXU)?;
+        let top = open_directory(above.as_fd(), hidden.as_ref())?;
+        let about = top.metadata()?;
+        if about.uid() != geteuid().as_raw() || about.mode() & 0o077 != 0 {
+            return Err(io::Error::other("the directory for the new files is not private"));
+        }
+
+        let wanted = &self.replacement.wanted;
+        let from_here = (Bound::Included(name), Bound::Unbounded);
+        let inside = |full: &Path| full.strip_prefix(name).ok().map(|rest| Path::new(".").join(rest));
+        let directories = wanted.directories.range::<Path, _>(from_here);
+        let directories: Vec<_> =
+            directories.map_while(|(it, mode)| Some((inside(it)?, it, *mode))).collect();
+        let files = wanted.files.range::<Path, _>(from_here);
+        let files: Vec<_> = files.map_while(|(it, _)| Some((inside(it)?, it))).collect();
+        let syncs_singly = files.len() + directories.len() <= MAX_SYNCED_SINGLY;
+        let sync = |file: File| if syncs_singly { file.sync_all() } else { Ok(()) };
+
+        for (path, ..) in directories.iter().skip(1) {
+            mkdirat(&top, path, Mode::S_IRWXU)?;
+        }
+        for (path, name) in &files {
+            sync(self.file(top.as_fd(), path, name)?)?;
+        }
+        for (path, name, mode) in directories.iter().rev() {
+            let directory = open_directory(top.as_fd(), path)?;
+            let special = self.replacement.present.about.get(*name).filter(|it| it.is_dir());
+            self.hand_over(&directory, name, mode & 0o777 | special.map_or(0, |it| it.mode() & 0o3000))?;
+            sync(directory)?;
+        }
+
+        if syncs_singly { Ok(()) } else { Ok(syncfs(&top)?) }
+    }
+
+    /// Writes the file `name` of the listing at `path`.
+    fn file(&self, above: BorrowedFd<'_>, path: &Path, name: &Path) -> io::Result<File> {
+        let (mode, bytes) = self.replacement.wanted.file(name)?;
+        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+        let mut file = File::from(openat(above, path, flags, Mode::S_IRUSR | Mode::S_IWUSR)?);
+
+        file.write_all(&bytes)?;
+        self.hand_over(&file, name, mode).map(|()| file)
+    }
+
+    /// Sets the mode, and the owner of what is replaced or else of the nearest directory.
+    fn hand_over(&self, file: &File, name: &Path, mode: u32) -> io::Result<()> {
+        let present = &self.replacement.present.about;
+        let like = name.ancestors().find_map(|name| present.get(name)).unwrap_or(self.above);
+
+        // Only root may change the owner, and other users may choose only one of their own groups.
+        let _ = fchown(file, Some(like.uid()), Some(like.gid()))
+            .or_else(|_| fchown(file, None, Some(like.gid())));
+        file.set_permissions(Permissions::from_mode(mode))
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads a tree as if the files of a bundle or of a revision were in place.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use super::bundle::normalize;
+use super::copy::{Listing, Replacement, Replacements};
+use super::install::{FileSet, real_path};
+use crate::control::message::Problem;
+use crate::plan::{Plan, diff};
+use crate::tree::Options;
+use crate::tree::files::Overlay;
+use crate::tree::named_files::{Hashing, LeftOut};
+use crate::util::input;
+use crate::util::sync::Locked;
+
+/// The files that a tree is about to get, in front of the disk.
+#[derive(Debug)]
+pub(super) struct Staged {
+    tree_file: PathBuf,
+    files: FileSet,
+    /// The new files of named paths, by their absolute paths without `..`.
+    named: BTreeMap<PathBuf, Listing>,
+    /// Paths that are not code, besides those that the tree shows.
+    pub left_out: Vec<PathBuf>,
+    /// The replacements for the paths that the tree has turned out to name.
+    replacements: Mutex<Vec<Replacement>>,
+}
+
+impl Staged {
+    pub(super) fn new(tree_file: &Path, files: FileSet, named: BTreeMap<PathBuf, Listing>) -> Staged {
+        let tree_file = tree_file.to_owned();
+        Staged { tree_file, files, named, left_out: Vec::new(), replacements: Mutex::default() }
+    }
+
+    /// Returns `options` with these files in front of the disk.
+    pub(super) fn options(self: &Arc<Staged>, options: Options, hashing: Hashing) -> Options {
+        Options { files: options.files.overlaid(self.clone()).hashing(hashing), ..options }
+    }
+
+    /// Returns what must happen to the named paths, once the tree has been read as `new`.
+    pub(super) fn replacements(
+        &self,
+        running: Option<&Plan>,
+        new: Option<&Plan>,
+    ) -> Result<Replacements, Problem> {
+        let new: HashMap<&str, _> =
+            new.iter().flat_map(|plan| &plan.workers).map(|it| (&*it.path, it)).collect();
+        let workers = running.iter().flat_map(|plan| &plan.workers);
+        let staying = workers.filter(|old| new.get(&*old.path).is_some_and(|new| diff::is_same(old, new)));
+        let in_use: Vec<PathBuf> = staying.filter_map(|worker| worker.working_directory.clone()).collect();
+
+        Replacements::plan(std::mem::take(&mut *self.replacements.locked()), &in_use)
+    }
+}
+
+impl Overlay for Staged {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let real = real_path(path);
+        // The path may lead through a directory that exists only in this set, as in `new/../host.env`.
+        let Some(content) = self.files.0.get(&real) else { return input::read(&real) };
+        content.as_ref().map(|(bytes, _)| bytes.clone()).ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        let real = real_path(dir);
+        let mut entries = match input::list(&real) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            entries => entries?,
+        };
+        for (path, content) in self.files.0.iter().filter(|(path, _)| path.parent() == Some(&real)) {
+            let entry = real.join(path.file_name().unwrap_or_default());
+            entries.retain(|other| other.file_name() != entry.file_name());
+            entries.extend(content.is_some().then_some(entry));
+        }
+        Ok(entries)
+    }
+
+    fn resolve(&self, path: &Path) -> PathBuf {
+        real_path(path)
+    }
+
+    fn digest(&self, path: &Path, left_out: &Arc<LeftOut>) -> Option<io::Result<u64>> {
+        let listing = self.named.get(&normalize(path))?;
+        let left_out = match self.left_out.as_slice() {
+            [] => left_out.clone(),
+            more => Arc::new(LeftOut::new(left_out.paths.iter().chain(more).cloned().collect())),
+        };
+
+        Some(Replacement::compare(&self.tree_file, path, listing, &left_out).map(|replacement| {
+            let digest = replacement.after;
+            self.replacements.locked().push(replacement);
+            digest
+        }))
+    }
+}

@@ -1,0 +1,76 @@
+//! Notes where the files at a named path have come from, so that a refused rollback can say how to get them
+//! back.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::safe_path;
+use crate::util::input::{hang, limits};
+use crate::util::values::encoding::{from_path, to_path};
+use crate::util::values::shell_quote;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Origin {
+    /// The target of each symbolic link on the way to the path.
+    links: BTreeMap<String, String>,
+    /// The directory and the commit of the Git checkout that contains the path.
+    checkout: Option<(String, String)>,
+}
+
+impl Origin {
+    /// Returns the present origin of `path`, as far as it can be found out quickly.
+    pub(super) fn of(path: &Path) -> Origin {
+        let find = |path: &Path| {
+            let link = |above: &Path| Some((from_path(above), from_path(&above.read_link().ok()?)));
+            let checkout = |above: &Path| Some((from_path(above), commit(&above.join(".git"))?));
+            let links = path.ancestors().filter_map(link).collect();
+            Ok(Origin { links, checkout: path.ancestors().find_map(checkout) })
+        };
+        hang::within(path, hang::CHECK_TIMEOUT, find).unwrap_or_default()
+    }
+
+    /// Returns the command that gives `path` this origin again, if a link or the commit has changed.
+    pub(super) fn command_to_restore(&self, path: &Path) -> Option<String> {
+        let now = Origin::of(path);
+        let quoted =
+            |words: &[&str]| shell_quote(&Vec::from_iter(words.iter().map(|word| (*word).to_owned())));
+
+        let is_switched =
+            |(link, target): &(&String, &String)| now.links.get(*link).is_some_and(|it| it != *target);
+        if let Some((link, target)) = self.links.iter().find(is_switched) {
+            let exists = hang::stat(&to_path(link).parent()?.join(to_path(target))).is_ok();
+            return exists.then(|| quoted(&["ln", "-sfn", target, link]));
+        }
+
+        // Unlike a checkout of the commit, this stays on the branch, so the next `git pull` works.
+        let (directory, commit) = self.checkout.as_ref().filter(|_| self.checkout != now.checkout)?;
+        now.checkout.map(|_| quoted(&["git", "-C", directory, "reset", "--keep", commit]))
+    }
+}
+
+/// Returns the abbreviated commit that is checked out from a repository. gitrepository-layout(5) describes the
+/// files.
+fn commit(repository: &Path) -> Option<String> {
+    let read = |name: &str| {
+        let mut text = String::new();
+        let file = safe_path::open_regular(&repository.join(name)).ok()?;
+        file.take(limits::FILE_SIZE.max as u64).read_to_string(&mut text).ok().map(|_| text)
+    };
+    let packed = |name: &str| {
+        let all = read("packed-refs")?;
+        all.lines().find_map(|line| Some(line.strip_suffix(name)?.strip_suffix(' ')?.to_owned()))
+    };
+
+    let head = read("HEAD")?;
+    let commit = match head.trim().strip_prefix("ref: ") {
+        Some(name) if name.starts_with("refs/") && !name.contains("..") => {
+            read(name).or_else(|| packed(name))?
+        }
+        _ => head,
+    };
+    commit.get(..12).filter(|short| short.bytes().all(|byte| byte.is_ascii_hexdigit())).map(str::to_owned)
+}
