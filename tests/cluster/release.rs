@@ -13,6 +13,7 @@ failback = { steady = "1s", quiet = "1s" }
 [[child]]
 id = "a"
 command = "sleep 100${release}"
+files = ["-script"]
 "#;
 
 fn node(name: &str, etcd: &Etcd) -> Bed {
@@ -56,4 +57,21 @@ fn an_outdated_node_is_a_problem_and_gets_the_group_only_if_no_other_can_run_it(
     preferred.stop();
     wait_for_group(&other);
     wait_for_text(&other, "events", "n1 has an older release than n0");
+}
+
+#[test]
+fn a_node_with_other_named_files_has_another_release() {
+    let etcd = Etcd::with_members(1);
+    let [preferred, other] = ["n0", "n1"].map(|name| node(name, &etcd));
+    wait_for_group(&preferred);
+    preferred.client_ok(&["cluster", "drain", "n0"]);
+    other.write("script", "new");
+    other.client_ok(&["apply"]);
+
+    other.client_ok(&["cluster", "undrain", "n0"]);
+    wait_for_text(&other, "events", "n0 has a different release of g");
+
+    preferred.write("script", "new");
+    preferred.client_ok(&["apply"]);
+    wait_for_group(&preferred);
 }

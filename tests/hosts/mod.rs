@@ -5,6 +5,7 @@ mod changes;
 mod consoles;
 mod groups;
 mod logins;
+mod named_files;
 mod order;
 mod queries;
 mod rollouts;

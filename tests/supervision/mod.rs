@@ -29,6 +29,7 @@ mod launchers;
 mod linked_actors;
 mod long_running;
 mod many;
+mod named_files;
 pub mod notify;
 mod operator;
 mod output;

@@ -27,9 +27,9 @@ fn deploying(words: &str) -> String {
 struct Host(Systemd);
 
 impl Host {
-    fn new() -> Host {
+    fn new(name: &str) -> Host {
         let disk = tempfile::tempdir().expect("a temporary directory");
-        let host = Host(Systemd { name: format!("woodward-{}-journey", std::process::id()), _dir: disk });
+        let host = Host(Systemd { name: format!("woodward-{}-{name}", std::process::id()), _dir: disk });
         host.boot();
         host
     }
@@ -77,9 +77,17 @@ impl Host {
     }
 }
 
+/// Makes the running shop start at boot, as the installation guide says.
+fn start_at_boot(host: &Host) {
+    let (as_root, as_user): (Vec<_>, Vec<_>) =
+        block("install", "systemctl --user").into_iter().partition(|line| line.starts_with("sudo "));
+    host.0.sh(&format!("USER=ana; {}", as_root.join(" && ").replace("sudo ", "")));
+    host.run(&format!("{}\nwoodward is-up --wait 5m", as_user.join("\n")));
+}
+
 #[test]
 fn the_guides_lead_from_the_installation_to_a_new_password() {
-    let host = Host::new();
+    let host = Host::new("journey");
     host.0.sh("make -C /mnt/checkout install PROGRAM=/mnt/woodward");
     host.0.sh("cp -r /mnt/checkout/examples/web-stack /home/ana/shop && chown -R ana /home/ana/shop");
     host.run(r#"sed -i "s|/usr/lib/postgresql/15|$(ls -d /usr/lib/postgresql/* | tail -n 1)|" shop.toml"#);
@@ -89,10 +97,7 @@ fn the_guides_lead_from_the_installation_to_a_new_password() {
     assert!(start[0].starts_with("sudo apt-get install"));
     assert!(host.run(&start[1..].join("\n")).contains("order 1"));
 
-    let (as_root, as_user): (Vec<_>, Vec<_>) =
-        block("install", "systemctl --user").into_iter().partition(|line| line.starts_with("sudo "));
-    host.0.sh(&format!("USER=ana; {}", as_root.join(" && ").replace("sudo ", "")));
-    host.run(&format!("{}\nwoodward is-up --wait 5m", as_user.join("\n")));
+    start_at_boot(&host);
     host.assert_serves_across_a_reboot("order");
 
     let release = |name: &str, edit: &str| {
@@ -127,4 +132,55 @@ fn the_guides_lead_from_the_installation_to_a_new_password() {
     assert!(host.run("woodward rollback --to 2 --dry-run").contains("older values of PGPASSWORD"));
     host.run(&deploying("--environment current"));
     host.assert_serves_across_a_reboot("v2");
+}
+
+/// Returns the command that a refused rollback gives for getting the files back.
+fn advice(output: &str) -> &str {
+    let (_, rest) = output.split_once("restore the files with `").unwrap_or_else(|| panic!("{output}"));
+    rest.split('`').next().unwrap_or(rest)
+}
+
+#[test]
+fn the_guide_deploys_code_with_git_pull_and_with_a_switched_link() {
+    let host = Host::new("code");
+    host.0.sh("make -C /mnt/checkout install PROGRAM=/mnt/woodward && install -d -o ana /home/ana/shop");
+    let app = |page: &str| {
+        let server = format!("mkdir -p $HOME/pages; echo {page} >$HOME/pages/index.html; cd $HOME/pages");
+        let start = if page == "bad" { "exit 1" } else { "exec python3 -m http.server -b 127.0.0.1 8080" };
+        format!("'{server}; {start}'")
+    };
+    let tree = |directory: &str| {
+        format!(
+            "printf '%s\\n' 'id = \"shop\"' '[[child]]' 'id = \"web\"' 'files = [\"{directory}\"]' \
+             'command = [\"sh\", \"${{dir}}/{directory}/serve\"]' 'ready.tcp = \"127.0.0.1:8080\"' >shop.toml"
+        )
+    };
+    let good_bad_and_repaired = |deploy: &dyn Fn(&str) -> String, pages: [&str; 2]| {
+        host.run(&deploy(pages[0]));
+        host.assert_serves(pages[0]);
+
+        let failed = host.run(&format!("! {{ {}; }}\n! woodward rollback", deploy("bad")));
+        host.run(&format!("{}\nwoodward rollback", advice(&failed)));
+        host.assert_serves(pages[0]);
+
+        host.run(&deploy(pages[1]));
+        host.assert_serves_across_a_reboot(pages[1]);
+    };
+
+    let git = "git -C ../origin -c user.name=ana -c user.email=ana@example.org";
+    let commit =
+        |page: &str| format!("echo {} >../origin/app/serve; {git} add .; {git} commit -qm {page}", app(page));
+    host.run(&format!("git init -q ../origin; mkdir ../origin/app; {}", commit("v1")));
+    host.run(&format!("git clone -q ../origin .; {}; woodward run -d shop.toml", tree("app")));
+    start_at_boot(&host);
+
+    let pull = deploying("git pull");
+    good_bad_and_repaired(&|page| format!("{}; {pull}", commit(page)), ["v2", "v3"]);
+
+    host.run(&tree("current"));
+    let switch = |page: &str| {
+        let command = deploying("ln -sfn").replace("v2", page);
+        format!("mkdir -p releases/{page}; echo {} >releases/{page}/serve; {command}", app(page))
+    };
+    good_bad_and_repaired(&switch, ["v4", "v5"]);
 }

@@ -3,6 +3,7 @@
 mod enable;
 mod journal;
 mod journey;
+mod named_files;
 mod packages;
 mod sessions;
 mod supervised;

@@ -1,0 +1,139 @@
+//! `apply -H` with the key `files`: the code travels with the tree, and goes back with it.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+
+use super::ssh::Operator;
+use crate::support::bed::{Bed, write_program};
+
+const TREE: &str = r#"id = "t"
+[[child]]
+id = "migrate"
+kind = "oneshot"
+apply_first = true
+command = ["sh", "-c", "! grep -q refused ${dir}/app/name"]
+files = ["app"]
+[[child]]
+id = "web"
+working_directory = "${dir}/app"
+command = ["./serve"]
+ready.log = "listening"
+files = ["app"]
+"#;
+
+fn write(bed: &Bed, name: &str, text: &str) {
+    fs::create_dir_all(bed.path().join(name).parent().unwrap()).expect("a directory can be made");
+    bed.write(name, text);
+}
+
+/// Gives the operator a release of two files. It does not start on a host that has the file `rejects-NAME`.
+fn write_release(operator: &Operator, name: &str) {
+    write(&operator.bed, "app/name", name);
+    let script = format!(
+        "#!/bin/sh\n[ -e ../rejects-{name} ] && exit 1\necho {name} >../served\necho listening\nexec sleep 1000\n"
+    );
+    write_program(&operator.bed.path().join("app/serve"), &script);
+}
+
+fn release_of(host: &Bed) -> (String, String) {
+    assert_eq!(host.state("t/web"), "up");
+    (host.read("served").trim().to_owned(), host.read("app/name"))
+}
+
+fn both(name: &str) -> (String, String) {
+    (name.to_owned(), name.to_owned())
+}
+
+#[test]
+fn named_files_are_copied_with_their_modes_and_leave_the_data_of_a_host_alone() {
+    let operator = Operator::new("");
+    let host = operator.host("a", super::TREE);
+    write(&operator.bed, "t.toml", TREE);
+    write_release(&operator, "one");
+    for name in ["app/lib/key", "app/lib/old", "app/test.db", "app/.git/HEAD"] {
+        write(&operator.bed, name, "the operator's");
+    }
+    let private = fs::Permissions::from_mode(0o640);
+    fs::set_permissions(operator.bed.path().join("app/lib/key"), private).expect("a mode can be set");
+
+    operator.run(0, &["apply", "t.toml", "-H", "a", "--dry-run"]).shows("app/serve");
+    assert!(!host.path().join("app").exists());
+    operator.run(0, &["apply", "t.toml", "-H", "a"]);
+    assert_eq!(release_of(&host), both("one"));
+    assert_eq!(host.path().join("app/lib/key").metadata().expect("a file").mode() & 0o777, 0o640);
+    assert!(!host.path().join("app/test.db").exists() && !host.path().join("app/.git").exists());
+
+    let web = host.pid("t/web");
+    operator.run(0, &["apply", "t.toml", "-H", "a"]).shows("is up to date");
+    assert_eq!(host.pid("t/web"), web);
+
+    // A link on the host is replaced, and not written through.
+    write(&host, "app/test.db", "the host's");
+    write(&host, "elsewhere", "unrelated");
+    fs::remove_file(host.path().join("app/name")).expect("it is there");
+    symlink("../elsewhere", host.path().join("app/name")).expect("a link can be made");
+    fs::remove_file(operator.bed.path().join("app/lib/old")).expect("it is there");
+    write_release(&operator, "two");
+    operator.run(0, &["apply", "t.toml", "-H", "a"]).shows("remove");
+
+    assert_eq!(release_of(&host), both("two"));
+    assert_eq!([host.read("app/test.db"), host.read("elsewhere")], ["the host's", "unrelated"]);
+    assert!(!host.path().join("app/lib/old").exists());
+}
+
+#[test]
+fn a_failed_rollout_and_a_rollback_bring_the_previous_files_back() {
+    let operator = Operator::new("both = [\"a\", \"b\"]");
+    let hosts = ["a", "b"].map(|name| operator.host(name, super::TREE));
+    let apply = |code, name: &str| {
+        write_release(&operator, name);
+        operator.run(code, &["apply", "t.toml", "-H", "all", "--rollback", "--json"])
+    };
+    write(&operator.bed, "t.toml", TREE);
+    apply(0, "one");
+
+    // The service has not restarted, so it needs the very directory that it runs in.
+    let directory = || hosts[0].path().join("app").metadata().expect("a directory").ino();
+    let before = (hosts[0].pid("t/web"), directory());
+    assert_eq!(apply(1, "refused").results(), "a failed, b skipped");
+    assert_eq!(((hosts[0].pid("t/web"), directory()), release_of(&hosts[0])), (before, both("one")));
+
+    hosts[1].write("rejects-two", "");
+    assert_eq!(apply(1, "two").shows("rolled back to the previous files").results(), "a undone, b failed");
+    assert_eq!(hosts.each_ref().map(release_of), [both("one"), both("one")]);
+
+    apply(0, "three");
+    operator.run(0, &["rollback", "-H", "all", "--dry-run"]).shows("app/serve");
+    operator.run(0, &["rollback", "-H", "all"]);
+    assert_eq!(hosts.each_ref().map(release_of), [both("one"), both("one")]);
+
+    let names = fs::read_dir(hosts[0].path()).expect("a directory").flatten().map(|entry| entry.file_name());
+    assert_eq!(names.filter(|name| name.to_string_lossy().starts_with(".woodward-new")).count(), 0);
+}
+
+#[test]
+fn a_copy_into_the_directory_of_the_tree_file_removes_only_what_was_copied() {
+    let operator = Operator::new("");
+    let mut host = Bed::new();
+    write(&host, "site/t.toml", super::TREE);
+    write(&host, "site/notes", "the host's");
+    host.run(&["site/t.toml"]);
+    host.wait_until_up();
+    operator.add("a", &host);
+
+    write(
+        &operator.bed,
+        "site/t.toml",
+        &format!("{}files = ['.']\nenvironment_file = '-env'\n", super::TREE),
+    );
+    for name in ["site/first", "site/second", "site/env"] {
+        write(&operator.bed, name, "A=1");
+    }
+    operator.run(0, &["apply", "site/t.toml", "-H", "a"]);
+    fs::remove_file(operator.bed.path().join("site/second")).expect("it is there");
+    operator.run(0, &["apply", "site/t.toml", "-H", "a"]);
+
+    let exists = ["notes", "first", "second", "env"].map(|name| host.path().join("site").join(name).exists());
+    assert_eq!(exists, [true, true, false, false]);
+    operator.run(0, &["apply", "site/t.toml", "-H", "a"]).shows("is up to date");
+}

@@ -1,0 +1,145 @@
+//! The key `files`: an apply deploys changed code, and a rollback does not pretend to restore it.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use crate::support::bed::{Bed, kill};
+
+const TREE: &str = r#"id = "t"
+[[child]]
+id = "db"
+command = "sleep 1000"
+[[child]]
+id = "migrate"
+kind = "oneshot"
+apply_first = true
+command = ["sh", "-c", "echo run >>${dir}/migrations"]
+files = ["current/schema"]
+[[child]]
+id = "web"
+working_directory = "${dir}/current"
+command = ["sh", "app.sh"]
+ready.log = "listening"
+files = ["current"]
+"#;
+
+/// Writes a release whose service notes its name in the file `served`.
+fn write_release(bed: &Bed, name: &str, schema: &str) {
+    fs::create_dir_all(bed.path().join(name)).expect("a directory can be made");
+    let start = if name == "bad" { "exit 1" } else { "echo listening; exec sleep 1000" };
+    bed.write(&format!("{name}/app.sh"), &format!("echo {name} >../served; {start}"));
+    bed.write(&format!("{name}/schema"), schema);
+}
+
+fn switch_to(bed: &Bed, name: &str) {
+    symlink(name, bed.path().join("next")).expect("a link can be made");
+    fs::rename(bed.path().join("next"), bed.path().join("current")).expect("it can be renamed");
+}
+
+fn start() -> Bed {
+    let mut bed = Bed::new();
+    for (name, schema) in [("one", "1"), ("two", "2"), ("bad", "2")] {
+        write_release(&bed, name, schema);
+    }
+    switch_to(&bed, "one");
+    let file = bed.write("tree.toml", TREE);
+    bed.run(&[file]);
+    bed.wait_until_up();
+    bed
+}
+
+/// Runs a command that must fail with `code`, and returns what it has printed.
+#[track_caller]
+fn fail(bed: &Bed, code: i32, args: &[&str]) -> String {
+    let output = bed.client(args);
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    text
+}
+
+#[test]
+fn an_apply_restarts_the_services_whose_files_have_changed() {
+    let bed = start();
+    let (db, web) = (bed.pid("t/db"), bed.pid("t/web"));
+
+    write_release(&bed, "one", "1");
+    bed.write("one/orders.db", "data");
+    bed.client_ok(&["apply"]);
+    assert_eq!((bed.pid("t/web"), &bed.row("t")["revision"]), (web, &1.into()));
+
+    switch_to(&bed, "two");
+    assert!(bed.client_ok(&["status"]).contains("current has changed since this revision"));
+    bed.client_ok(&["apply"]);
+    assert_eq!((bed.read("served"), bed.read("migrations")), ("two\n".into(), "run\nrun\n".into()));
+    assert_eq!(bed.pid("t/db"), db);
+    assert!(!bed.client_ok(&["status"]).contains("has changed"));
+    assert!(bed.client_ok(&["revisions", "t", "2"]).contains("current/schema"));
+
+    switch_to(&bed, "gone");
+    assert!(fail(&bed, 78, &["apply"]).contains("current in `files`: no such file"));
+    bed.stop();
+}
+
+#[test]
+fn a_rollback_changes_nothing_until_the_files_of_its_target_are_back() {
+    let bed = start();
+    let restore = format!("ln -sfn one {}/current", bed.path().display());
+
+    switch_to(&bed, "bad");
+    let text = fail(&bed, 1, &["apply", "--rollback"]);
+    assert!(text.contains("no longer on disk") && text.contains(&restore), "{text}");
+    for args in [&["rollback"][..], &["rollback", "--dry-run"], &["apply", "--undo"]] {
+        let text = fail(&bed, 1, args);
+        assert!(text.contains(&restore) && text.contains("woodward rollback t --to 1"), "{text}");
+    }
+    assert_eq!(bed.row("t")["revision"], 2);
+
+    switch_to(&bed, "one");
+    bed.client_ok(&["rollback", "t", "--to", "1"]);
+    assert_eq!((bed.read("served"), bed.state("t/web")), ("one\n".into(), "up".into()));
+    bed.stop();
+}
+
+#[test]
+fn a_new_daemon_deploys_nothing_and_a_cold_start_records_what_it_finds() {
+    let mut bed = start();
+    let web = bed.pid("t/web");
+    switch_to(&bed, "two");
+
+    bed.client_ok(&["upgrade"]);
+    bed.kill_keeper();
+    bed.run(&[bed.path().join("tree.toml")]);
+    bed.wait_until_up();
+    assert_eq!((bed.pid("t/web"), &bed.row("t")["revision"]), (web, &1.into()));
+    assert!(bed.client_ok(&["apply", "--dry-run"]).contains("files"));
+
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
+    bed.run(&[bed.path().join("tree.toml")]);
+    bed.wait_until_up();
+    let web = bed.pid("t/web");
+    bed.client_ok(&["apply"]);
+    assert_eq!((bed.pid("t/web"), &bed.row("t")["revision"]), (web, &2.into()));
+    assert!(fail(&bed, 1, &["rollback", "--to", "1"]).contains("ln -sfn one"));
+    bed.stop();
+}
+
+#[test]
+fn two_trees_that_name_the_same_file_are_deployed_separately() {
+    let mut bed = Bed::new();
+    bed.write("code", "1");
+    let tree =
+        |id: &str| format!("id = '{id}'\n[[child]]\nid = 'w'\ncommand = 'sleep 1000'\nfiles = 'code'\n");
+    let files = ["a", "b"].map(|id| bed.write(&format!("{id}.toml"), &tree(id)));
+    bed.run(&files);
+    bed.wait_until_up();
+    let before = bed.pid("b/w");
+
+    bed.write("code", "2");
+    bed.client_ok(&["apply", "a.toml"]);
+    bed.client_ok(&["upgrade"]);
+    assert_eq!(bed.pid("b/w"), before);
+    bed.client_ok(&["apply", "b.toml"]);
+    assert_ne!(bed.pid("b/w"), before);
+    bed.stop();
+}
