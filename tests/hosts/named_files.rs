@@ -1,7 +1,7 @@
 //! `apply -H` with the key `files`: the code travels with the tree, and goes back with it.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 
 use super::ssh::Operator;
 use crate::support::bed::{Bed, write_program};
@@ -136,4 +136,19 @@ fn a_copy_into_the_directory_of_the_tree_file_removes_only_what_was_copied() {
     let exists = ["notes", "first", "second", "env"].map(|name| host.path().join("site").join(name).exists());
     assert_eq!(exists, [true, true, false, false]);
     operator.run(0, &["apply", "site/t.toml", "-H", "a"]).shows("is up to date");
+}
+
+#[test]
+fn a_copy_does_not_follow_another_accounts_link_to_a_directory_of_root() {
+    let operator = Operator::new("");
+    let host = operator.host("a", super::TREE);
+    write(&host, "system/lib/file", "root's");
+    fs::set_permissions(host.path(), fs::Permissions::from_mode(0o755)).expect("a mode can be set");
+    symlink("system/lib", host.path().join("app")).expect("a link can be made");
+    lchown(host.path().join("app"), Some(65534), None).expect("root can give a link away");
+
+    write(&operator.bed, "t.toml", TREE);
+    write_release(&operator, "one");
+    operator.run(78, &["apply", "t.toml", "-H", "a"]).shows("who may not write to its target");
+    assert_eq!(fs::read_dir(host.path().join("system/lib")).expect("a directory").count(), 1);
 }

@@ -4,6 +4,7 @@
 //! directory that must stay, for example because it has data, has its entries replaced in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Metadata;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,8 @@ use super::exchange::Exchanged;
 use super::{Kept, Listing, Scan, below};
 use crate::control::hosts::install::{cannot_write, real_path};
 use crate::control::message::Problem;
+use crate::plan::files::normalize;
+use crate::safe_path;
 use crate::tree::named_files::LeftOut;
 use crate::util::input::limits::COPY_SIZE;
 use crate::util::mounts;
@@ -46,6 +49,25 @@ fn within<'s>(paths: &'s BTreeSet<PathBuf>, top: &'s Path) -> impl Iterator<Item
     from_top.take_while(move |path| path.starts_with(top))
 }
 
+/// Returns `path` without symbolic links. Fails if another account's link leads to a place where that account
+/// may not write.
+fn resolve_for_writing(path: &Path) -> io::Result<PathBuf> {
+    if let Some(file) = safe_path::resolve(path).ok().filter(|it| it.metadata().is_ok_and(Metadata::is_file))
+    {
+        return file.directory().require_changeable().map(|()| file.path());
+    }
+
+    for above in path.ancestors() {
+        let directory = match safe_path::directory(above, None) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            directory => directory?,
+        };
+        directory.require_changeable()?;
+        return Ok(normalize(&below(directory.path(), path.strip_prefix(above).unwrap_or(path))));
+    }
+    Err(io::ErrorKind::NotFound.into())
+}
+
 impl Replacement {
     /// Compares the path `named` of the tree in `tree_file` with `listing`. It writes nothing.
     pub(in crate::control::hosts) fn compare(
@@ -55,7 +77,7 @@ impl Replacement {
         left_out: &Arc<LeftOut>,
     ) -> io::Result<Replacement> {
         listing.check_names()?;
-        let root = real_path(named);
+        let root = resolve_for_writing(named)?;
         let kept = Kept::of(tree_file, named);
         let mut present = Scan::of(named, left_out, &|_| false, &mut 0)?;
 
