@@ -20,6 +20,7 @@ use crate::tree::{Files, Options, head};
 use crate::util::atomic_file;
 use crate::util::diagnostic::Diagnostic;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::task::spawn_blocking;
 
 /// The trees that this daemon starts with.
 pub(super) struct InitialTrees {
@@ -184,7 +185,7 @@ async fn read_in_background(
 ) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
     let read =
         move || trees::read(sources.iter().map(|it| (it.file.as_path(), it.vars.as_slice())), &options);
-    let result = tokio::task::spawn_blocking(read).await;
+    let result = spawn_blocking(read).await;
     result.unwrap_or_else(|error| Err(Failure::new(Code::Failed, format!("cannot read the trees: {error}"))))
 }
 

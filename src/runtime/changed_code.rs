@@ -274,8 +274,13 @@ fn compare(services: &[(WorkerRef, i32)]) -> BTreeMap<String, Vec<String>> {
         let search_path = search_path.map_or(DEFAULT_PATH, |(_, path)| path);
 
         // The members of a pool usually differ only in arguments that name no file.
-        let key = (command.first().cloned(), scripts(&command), directory, search_path);
-        let code = known.entry(key).or_insert_with(|| Code::of(&command, directory, search_path));
+        let key =
+            (command.first().cloned(), scripts(&command), directory, search_path, worker.files.is_empty());
+        let code = known.entry(key).or_insert_with(|| {
+            let code = Code::of(&command, directory, search_path);
+            // The digest of named files tells whether a commit concerns the service.
+            Code { checkout: code.checkout.filter(|_| worker.files.is_empty()), ..code }
+        });
         if code.latest_change() < booted {
             continue;
         }
@@ -302,9 +307,14 @@ impl Handle {
 
         let mut all = Vec::new();
         for plan in self.plans.load_full().iter() {
+            // Changed named files need an apply, and a restart would load them without their migration.
+            let has_files = plan.workers_within(top).any(|it| !it.files.is_empty());
+            let needs_apply = has_files && self.revisions().new_code(plan.id()).await.is_some();
+
             // The process of a container or a unit is only a proxy, and a one-shot loads its code at each run.
             let is_plain = |it: &&WorkerRef| it.container.is_none() && it.unit.is_none() && !it.oneshot;
-            let workers = plan.workers_within(top).filter(is_plain);
+            let workers =
+                plan.workers_within(top).filter(is_plain).filter(|it| it.files.is_empty() || !needs_apply);
             let services: Arc<[_]> =
                 workers.filter_map(|worker| Some((worker.clone(), *pids.get(&*worker.path)?))).collect();
             if services.is_empty() {

@@ -68,7 +68,11 @@ fn an_apply_restarts_the_services_whose_files_have_changed() {
     assert_eq!((bed.pid("t/web"), &bed.row("t")["revision"]), (web, &1.into()));
 
     switch_to(&bed, "two");
-    assert!(bed.client_ok(&["status"]).contains("current has changed since this revision"));
+    let status = bed.client_ok(&["status"]);
+    assert!(
+        status.contains("current has changed since this") && !status.contains("woodward restart"),
+        "{status}"
+    );
     bed.client_ok(&["apply"]);
     assert_eq!((bed.read("served"), bed.read("migrations")), ("two\n".into(), "run\nrun\n".into()));
     assert_eq!(bed.pid("t/db"), db);

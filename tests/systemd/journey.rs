@@ -79,10 +79,8 @@ impl Host {
 
 /// Makes the running shop start at boot, as the installation guide says.
 fn start_at_boot(host: &Host) {
-    let (as_root, as_user): (Vec<_>, Vec<_>) =
-        block("install", "systemctl --user").into_iter().partition(|line| line.starts_with("sudo "));
-    host.0.sh(&format!("USER=ana; {}", as_root.join(" && ").replace("sudo ", "")));
-    host.run(&format!("{}\nwoodward is-up --wait 5m", as_user.join("\n")));
+    host.0.sh("loginctl enable-linger ana");
+    host.run(&block("install", "woodward enable")[0]);
 }
 
 #[test]

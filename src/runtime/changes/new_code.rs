@@ -10,6 +10,7 @@ use tokio::sync::Mutex;
 use super::Revisions;
 use crate::os::clock;
 use crate::tree::named_files::Recorded;
+use crate::util::task::spawn_blocking;
 use crate::util::values::shell_quote;
 
 /// How long a query waits for a comparison. A slower one goes on, and a later query gets its result.
@@ -30,7 +31,7 @@ pub(super) struct Comparison {
 
 impl Revisions {
     /// Returns a sentence about the named files of a tree that have changed since its revision, if any have.
-    pub(super) async fn new_code(&self, tree: &str) -> Option<String> {
+    pub(in crate::runtime) async fn new_code(&self, tree: &str) -> Option<String> {
         let (file, recorded) = self.applied.load().named_files(tree).filter(|(_, it)| !it.is_empty())?;
         let command = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
         let tree = tree.to_owned();
@@ -42,7 +43,7 @@ impl Revisions {
                 return Some(earlier.changed.clone());
             }
 
-            let compared = tokio::task::spawn_blocking(move || {
+            let compared = spawn_blocking(move || {
                 let began = clock::precise();
                 let changed = recorded.changed(&file, Vec::new());
                 let took = clock::precise().saturating_sub(began);

@@ -30,6 +30,7 @@ use crate::plan::WorkerPlan;
 use crate::plan::files::{NamedPath, normalize, written_paths};
 use crate::util::diagnostic::source::{Span, directory, is_toml};
 use crate::util::input::hang;
+use crate::util::sort::CollectMap;
 use crate::util::values::encoding::{from_path, to_path};
 pub(crate) use digest::Digest;
 use digest::Hasher;
@@ -77,7 +78,7 @@ pub(super) struct Mention {
 impl Recorded {
     /// Returns each named path, in encoded form, with its digest.
     pub(crate) fn digests(&self) -> BTreeMap<&str, Option<u64>> {
-        self.paths.iter().map(|(path, state)| (path.as_str(), state.digest)).collect()
+        self.paths.iter().map(|(path, state)| (path.as_str(), state.digest)).collect_map()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

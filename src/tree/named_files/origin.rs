@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::safe_path;
 use crate::util::input::{hang, limits};
+use crate::util::sort::CollectMap;
 use crate::util::values::encoding::{from_path, to_path};
 use crate::util::values::shell_quote;
 
@@ -27,7 +28,7 @@ impl Origin {
         let find = |path: &Path| {
             let link = |above: &Path| Some((from_path(above), from_path(&above.read_link().ok()?)));
             let checkout = |above: &Path| Some((from_path(above), commit(&above.join(".git"))?));
-            let links = path.ancestors().filter_map(link).collect();
+            let links = path.ancestors().filter_map(link).collect_map();
             Ok(Origin { links, checkout: path.ancestors().find_map(checkout) })
         };
         hang::within(path, hang::CHECK_TIMEOUT, find).unwrap_or_default()

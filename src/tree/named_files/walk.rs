@@ -11,6 +11,7 @@ use crate::safe_path::{self, Directory, Entry};
 use crate::tree::describe_io_error;
 use crate::util::input::hang;
 use crate::util::input::limits::{NAMED_FILES, NAMED_SIZE, NESTING};
+use crate::util::sort::StableSort;
 
 /// The paths that are not code, even if they are in a named directory.
 #[derive(Debug, Default)]
@@ -102,7 +103,8 @@ impl Walker<'_, '_> {
         NESTING.check(self.above.len())?;
         (self.visit)(&self.name, Found::Directory { about, is_link })?;
 
-        let names = BTreeSet::from_iter(directory.read_names()?);
+        let mut names = directory.read_names()?;
+        names.stable_sort();
         NAMED_FILES.add(&mut self.entries, names.len())?;
 
         self.above.push((about.dev(), about.ino()));

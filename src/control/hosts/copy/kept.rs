@@ -16,6 +16,7 @@ use super::Listing;
 use crate::plan::files::KEPT_DIRECTORY;
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::input;
+use crate::util::sort::CollectMap;
 use crate::util::values::encoding::{from_path, to_path};
 use crate::util::values::fnv1a;
 
@@ -56,7 +57,7 @@ impl Kept {
 
         let files = input::list(&self.0)?.into_iter().filter(|file| file.extension().is_some());
         let by_age: BTreeMap<_, _> =
-            files.filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file))).collect();
+            files.filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file))).collect_map();
         by_age.values().rev().skip(COUNT).try_for_each(fs::remove_file)
     }
 

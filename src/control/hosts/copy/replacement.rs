@@ -19,6 +19,7 @@ use crate::safe_path;
 use crate::tree::named_files::LeftOut;
 use crate::util::input::limits::COPY_SIZE;
 use crate::util::mounts;
+use crate::util::sort::CollectMap;
 
 /// How many changed files of a path the check names.
 const MAX_LISTED: usize = 10;
@@ -239,12 +240,12 @@ impl Replacements {
 
     /// Returns the digest of each path that changes, as it was before.
     pub(in crate::control::hosts) fn digests_before(&self) -> BTreeMap<PathBuf, u64> {
-        self.changing().map(|(one, _)| (one.named.clone(), one.before)).collect()
+        self.changing().map(|(one, _)| (one.named.clone(), one.before)).collect_map()
     }
 
     /// Returns the digest that each path has afterwards.
     pub(in crate::control::hosts) fn digests_after(&self) -> BTreeMap<PathBuf, u64> {
-        self.0.iter().map(|(one, _)| (one.named.clone(), one.after)).collect()
+        self.0.iter().map(|(one, _)| (one.named.clone(), one.after)).collect_map()
     }
 
     /// Writes all new files, and then puts them in place. After a failure, nothing has changed.
