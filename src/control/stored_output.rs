@@ -82,7 +82,7 @@ pub(crate) fn of_former_services(history: &[FactLine], current: &[Store]) -> Vec
     let trees: HashSet<&str> = paths.iter().map(|path| ChildPath::new(path).tree()).collect();
     let is_former = |path: &str| !paths.contains(path) && trees.contains(ChildPath::new(path).tree());
     let starts = history.iter().filter(|fact| fact.started_pid().is_some() && is_former(&fact.path));
-    let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
+    let last_starts = starts.map(|fact| (&fact.path, fact)).collect_map();
 
     let journal_uid = current.iter().find_map(|store| store.journal_uid);
     let detached_log = current.iter().find_map(|store| store.detached_log.clone());

@@ -9,6 +9,7 @@ use crate::tree::head;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
 use crate::util::report::print_stderr;
+use crate::util::sort::StableSort;
 
 /// The `trees` directory that the system units name.
 pub(crate) const SYSTEM_DIRECTORY: &str = "/etc/woodward/trees";
@@ -36,7 +37,7 @@ pub(crate) fn directory() -> Option<PathBuf> {
 pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
     let mut files = input::list(directory).unwrap_or_default();
     files.retain(|file| is_toml(file));
-    files.sort();
+    files.stable_sort();
     files
 }
 

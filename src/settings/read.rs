@@ -9,7 +9,9 @@ use super::layers::Layer;
 use super::{Refused, Setting, keys};
 #[cfg(feature = "config")]
 use crate::util::diagnostic::source::is_toml;
-use crate::util::sort::{CollectMap, StableSort};
+use crate::util::sort::CollectMap;
+#[cfg(feature = "config")]
+use crate::util::sort::StableSort;
 #[cfg(feature = "config")]
 use crate::util::values::encoding;
 use crate::util::values::nearest;

@@ -185,7 +185,7 @@ fn an_automatic_rollback_does_not_wait_for_the_work_of_the_failed_release() {
     start(
         &mut bed,
         "id = 't'\nvars.release = '1'\n\
-         [[child]]\nid = 'camera'\ncommand = 'sh camera.sh ${release}'\nbusy = { file = 'exposing', max = '1h' }\n\
+         [[child]]\nid = 'camera'\ncommand = 'sh camera.sh ${release}'\nbusy = { file = '${dir}/exposing', max = '1h' }\n\
          [[child]]\nid = 'web'\ncommand = 'sh web.sh ${release}'",
     );
 
@@ -368,19 +368,15 @@ fn a_removed_tree_was_last_seen_at_its_removal() {
     bed.wait_for_exit();
 
     // Its own history now ends an hour ago.
-    let history = bed.path().join("state/wiki/history");
-    for file in fs::read_dir(history).expect("the history exists").flatten().map(|entry| entry.path()) {
-        let Ok(text) = fs::read_to_string(&file) else { continue };
-        let earlier = |line: &str| {
-            let mut event: serde_json::Value = serde_json::from_str(line).ok()?;
-            event["at"] = (event["at"].as_u64()? - 3_600_000).into();
-            Some(format!("{event}\n"))
-        };
-        text.lines()
-            .map(earlier)
-            .collect::<Option<String>>()
-            .inspect(|text| fs::write(&file, text).expect("written"));
-    }
+    let earlier = |line: &str| {
+        let mut event =
+            serde_json::from_str::<serde_json::Value>(line).expect("a line is JSON")["fact"].take();
+        event["at"] = (event["at"].as_u64().expect("an event has a time") - 3_600_000).into();
+        format!("{{\"crc\":\"{:08x}\",\"fact\":{event}}}\n", crc32fast::hash(event.to_string().as_bytes()))
+    };
+    let history = "state/wiki/history/history.jsonl";
+    bed.write(history, &bed.read(history).lines().map(earlier).collect::<String>());
+    fs::remove_dir_all(bed.path().join("state/wiki/run")).expect("the run state exists");
 
     bed.run(&["shop.toml"]);
     bed.wait_until_up();

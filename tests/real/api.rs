@@ -68,7 +68,8 @@ fn every_endpoint_is_documented_and_matches_its_schema() {
         if method == "get" {
             let may_refuse = operation["tags"][0] == "cluster";
             description.check(&bed, "get", &address, operation, may_refuse);
-        } else if operation["operationId"] != "shutdown" && operation["operationId"] != "testAlert" {
+        } else if !["shutdown", "testAlert", "saveVariables"].iter().any(|id| operation["operationId"] == *id)
+        {
             // Use a path that does not exist, so that nothing happens. The daemon still validates every
             // parameter first.
             let (_, answer) = request(&bed, "POST", &address);
@@ -92,6 +93,7 @@ fn every_endpoint_is_documented_and_matches_its_schema() {
         "/v1/test-alert",
         "/v1/silence?path=web&for=1h&text=cleaning",
         "/v1/unsilence?all=true",
+        "/v1/save-variables?tree=site&text=boot&by=ana",
         "/v1/apply?dry_run=true",
         "/v1/apply",
         "/v1/shutdown",

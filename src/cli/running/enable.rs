@@ -15,6 +15,7 @@ use crate::tools::systemd::boot_unit::{self, BootUnit};
 use crate::tree::{self, Options, head};
 use crate::util::input;
 use crate::util::report::{self, Code, Failure, print_stderr};
+use crate::util::sort::{CollectMap, StableSort};
 use crate::util::values::{encoding, shell_quote};
 
 /// Start a tree at boot, without starting or stopping anything now
@@ -133,7 +134,7 @@ fn manual_start(endpoint: &Endpoint) -> Option<(Environment, PathBuf)> {
 
     let text = encoding::from_bytes(&input::read(&process.join("environ")).ok()?);
     let pairs = text.split('\0').filter_map(|pair| pair.split_once('='));
-    let environment = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let environment = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map();
     Some((environment, process.join("cwd").read_link().ok()?))
 }
 
@@ -271,7 +272,7 @@ fn warn_about_sharing(entry: &Path, working_directory: Option<&Path>) {
             tree::read_without_keys(&head::follow_pointer(other), &options).plan.map(|it| it.workers);
         let mut names: Vec<String> =
             workers.into_iter().flatten().filter_map(|it| it.command.into_iter().next()).collect();
-        names.sort();
+        names.stable_sort();
         names.dedup();
         for name in names.iter().filter(|name| !name.contains('/')) {
             let find = |environment: &Environment| {

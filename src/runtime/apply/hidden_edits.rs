@@ -1,10 +1,9 @@
 //! Finds the edits of a tree file that have no effect, because a `--var` or a `woodward set` overrides them.
 
-use std::collections::BTreeMap;
-
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::{set, values};
 use crate::tree::{self, Files, Options};
+use crate::util::sort::CollectMap;
 use crate::util::values::shell_quote;
 
 /// Returns a sentence for each such edit. `options` has read the new files, and `given` has the variables of
@@ -28,7 +27,7 @@ pub(super) fn describe(
         let [before, after] = sides.clone().map(|(source, options)| {
             let variables =
                 tree::read_without_keys(&source.file, &Options { vars: Vec::new(), ..options }).variables;
-            variables.into_iter().map(|known| (known.name, known.value)).collect::<BTreeMap<_, _>>()
+            variables.into_iter().map(|known| (known.name, known.value)).collect_map()
         });
         let file = shell_quote(&[new.file.display().to_string()]);
         all.extend(overridden.into_iter().filter(|name| before.get(*name) != after.get(*name)).map(|name| {

@@ -53,6 +53,10 @@ pub(crate) enum Operation {
         change: Option<SavedChange>,
         #[serde(default)]
         trees: Vec<String>,
+        /// For an automatic rollback, the generations that the failed revision has started. Their work does
+        /// not delay it.
+        #[serde(default)]
+        not_awaited: Vec<u64>,
     },
     /// The next step of a rolling restart, which replaces this generation.
     Roll(u64),

@@ -33,10 +33,6 @@ pub(crate) struct SavedChange {
     keeps_environment: bool,
     /// The identities of its configurations. It must not apply files that were edited while it waited.
     identities: Vec<String>,
-    /// For an automatic rollback, the generations that the failed revision has started. Their work does not
-    /// delay it.
-    #[serde(default)]
-    pub(in crate::runtime) not_awaited: Vec<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -154,14 +150,15 @@ impl Changes {
             rollout: terms.rollout.clone(),
             keeps_environment: terms.keeps_environment,
             identities: batch.identities(),
-            not_awaited: self.started_by_failed_revision(id),
         };
 
         let stopped = self.applier().stopped_by(batch).await?;
         let first = stopped.iter().find(|(_, stops)| !stops.is_empty()).or(stopped.first());
         let Some(path) = first.map(|(tree, _)| tree.clone()) else { return Ok(()) };
         let (trees, stops): (Vec<String>, Vec<Vec<String>>) = stopped.into_iter().unzip();
-        let operation = busy::Operation::Apply { stops: stops.concat(), change: request.map(saved), trees };
+        let not_awaited = self.started_by_failed_revision(id);
+        let operation =
+            busy::Operation::Apply { stops: stops.concat(), change: request.map(saved), trees, not_awaited };
         let interruption = Interruption { operation, path, who: terms.who.clone() };
 
         let earlier =

@@ -212,7 +212,7 @@ impl Dispatcher {
             is_hit(engine.path(id)) || engine.relies_on(id).into_iter().any(|id| is_hit(engine.path(id)))
         };
         let not_awaited = match &planned.interruption.operation {
-            Operation::Apply { change: Some(change), .. } => &change.not_awaited[..],
+            Operation::Apply { not_awaited, .. } => &not_awaited[..],
             _ => &[],
         };
         self.busy.generations().filter(|it| !not_awaited.contains(&it.0) && is_interrupted(it)).collect()
