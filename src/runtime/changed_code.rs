@@ -8,7 +8,7 @@ use std::fs::Metadata;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,7 @@ use crate::record::view::State;
 use crate::safe_path;
 use crate::util::input::{self, hang};
 use crate::util::secrets::hide;
+use crate::util::sync::Locked;
 use crate::util::values::encoding::to_path;
 use crate::util::values::shell_quote;
 
@@ -31,6 +32,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const START_MARGIN: u64 = 15;
 /// A note names at most this many services.
 const MAX_NAMED: usize = 8;
+
+/// The start times that queries have read, by generation and PID. Reading one takes four system calls.
+static START_TICKS: Mutex<BTreeMap<(u64, i32), u64>> = Mutex::new(BTreeMap::new());
 
 /// The programs whose first operand is a script, without a version such as `3.11`.
 const INTERPRETERS: [&str; 16] = [
@@ -259,15 +263,25 @@ fn is_script(program: &Path) -> bool {
         && start == *b"#!"
 }
 
+/// Returns when a process was started, in clock ticks since the boot, or 0 if it is gone.
+fn start_ticks(generation: u64, pid: i32) -> u64 {
+    let known = START_TICKS.locked().get(&(generation, pid)).copied();
+    let ticks = known.unwrap_or_else(|| clock::started(pid));
+    if ticks > 0 {
+        START_TICKS.locked().insert((generation, pid), ticks);
+    }
+    ticks
+}
+
 /// Returns the paths of the services by the change that they have missed. It blocks on the file system.
-fn compare(services: &[(WorkerRef, i32)]) -> BTreeMap<String, Vec<String>> {
+fn compare(services: &[(WorkerRef, (u64, i32))]) -> BTreeMap<String, Vec<String>> {
     let booted = u64::try_from(clock::ahead()).unwrap_or(0);
     let ticks = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok().flatten();
     let per_second = ticks.and_then(|ticks| u64::try_from(ticks).ok()).unwrap_or(100).max(1);
 
     let mut known = HashMap::new();
     let mut changes: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (worker, pid) in services {
+    for (worker, (generation, pid)) in services {
         let command = worker.command.to_argv();
         let directory = worker.working_directory.as_deref();
         let search_path = worker.environment.iter().find(|(name, _)| name == "PATH");
@@ -285,7 +299,7 @@ fn compare(services: &[(WorkerRef, i32)]) -> BTreeMap<String, Vec<String>> {
             continue;
         }
 
-        let started = clock::started(*pid);
+        let started = start_ticks(*generation, *pid);
         let started_at = booted + started * 1000 / per_second + START_MARGIN;
         // A time in the future comes from a wrong clock, and no restart would get past it.
         let is_new = |at: u64| started > 0 && at > started_at && at <= clock::wall();
@@ -302,8 +316,13 @@ impl Handle {
         let view = self.states();
         let is_running = |state: State| matches!(state, State::Up | State::Starting);
         let running = view.within(top).filter(|child| is_running(child.state) && !child.is_outdated);
-        let pids: HashMap<String, i32> =
-            running.filter_map(|child| Some((child.path.clone(), child.pid?))).collect();
+        let pids: HashMap<String, (u64, i32)> =
+            running.filter_map(|child| Some((child.path.clone(), (child.generation, child.pid?)))).collect();
+
+        // Most of the known processes have exited by now.
+        if START_TICKS.locked().len() > 2 * view.all_paths().count() {
+            START_TICKS.locked().clear();
+        }
 
         let mut all = Vec::new();
         for plan in self.plans.load_full().iter() {

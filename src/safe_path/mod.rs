@@ -66,7 +66,7 @@ pub(crate) fn directory(path: &Path, new: Option<NewDirectories>) -> io::Result<
 
 /// Returns the attributes of a file of any type.
 pub(crate) fn metadata(path: &Path) -> io::Result<Metadata> {
-    resolve(path)?.metadata().cloned()
+    resolve_to_read(path)?.metadata().cloned()
 }
 
 /// Like [`resolve`], with fewer system calls. The right to read depends only on the links on the way and on
