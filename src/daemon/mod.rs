@@ -297,6 +297,7 @@ async fn supervise(
     if let DaemonExit::Code(_) = end {
         handle.durable().close().await;
         handle.record().report_unwritten_history();
+        handle.record().let_followers_catch_up().await;
         runtime::applied::erase_secrets(&args.run);
     }
 

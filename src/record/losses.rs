@@ -18,6 +18,8 @@ use crate::util::task::{boxed, spawn_blocking};
 
 /// How long a loss stays a problem. No repair ends it, and monitoring that polls must still see it.
 const LOSS_IS_OPEN_FOR: Duration = Duration::from_secs(600);
+/// The daemon's other tasks send the last events to its clients within this time.
+const FOLLOWER_GRACE: Duration = Duration::from_millis(100);
 /// The subject of the problem of a history that cannot be written.
 pub(super) const HISTORY: &str = "history";
 /// The file in the history directory that collects the damaged lines.
@@ -58,6 +60,14 @@ impl Record {
     pub(crate) fn report_unwritten_history(&self) {
         let Some(problem) = self.0.storage_problems.locked().get(HISTORY).cloned() else { return };
         self.record_at_exit(EventKind::HistoryLost, None, &format!("{problem}, and a reboot discards them"));
+    }
+
+    /// Gives a client of `woodward shutdown` the time to receive the reports of unwritten data.
+    pub(crate) async fn let_followers_catch_up(&self) {
+        let has_reports = !self.0.storage_problems.locked().is_empty();
+        if has_reports && self.0.facts.receiver_count() > 0 {
+            tokio::time::sleep(FOLLOWER_GRACE).await;
+        }
     }
 
     fn record_at_exit(&self, kind: EventKind, subject: Option<&str>, text: &str) {

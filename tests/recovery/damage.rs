@@ -73,7 +73,7 @@ fn a_deleted_history_is_reported_and_status_keeps_its_services() {
     bed.wait("the warning", |bed| status(bed).contains("history.jsonl was deleted"));
     bed.wait("the service in the offline status", |bed| {
         let offline = bed.client(&["status", "--json", "--state", "state", "--socket", "none"]);
-        String::from_utf8_lossy(&offline.stdout).contains(&format!("\"pid\":{}", bed.pid("t/motor")))
+        String::from_utf8_lossy(&offline.stdout).contains(&format!("\"pid\": {}", bed.pid("t/motor")))
     });
     bed.stop();
 }
