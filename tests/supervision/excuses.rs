@@ -27,7 +27,7 @@ fn wait_for_checks(bed: &Bed, path: &str, field: &str, count: u64) {
 fn availability(bed: &Bed, path: &str) -> Value {
     let all: Value =
         serde_json::from_str(&bed.client_ok(&["availability", "--json", path])).expect("it is JSON");
-    all["rows"][0].clone()
+    all[0]["rows"][0].clone()
 }
 
 #[test]

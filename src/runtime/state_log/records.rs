@@ -143,6 +143,9 @@ pub(in crate::runtime) struct NotifiedState {
     /// Set from the start of `busy.drain` until `busy.resume` has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) drained: Option<Box<SavedDrain>>,
+    /// Since when the service has been busy, and drained, without an excuse, on the monotonic clock.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(in crate::runtime) spells: [Option<u64>; 2],
     /// The value of `WATCHDOG_USEC=`, or 0 if the service turned its watchdog off.
     #[serde(skip_serializing_if = "Option::is_none")]
     watchdog: Option<u64>,

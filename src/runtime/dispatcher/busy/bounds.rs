@@ -1,34 +1,28 @@
 //! Determines from when a service has been busy or drained for too long. The rules for problems do the rest.
+//!
+//! A *spell* is a time in which a service is busy, or drained, without an interruption or an excuse. Its start
+//! is saved, so that a new daemon does not take a hung service for one that has just begun its work.
 
 use std::time::Duration;
 
 use woodward_engine::{Gen, Time};
 
 use crate::runtime::dispatcher::Dispatcher;
+use crate::runtime::health::is_held;
 
 /// The multiple of `busy.max` that is beyond any legitimate work.
 const OVERDUE_FACTOR: u32 = 2;
 /// An operation may keep a service drained for this long, however short `max` is.
 const SHORTEST_DRAIN: Duration = Duration::from_secs(600);
 
-/// Since when a service has been busy, and drained, without an interruption or an excuse.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Spells {
-    busy: Option<Time>,
-    drained: Option<Time>,
-    pub(super) overdue_from: Option<Time>,
-}
+/// Continues the spells that have a bound, and ends the others. Returns when the first one is overdue.
+fn advance(spells: &mut [Option<u64>; 2], bounds: [Option<Duration>; 2], now: Time) -> Option<Time> {
+    let continued = spells.iter_mut().zip(bounds).filter_map(|(since, bound)| {
+        *since = bound.map(|_| since.unwrap_or(now.0));
+        Some(Time((*since)?) + bound?.saturating_mul(OVERDUE_FACTOR))
+    });
 
-impl Spells {
-    /// Continues the spells. Each bound is `None` unless its spell is going on.
-    fn advance(self, now: Time, busy_bound: Option<Duration>, drain_bound: Option<Duration>) -> Spells {
-        let busy = busy_bound.map(|_| self.busy.unwrap_or(now));
-        let drained = drain_bound.map(|_| self.drained.unwrap_or(now));
-
-        let ends = [busy.zip(busy_bound), drained.zip(drain_bound)].into_iter().flatten();
-        let overdue_from = ends.map(|(since, bound)| since + bound.saturating_mul(OVERDUE_FACTOR)).min();
-        Spells { busy, drained, overdue_from }
-    }
+    continued.min()
 }
 
 impl Dispatcher {
@@ -38,30 +32,48 @@ impl Dispatcher {
         let longest_wait = self.busy.services.values().map(|it| it.busy.max).fold(SHORTEST_DRAIN, Ord::max);
 
         for generation in self.busy.generations().collect::<Vec<Gen>>() {
-            let path = self.engine.path_of(generation);
-            let is_busy = self.busy.is_busy(generation);
-            let is_drained = self.busy.drains.contains_key(&generation);
-            let is_checked = self.live.get(&generation).is_some_and(|live| live.watched.is_some());
-            let lacks_dependency = (is_busy || is_drained)
-                && path.is_some_and(|path| self.monitor.has_dependency_down(&self.engine, path));
-            let is_protected = self.busy.operations.iter().any(|it| it.protected.contains(&generation));
-            let is_awaiting_others =
-                is_protected && self.busy.operations.iter().any(|it| !it.remote.is_empty());
+            let Some(bounds) = self.spell_bounds(generation, longest_wait) else { continue };
+            let Some(live) = self.live.get_mut(&generation) else { continue };
             let Some(watched) = self.busy.services.get_mut(&generation) else { continue };
 
-            // A service with `drain` may work without pause, and then only a health check can tell a hang.
-            let may_stay_busy = watched.busy.drain.is_some() && is_checked && !is_drained;
-            let busy_bound =
-                (is_busy && watched.error.is_none() && !may_stay_busy).then_some(watched.busy.max);
-            let drain_bound =
-                (is_drained && !lacks_dependency && !is_awaiting_others).then_some(longest_wait);
-
-            let before = watched.spells.overdue_from;
-            watched.spells = watched.spells.advance(now, busy_bound, drain_bound);
-            if watched.spells.overdue_from != before {
-                self.publisher.touch(path);
+            let mut spells = live.notified().map(|notified| notified.spells).unwrap_or_default();
+            let overdue_from = advance(&mut spells, bounds, now);
+            let has_moved = std::mem::replace(&mut watched.overdue_from, overdue_from) != overdue_from;
+            if has_moved || live.notified().is_some_and(|notified| notified.spells != spells) {
+                live.details_mut().notified.spells = spells;
+                self.notification_changed(generation);
             }
         }
+    }
+
+    /// Returns the bounds for being busy and drained, if these spells are going on. Returns `None` before the
+    /// first probe.
+    fn spell_bounds(&self, generation: Gen, longest_wait: Duration) -> Option<[Option<Duration>; 2]> {
+        let watched = self.busy.services.get(&generation)?;
+        let path = self.engine.path_of(generation)?;
+        if watched.is_unprobed() {
+            return None;
+        }
+
+        let is_busy = self.busy.is_busy(generation) && watched.error.is_none();
+        let is_drained = self.busy.drains.contains_key(&generation);
+        if !is_busy && !is_drained || is_held(&self.engine, path) {
+            return Some([None; 2]);
+        }
+
+        // A service with `drain` may work without pause, and then only a health check can tell a hang.
+        let is_checked = self.live.get(&generation)?.watched.is_some();
+        let may_stay_busy = watched.busy.drain.is_some() && is_checked && !is_drained;
+
+        let mut operations = self.busy.operations.iter().filter(|it| it.protected.contains(&generation));
+        let has_drain_bound = is_drained
+            && operations.all(|it| it.remote.is_empty())
+            && !self.monitor.has_dependency_down(&self.engine, path);
+
+        Some([
+            (is_busy && !may_stay_busy).then_some(watched.busy.max),
+            has_drain_bound.then_some(longest_wait),
+        ])
     }
 }
 
@@ -72,7 +84,7 @@ mod tests {
     #[test]
     fn a_spell_is_overdue_at_twice_its_bound_and_a_pause_ends_it() {
         let seconds = |count| Some(Duration::from_secs(count));
-        let mut spells = Spells::default();
+        let mut spells = [None; 2];
 
         for (now, busy, drained, overdue_from) in [
             (0, seconds(10), None, Some(20)),
@@ -81,8 +93,8 @@ mod tests {
             (17, None, None, None),
             (18, seconds(10), None, Some(38)),
         ] {
-            spells = spells.advance(Time(now * 1000), busy, drained);
-            assert_eq!(spells.overdue_from.map(Time::seconds), overdue_from, "at {now}");
+            let found = advance(&mut spells, [busy, drained], Time(now * 1000));
+            assert_eq!(found.map(Time::seconds), overdue_from, "at {now}");
         }
     }
 }

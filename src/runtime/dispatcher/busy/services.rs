@@ -38,9 +38,16 @@ pub(super) struct Watched {
     pub rolls_now: bool,
     /// Whether it is busy as published, or `None` while it cannot be busy.
     shown: Option<bool>,
-    pub spells: super::bounds::Spells,
     /// Whether this probe has found the service busy, in this generation or an earlier one.
     pub was_seen_busy: bool,
+    /// The time from which it will have been busy or drained for too long.
+    pub overdue_from: Option<Time>,
+}
+
+impl Watched {
+    pub(super) fn is_unprobed(&self) -> bool {
+        self.prober.is_some() && self.answer.is_none() && self.error.is_none()
+    }
 }
 
 impl BusyServices {
@@ -95,7 +102,7 @@ impl BusyServices {
             row.change(|child| {
                 if matches!(child.state, view::State::Up | view::State::Starting | view::State::Stopping) {
                     child.is_busy = is_busy;
-                    child.overdue_from = self.services.get(&generation).and_then(|it| it.spells.overdue_from);
+                    child.overdue_from = self.services.get(&generation).and_then(|it| it.overdue_from);
                     child.delayed = delayed.cloned().map(Box::new);
                     child.protection = protection.map(Box::new);
                 }
@@ -141,8 +148,8 @@ impl Dispatcher {
             error: None,
             rolls_now,
             shown: None,
-            spells: Default::default(),
             was_seen_busy,
+            overdue_from: None,
         };
         self.busy.is_used = true;
         self.busy.services.insert(generation, watched);
@@ -261,7 +268,7 @@ impl Dispatcher {
             max: watched.busy.max,
             is_busy,
             probed_at: Some(probed_at).filter(|_| counts),
-            is_unprobed: watched.prober.is_some() && watched.answer.is_none() && watched.error.is_none(),
+            is_unprobed: watched.is_unprobed(),
             can_take_turns: false,
             is_job: live.worker.child.plan.schedule.is_some(),
         })
