@@ -33,6 +33,8 @@ struct Notes {
     /// Whether that failure points to a bug, and whether it was charged to a dependency.
     is_bug: bool,
     is_excused: bool,
+    /// Whether it was restarted without that dependency, which was then blamed for the next failure too.
+    is_relapse: bool,
     /// Whether the child only follows a service on another host, which reports its own restarts.
     is_remote: bool,
     /// Whether woodward itself requests the next restart, because of the memory mark.
@@ -49,6 +51,8 @@ pub(super) struct EventReader {
     /// The number of the last event that was read.
     pub(super) last_seq: u64,
     services: BTreeMap<String, Notes>,
+    /// For each dependency, the services whose failure it has excused since it last started.
+    excused_by: BTreeMap<String, BTreeSet<String>>,
     /// The trees that have given up.
     ended: BTreeMap<String, Fault>,
     /// What cannot be written, by the kind of problem and its subject.
@@ -86,6 +90,7 @@ impl EventReader {
         // This comes first, because a start resets the notes about the previous run.
         self.read_change(kind, event, tracker);
         self.read_run(kind, event, now, tracker);
+        self.read_blame(event, now, tracker);
         self.read_job(kind, event, now, tracker);
         self.read_host(kind, event);
     }
@@ -146,6 +151,28 @@ impl EventReader {
                 };
                 let fault = Fault::new(path, kind, false, format!("It was {}.", event.text));
                 tracker.note_event(now, self.with_deploy(fault.into()));
+            }
+            _ => {}
+        }
+    }
+
+    /// Lets one outage of a dependency excuse only one failure of a service. The engine restarts a service that
+    /// has run without the dependency, and counts none of its failures.
+    fn read_blame(&mut self, event: &FactLine, now: u64, tracker: &mut Tracker) {
+        let path = &event.path;
+
+        match event.meaning() {
+            Meaning::Starting | Meaning::Ready => drop(self.excused_by.remove(path)),
+            Meaning::Blame { dependency } => {
+                let was_excused =
+                    !self.excused_by.entry(dependency.to_owned()).or_default().insert(path.clone());
+                let Some(notes) = self.services.get_mut(path) else { return };
+                let has_run_since = was_excused && notes.ready.is_some() && !notes.is_relapse;
+
+                if let Some(how) = notes.failure.as_ref().filter(|_| has_run_since) {
+                    tracker.note_crash(now, restarts_often(path, how));
+                    notes.is_relapse = true;
+                }
             }
             _ => {}
         }
@@ -270,6 +297,10 @@ impl EventReader {
     pub(super) fn retain(&mut self, exists: impl Fn(&str) -> bool) {
         self.services.retain(|path, _| exists(path));
         self.ended.retain(|path, _| exists(path));
+        self.excused_by.retain(|_, paths| {
+            paths.retain(|path| exists(path));
+            !paths.is_empty()
+        });
     }
 
     /// Returns the runs of jobs that were lost since the last call, in these failover groups or with their
@@ -333,8 +364,10 @@ impl EventReader {
         }
         survey.faults = survey.faults.drain(..).map(|finding| self.with_deploy(finding)).collect();
 
-        // A dependency that was stopped on purpose explains an exit, but it does not explain a bug.
-        for (path, notes) in self.services.iter().filter(|(_, notes)| notes.is_bug && notes.is_excused) {
+        // A dependency that was stopped on purpose explains an exit, but it does not explain a bug or a
+        // second exit.
+        let is_unexplained = |notes: &Notes| notes.is_bug && notes.is_excused || notes.is_relapse;
+        for (path, notes) in self.services.iter().filter(|(_, notes)| is_unexplained(notes)) {
             let is_waiting = survey.conditions.get(path) == Some(&Condition::Stopped);
             survey.faults.extend(notes.failure.iter().filter(|_| is_waiting).map(|how| crashed(path, how)));
         }

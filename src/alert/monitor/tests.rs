@@ -593,6 +593,27 @@ fn a_stopped_dependency_excuses_an_exit_but_not_a_segmentation_fault() {
 }
 
 #[test]
+fn one_outage_of_a_dependency_excuses_only_one_failure() {
+    for (has_restarted, stopped, expected) in [
+        (true, vec![], &[][..]),
+        (false, vec![], &["t/a keeps restarting"]),
+        (false, vec!["t/a"], &["t/a has crashed"]),
+    ] {
+        let mut night = Night { stopped, ..Night::default() };
+        for _ in 0..if night.stopped.is_empty() { 10 } else { 2 } {
+            night.event("t/lamp", if has_restarted { "starting" } else { "held" }, json!({}));
+            night.event("t/a", "starting", json!({}));
+            night.event("t/a", "ready", json!({}));
+            night.pass(2 * MINUTE, &[]);
+            night.event("t/a", "ended", json!({ "exit_code": 1 }));
+            night.event("t/a", "dependency_down", json!({ "dependency": "t/lamp" }));
+        }
+        night.pass(MINUTE, &[]);
+        assert_eq!(night.subjects(), expected);
+    }
+}
+
+#[test]
 fn every_failover_is_announced_once_even_by_the_next_daemon() {
     let mut night = Night { is_down: true, ..Night::default() };
     night.fail_over("g");
