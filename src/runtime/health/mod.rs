@@ -159,11 +159,6 @@ impl HealthMonitor {
         *since = since.or((row.state != State::Stopping).then_some(row.since));
     }
 
-    /// Returns whether anything that `path` relies on is down.
-    pub(super) fn has_dependency_down(&self, engine: &Engine, path: PathId) -> bool {
-        !dependencies_among(engine, path, &mut self.down.keys().copied()).is_empty()
-    }
-
     /// Returns the outage of a service's dependencies, and the dependency that best explains a failed check.
     fn outage(&self, engine: &Engine, watched: &Watched, now: Time) -> Option<(DependencyOutage, PathId)> {
         let down = dependencies_among(engine, watched.path, &mut self.down.keys().copied());

@@ -66,9 +66,8 @@ impl Dispatcher {
         let may_stay_busy = watched.busy.drain.is_some() && is_checked && !is_drained;
 
         let mut operations = self.busy.operations.iter().filter(|it| it.protected.contains(&generation));
-        let has_drain_bound = is_drained
-            && operations.all(|it| it.remote.is_empty())
-            && !self.monitor.has_dependency_down(&self.engine, path);
+        let has_drain_bound = operations.all(|it| it.remote.is_empty())
+            && self.busy.drains.get(&generation).is_some_and(|drained| drained.kept_for.is_none());
 
         Some([
             (is_busy && !may_stay_busy).then_some(watched.busy.max),
