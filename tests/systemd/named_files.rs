@@ -18,7 +18,7 @@ fn apply_makes_the_first_deployment_to_a_host_whose_unit_is_enabled() {
     let bed = boot();
     bed.sh("echo 'exec woodward bridge' >/run/ssh");
     let apply = "cd /run/shop; WOODWARD_SSH_COMMAND='sh /run/ssh' woodward apply shop.toml -H new";
-    assert!(bed.sh(&format!("! ({apply}) 2>&1")).contains("not running"));
+    assert!(bed.sh(&format!("! ({apply}) 2>&1")).contains("no woodward runs here"));
 
     bed.sh("systemctl enable --now woodward");
     assert!(bed.sh(&format!("{apply} --dry-run")).contains("start woodward.service"));
