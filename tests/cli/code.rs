@@ -367,11 +367,11 @@ fn a_removed_tree_was_last_seen_at_its_removal() {
     check(&bed, &["shutdown"], 0, &[]);
     bed.wait_for_exit();
 
-    // Its own history now ends an hour ago.
+    // Its own history now ends ten minutes ago.
     let earlier = |line: &str| {
         let mut event =
             serde_json::from_str::<serde_json::Value>(line).expect("a line is JSON")["fact"].take();
-        event["at"] = (event["at"].as_u64().expect("an event has a time") - 3_600_000).into();
+        event["at"] = (event["at"].as_u64().expect("an event has a time") - 600_000).into();
         format!("{{\"crc\":\"{:08x}\",\"fact\":{event}}}\n", crc32fast::hash(event.to_string().as_bytes()))
     };
     let history = "state/wiki/history/history.jsonl";
@@ -380,9 +380,9 @@ fn a_removed_tree_was_last_seen_at_its_removal() {
 
     bed.run(&["shop.toml"]);
     bed.wait_until_up();
-    check(&bed, &["status", "--state", "state"], 0, &["wiki: not running, last seen 1h"]);
+    check(&bed, &["status", "--state", "state"], 0, &["wiki: not running, last seen 10m"]);
     check(&bed, &["apply", "wiki.toml"], 0, &[]);
     check(&bed, &["apply", "--remove", "wiki"], 0, &[]);
     let status = check(&bed, &["status", "--state", "state"], 0, &["wiki: not running"]);
-    assert!(!status.contains("last seen 1h"), "{status}");
+    assert!(!status.contains("last seen 10m"), "{status}");
 }

@@ -82,6 +82,11 @@ pub(crate) struct Interruption {
 }
 
 impl Operation {
+    /// Returns whether the work of a generation may delay the operation.
+    pub(crate) fn awaits(&self, generation: u64) -> bool {
+        !matches!(self, Operation::Apply { not_awaited, .. } if not_awaited.contains(&generation))
+    }
+
     /// Returns the operation that a request to the engine stands for, if busy services matter to it.
     pub(crate) fn of(verb: &Verb) -> Option<Operation> {
         match *verb {

@@ -211,11 +211,8 @@ impl Dispatcher {
             let Some(id) = engine.path_of(*generation).filter(|_| !stops.is_empty()) else { return false };
             is_hit(engine.path(id)) || engine.relies_on(id).into_iter().any(|id| is_hit(engine.path(id)))
         };
-        let not_awaited = match &planned.interruption.operation {
-            Operation::Apply { not_awaited, .. } => &not_awaited[..],
-            _ => &[],
-        };
-        self.busy.generations().filter(|it| !not_awaited.contains(&it.0) && is_interrupted(it)).collect()
+        let operation = &planned.interruption.operation;
+        self.busy.generations().filter(|it| operation.awaits(it.0) && is_interrupted(it)).collect()
     }
 
     fn services_of(&self, planned: &Planned) -> Vec<Service> {

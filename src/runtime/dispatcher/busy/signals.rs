@@ -132,14 +132,15 @@ impl Dispatcher {
             }
             dependents
         });
+        let is_awaited = planned.interruption.operation.awaits(generation.0);
         let guards: Vec<Gen> = ChildPath::new(path)
             .with_ancestors()
             .filter_map(|it| dependents.get(it))
             .flatten()
             .copied()
-            .chain([generation])
+            .chain(is_awaited.then_some(generation))
             .collect();
-        if self.busy.services.contains_key(&generation) {
+        if is_awaited && self.busy.services.contains_key(&generation) {
             planned.protected.insert(generation);
         }
 
