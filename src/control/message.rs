@@ -200,7 +200,7 @@ impl Step {
 pub(crate) struct WithCutWork<'a> {
     #[serde(flatten)]
     pub step: &'a Step,
-    /// It is `None` if the command has not waited to find out.
+    /// It is `None` if the command has not waited to find out, and in a preview that would cut nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cut: Option<Vec<String>>,
 }

@@ -310,7 +310,7 @@ impl<H: DaemonApi> Relay<H> {
         let stops = stops.map(|it| it.path.as_str()).collect();
         let work = WorkAtRisk::find(&self.daemon.states_around(&tree), &stops, !terms.now);
 
-        self.send(&WithCutWork { step: &Step::Forecast(forecast), cut: Some(work.cut.clone()) }).await;
+        self.send(&WithCutWork { step: &Step::Forecast(forecast), cut: work.cut_if_any() }).await;
         for line in work.describe() {
             self.send(&Step::Fact(notice(&tree, format!("the change {line}")))).await;
         }

@@ -38,6 +38,10 @@ impl WorkAtRisk {
         work
     }
 
+    pub(crate) fn cut_if_any(&self) -> Option<Vec<String>> {
+        (!self.cut.is_empty()).then(|| self.cut.clone())
+    }
+
     /// Returns the lines of a preview.
     pub(crate) fn describe(&self) -> Vec<String> {
         let lists =

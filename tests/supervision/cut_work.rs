@@ -82,13 +82,13 @@ fn commands_and_their_previews_name_the_run_that_they_cut() {
 
 #[test]
 fn a_run_that_is_cut_short_in_its_hook_has_failed() {
-    let bed = site("", r#"before_start = ["sh", "-c", "touch hook; exec sleep 1000"]"#);
+    let mut bed = site("", r#"before_start = ["sh", "-c", "touch hook; exec sleep 1000"]"#);
     bed.client_ok(&["start", "--no-wait", "backup"]);
     bed.wait("the hook", |bed| bed.path().join("hook").exists());
 
-    assert_eq!(cut(&bed.client_ok(&["restart", "--json", "names"])), json!(["t/backup"]));
-    assert_eq!(bed.row("t/backup")["condition"], "failed");
-    bed.stop();
+    assert_eq!(cut(&bed.client_ok(&["shutdown", "--json"])), json!(["t/backup"]));
+    assert!(bed.wait_for_exit().success());
+    wait_for_alert(&bed, "t/backup has lost a run");
 }
 
 #[test]

@@ -149,7 +149,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
 
         if args.json {
             let step = &Step::Plan { path, goes_along, stays_up };
-            let plan = serde_json::json!(WithCutWork { step, cut: Some(work.cut) });
+            let plan = serde_json::json!(WithCutWork { step, cut: work.cut_if_any() });
             wait::print(&format!("{plan}\n"));
             continue;
         }
