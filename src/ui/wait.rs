@@ -203,7 +203,8 @@ impl Watcher {
         let awaited = subject.describe();
         let why = format!("timed out after {} waiting for {}", span(timeout), awaited.text());
         let failure = Failure::new(Code::TryAgain, format!("cannot {}: {why}", self.action));
-        let busy = "to interrupt the busy service, repeat the command with --now";
+        let busy =
+            "to interrupt the busy service, repeat the command with --now, or a shutdown without --when-idle";
         super::own_wait::cancel(|result| {
             self.exit(&match result {
                 Some(Ok(())) => failure.hint(format!("the operation was cancelled; {busy}")),

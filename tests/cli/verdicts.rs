@@ -261,16 +261,20 @@ fn a_program_that_becomes_fatal_after_a_daemon_crash_fails_its_revision() {
 #[test]
 fn a_shutdown_fails_if_services_outlive_the_keeper() {
     let mut bed = Bed::up(
-        "id = 't'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n[[child]]\nid = 'web'\nshutdown = '1h'\n\
+        "id = 't'\n[[child]]\nid = 'db'\ncommand = ['sh', '-c', 'sleep 1000 & echo $! >helper; wait']\n\
+         [[child]]\nid = 'web'\nshutdown = '1h'\n\
          ready.log = 'ok'\ncommand = ['sh', '-c', 'trap \"\" TERM; echo ok; exec sleep 1000']",
     );
     let db = bed.pid("t/db");
+    bed.wait("the helper", |bed| bed.read("helper").ends_with('\n'));
     let mut shutdown = spawn(&bed, &["shutdown"]);
     bed.wait("the message", |bed| bed.read("errors").contains("waiting for t/web to stop"));
 
     bed.kill_keeper();
     assert_eq!(shutdown.wait().expect("it exits").code(), Some(1));
-    assert!(bed.read("errors").contains(&format!("t/db, pid {db}")), "{}", bed.read("errors"));
+    for pid in [db.to_string(), bed.read("helper").trim().to_owned()] {
+        assert!(bed.read("errors").contains(&format!("t/db, pid {pid}")), "{}", bed.read("errors"));
+    }
 
     check(&bed, &["sweep", "tree.toml", "--state", "state", "--within", "100ms"], 0, &[]);
     bed.wait("the exit", |_| !is_alive(db));

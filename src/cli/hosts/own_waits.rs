@@ -45,7 +45,7 @@ impl OwnWaits {
                 let was_waiting = self.cancel().await;
                 if was_waiting {
                     let error = "cannot apply: timed out waiting for a busy service; the apply was cancelled";
-                    let hint = "to interrupt the busy service, repeat the command with --now";
+                    let hint = "to interrupt the busy service, repeat the command with --now, or a shutdown without --when-idle";
                     return Some(Output::Error(Problem::with_code(Code::TryAgain, error).hint(hint)));
                 }
             }

@@ -278,7 +278,7 @@ fn check_busy(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
     }
 
     if let (crate::plan::Probe::File { path, .. }, Some(span)) = (&busy.probe, table.span("file"))
-        && let Some(directory) = path.parent()
+        && let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty())
         && !plan.directories.iter().any(|made| Path::new(made).starts_with(directory))
         && lacks(report, span, directory, hang::is_directory)
     {

@@ -82,7 +82,7 @@ impl Builder {
 
         let origin = match fact.event() {
             Event::JobMissed { planned: true, .. } => Kind::Operator,
-            Event::JobMissed { .. } | Event::JobReplaced { .. } => Kind::Failure,
+            Event::JobMissed { .. } => Kind::Failure,
             _ => Kind::Host,
         };
         let number = self.begin(fact, origin, fact.text.clone());
@@ -102,11 +102,9 @@ fn is_notable(fact: &FactLine, lasts: bool) -> bool {
         EventKind::GroupGiven => !fact.is_first_placement(),
         // The exit of the run has begun an incident already.
         EventKind::JobFailed => false,
-        EventKind::JobMissed
-        | EventKind::JobReplaced
-        | EventKind::ApplyRefused
-        | EventKind::NodeFenced
-        | EventKind::Maintenance => true,
+        EventKind::JobMissed | EventKind::ApplyRefused | EventKind::NodeFenced | EventKind::Maintenance => {
+            true
+        }
         _ => lasts || kinds::find(&fact.kind).is_some_and(|kind| kind.weight == Weight::Error),
     }
 }
