@@ -369,10 +369,12 @@ fn a_removed_tree_was_last_seen_at_its_removal() {
 
     // Its own history now ends ten minutes ago.
     let earlier = |line: &str| {
-        let mut event =
-            serde_json::from_str::<serde_json::Value>(line).expect("a line is JSON")["fact"].take();
-        event["at"] = (event["at"].as_u64().expect("an event has a time") - 600_000).into();
-        format!("{{\"crc\":\"{:08x}\",\"fact\":{event}}}\n", crc32fast::hash(event.to_string().as_bytes()))
+        let record: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
+        let at = record["fact"]["at"].as_u64().expect("an event has a time");
+        let (_, event) = line[..line.len() - 1].split_once("\"fact\":").expect("a line has an event");
+
+        let event = event.replacen(&at.to_string(), &(at - 600_000).to_string(), 1);
+        format!("{{\"crc\":\"{:08x}\",\"fact\":{event}}}\n", crc32fast::hash(event.as_bytes()))
     };
     let history = "state/wiki/history/history.jsonl";
     bed.write(history, &bed.read(history).lines().map(earlier).collect::<String>());
