@@ -275,6 +275,20 @@ fn offline_status_follows_a_saved_stop_that_changes_no_state() {
 }
 
 #[test]
+fn the_children_of_a_supervisor_with_a_saved_stop_are_not_called_manual() {
+    let bed = Bed::up(
+        r#"id = "t"
+        child = [{ id = "group", child = [{ id = "motor", command = "sleep 1000" }] }]"#,
+    );
+    bed.client_ok(&["stop", "group", "--save"]);
+    wait_for(&bed, "t/group", "/cause/saved", &json!(true));
+    wait_for_same_causes_offline(&bed);
+
+    assert!(!bed.client_ok(&["status", "--all"]).contains("manual start only"));
+    check(&bed, &["is-up"], 0, &[]);
+}
+
+#[test]
 fn offline_status_keeps_the_children_whose_events_were_rotated_away() {
     let mut bed = Bed::new();
     bed.settings("history_max_size = '64K'\nhistory_keep = 1\n");

@@ -19,6 +19,8 @@ pub(crate) fn read(row: Row) -> ChildState {
     }
     if let Some(obstacle) = obstacle(&child) {
         child.cause = Some(Box::new(obstacle));
+    } else if child.manual && child.cause.is_none() && child.job.is_none() {
+        child.cause = Some(Box::new(Cause::Manual));
     }
 
     child

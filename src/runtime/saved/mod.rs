@@ -268,6 +268,11 @@ impl Saved {
             let child = Arc::make_mut(full);
             child.wanted = state::Wanted::Down;
             child.set_cause(Some(Cause::Stopped { operator: Some(stop.who.clone()), saved: true }));
+        } else if full.cause() == Some(&Cause::Manual)
+            && ChildPath::new(&full.path).ancestors().any(|above| known.stop(above).is_some())
+        {
+            // The child is down with its supervisor, which has the cause.
+            Arc::make_mut(full).cause = None;
         } else if full.state == State::Up
             && let Some(source) = sources.iter().find(|source| source.id == full.path)
         {

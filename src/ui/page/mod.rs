@@ -177,7 +177,7 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
             Some(path) => format!("waiting for {}", leaf(path)),
             None => join_with_colon("waiting for its turn", reason),
         }),
-        State::Stopped if row.manual && !row.is_stopped_by_operator() => {
+        State::Stopped if row.manual && row.cause().is_some() && !row.is_stopped_by_operator() => {
             parts.push("manual start only".to_owned())
         }
         State::Up | State::Done | State::Stopped if !reason.is_empty() => parts.push(reason.to_owned()),

@@ -314,7 +314,9 @@ impl<'a> Forest<'a> {
         if let Some(Cause::InvalidConfiguration { detail }) = row.cause() {
             return Verdict::new(Failed, sentence("Its configuration is invalid", detail));
         }
-        if row.manual {
+        let is_stopped_above =
+            self.absent_supervisor(at).is_some_and(|above| self.nodes[above].row.is_stopped_by_operator());
+        if row.manual && !is_stopped_above {
             return Verdict::new(Stopped, "It only runs when an operator starts it.");
         }
         if let Some(verdict) = self.down_with_supervisor(at) {
