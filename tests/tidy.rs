@@ -425,6 +425,18 @@ fn no_code_reads_our_own_messages() {
     });
 }
 
+/// Each of these calls would compile another copy of several kilobytes of generic code.
+#[test]
+fn sorts_and_tasks_use_the_shared_copies() {
+    let except = ["engine/", "keeper/", "capi/", "util/sort.rs", "util/task.rs"];
+    let calls = [".sort(", ".sort_by", ".sort_unstable", "tokio::spawn(", "tokio::task::spawn"];
+
+    check(|s| {
+        let lines = s.product_code(&except).filter(|(_, line)| calls.iter().any(|call| line.contains(call)));
+        lines.map(|(n, _)| (n, "use util::sort or util::task".into())).collect()
+    });
+}
+
 #[test]
 fn no_build_profile_aborts_on_panic() {
     let profiles = manifest("Cargo.toml");

@@ -109,7 +109,7 @@ impl SavedFile {
         let standbys =
             saved.standbys.iter().map(|(group, all)| (group.to_string(), all.iter().map(text).collect()));
         self.failsafe = FailsafeJson {
-            standbys: standbys.collect(),
+            standbys: standbys.collect_map(),
             changing: saved.is_changing,
             extended: saved.is_extended,
             retained: saved.retained.iter().map(|(group, epoch)| (group.to_string(), epoch.0)).collect_map(),

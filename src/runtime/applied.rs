@@ -159,7 +159,7 @@ impl Applied {
             let old = had.get(&worker.path)?;
             (!diff::is_same(old, worker)).then(|| (worker.path.clone(), old.clone()))
         });
-        self.former = differing.collect();
+        self.former = differing.collect_map();
         self.outdated.clone_from(&earlier.outdated);
         self.commands.clone_from(&earlier.commands);
         self.reruns.clone_from(&earlier.reruns);

@@ -28,7 +28,7 @@ use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::input;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::secrets::hide;
-use crate::util::sort::StableSort;
+use crate::util::sort::{CollectMap, StableSort};
 use crate::util::values::shell_quote;
 
 /// A tree that is configured to start, and cannot.
@@ -133,7 +133,7 @@ impl<'a> NextStart<'a> {
     pub(crate) fn rejected_trees(&self, check: impl Fn(&Plan) -> Result<(), Failure>) -> Vec<InvalidTree> {
         let layers =
             self.limits.iter().map(|(file, text)| (file.clone(), (set::layer_of(file), text.clone())));
-        let options = Options { files: Files::default().with(layers.collect()), ..self.options.clone() };
+        let options = Options { files: Files::default().with(layers.collect_map()), ..self.options.clone() };
         let id_of = |file: &PathBuf| head::tree_id(file, &options).unwrap_or_else(|| head::name_of(file));
         let ids: Vec<String> = self.files.iter().map(id_of).collect();
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Mode, Options, Rendering, Scope, Section, Unit, escape};
 use crate::plan::Plan;
-use crate::util::sort::StableSort;
+use crate::util::sort::{CollectMap, StableSort};
 use crate::util::values::fnv1a;
 
 /// The file name of the manifest in a unit directory.
@@ -359,7 +359,7 @@ impl Manifest {
             source: options.source.display().to_string(),
             mode: options.mode.name().to_owned(),
             systemd: options.release.0,
-            files: files.iter().map(mark).collect(),
+            files: files.iter().map(mark).collect_map(),
         };
         self.trees.insert(tree.to_owned(), owned);
         self.trees.retain(|_, owned| !owned.files.is_empty());

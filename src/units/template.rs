@@ -243,7 +243,7 @@ fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> 
         }
         (unit.name.clone(), new)
     };
-    rendering.units.iter().map(convert).collect()
+    rendering.units.iter().map(convert).collect_map()
 }
 
 /// Returns whether a line has the user's own text, in which unit names are not rewritten. `ExecStart=` has

@@ -18,6 +18,7 @@ use crate::record::format;
 use crate::ui::story::{self, HistoryReplay};
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
+use crate::util::sort::CollectMap;
 
 /// Step through the history of a tree, or an engine trace
 ///
@@ -166,7 +167,7 @@ impl Debugger {
 
     fn current_states(&self) -> BTreeMap<String, (State, Gen)> {
         let row = |row: woodward_engine::view::Row| (self.engine.path(row.path), (row.state, row.generation));
-        self.engine.rows().into_iter().map(row).collect()
+        self.engine.rows().into_iter().map(row).collect_map()
     }
 
     fn describe_output(&self, at: Time, output: &Output) -> String {

@@ -28,6 +28,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::permissions;
 use crate::safe_path::{self, Accept, Entry};
 use crate::util::atomic_file;
+use crate::util::sort::CollectMap;
 
 /// The most rotated files that can be configured. A higher number is a date or a year.
 const MAX_FILES: u32 = 1000;
@@ -154,7 +155,7 @@ fn numbered_files(log: &Entry) -> BTreeMap<u32, Metadata> {
             digits.parse().ok().filter(|n| (1..=MAX_FILES).contains(n) && n.to_string() == digits)?;
         Some((number, metadata(log, &found).filter(Metadata::is_file)?))
     };
-    log.directory().names().into_iter().filter_map(number).collect()
+    log.directory().names().into_iter().filter_map(number).collect_map()
 }
 
 /// Returns the attributes of a file or link next to `log`.

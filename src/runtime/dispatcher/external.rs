@@ -209,7 +209,7 @@ impl Dispatcher {
                 let read = |(node, value): (String, Vec<u8>)| Some((printable(&node), read_offer(&value)?));
                 if let Some(offers) = providers.get_mut(&path) {
                     unconfirmed.insert(path, entries.iter().map(|(node, _)| printable(node)).collect());
-                    *offers = Offers::Known(entries.into_iter().filter_map(read).collect());
+                    *offers = Offers::Known(entries.into_iter().filter_map(read).collect_map());
                 }
             }
             Update::Changed(Topic::Providers(path), node, value) => {

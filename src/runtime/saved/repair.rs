@@ -15,6 +15,7 @@ use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::input::hang;
 use crate::util::report::{Code, Failure};
+use crate::util::sort::CollectMap;
 use crate::util::task::spawn;
 use crate::util::values::shell_quote;
 
@@ -81,7 +82,7 @@ impl Saved {
     pub(super) fn drop_ended_stops(&mut self, history: Option<&Path>, run: &Path) {
         let known = self.known.load_full();
         let saved_at = |path: String| Some((path.clone(), from_rfc3339(&known.stop(&path)?.at)?));
-        let stops: BTreeMap<String, u64> = self.stops().into_iter().filter_map(saved_at).collect();
+        let stops: BTreeMap<String, u64> = self.stops().into_iter().filter_map(saved_at).collect_map();
         if stops.is_empty() {
             return;
         }

@@ -13,6 +13,7 @@ use super::tools::{self, run_tool};
 use crate::control::cluster::condition::is_stopped;
 use crate::control::cluster::sheet::{Avoided, Candidate, Foretold, Node, Part, Seen, Sheet, Term, Word};
 use crate::os::clock;
+use crate::util::sort::CollectMap;
 
 /// Returns the status of this host's Pacemaker cluster, or `None` if Pacemaker is missing or does not
 /// respond.
@@ -226,7 +227,7 @@ fn attributes(root: Element<'_, '_>) -> BTreeMap<(String, String), String> {
         };
         pairs.map(pair).collect::<Vec<_>>()
     };
-    nodes.flat_map(of).collect()
+    nodes.flat_map(of).collect_map()
 }
 
 fn parse_group(

@@ -11,6 +11,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use crate::os::sidecar::CANNOT_EXECUTE;
 use crate::units::read::quoting;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sort::CollectMap;
 
 /// Execute a command, expanding variables as systemd does
 ///
@@ -60,7 +61,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 /// Builds the command's environment from this process's environment and the flags.
 fn environment(args: &Args) -> Result<BTreeMap<String, String>, Failure> {
     let own = std::env::vars_os().map(|(name, value)| (bytes_as_chars(&name), bytes_as_chars(&value)));
-    let mut variables: BTreeMap<String, String> = own.collect();
+    let mut variables: BTreeMap<String, String> = own.collect_map();
     for (pairs, wins) in [(&args.default, false), (&args.set, true)] {
         for pair in pairs {
             let pair = bytes_as_chars(pair);

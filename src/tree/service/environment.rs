@@ -80,7 +80,7 @@ impl Environment {
         let inherited = self.inherited.iter();
         let inherited =
             inherited.map(|(name, value)| (name.as_str(), (value.as_str(), EnvSource::Inherited)));
-        let mut all: BTreeMap<_, _> = inherited.collect();
+        let mut all: BTreeMap<_, _> = inherited.collect_map();
         all.extend(self.added());
         all
     }

@@ -18,7 +18,7 @@ use crate::units::template::{self, Instances};
 use crate::units::{self, Deviation, Mode, Options, Release, Scope};
 use crate::util::diagnostic::Severity;
 use crate::util::report::{Code, Failure};
-use crate::util::sort::StableSort;
+use crate::util::sort::{CollectMap, StableSort};
 
 /// The tree to render and the options for rendering it.
 #[derive(clap::Args, Clone)]
@@ -176,7 +176,7 @@ impl RenderArgs {
         };
         tree::Options {
             vars: vars.to_vec(),
-            environment: self.env.iter().filter_map(given).collect(),
+            environment: self.env.iter().filter_map(given).collect_map(),
             host: self.host.clone().unwrap_or_else(|| here.host.clone()),
             dir: self.dir.clone(),
             ..tree::Options::default()

@@ -228,6 +228,6 @@ impl Supervisor {
             let state = UnitState(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect_map());
             (state.get("Id").to_owned(), state)
         };
-        self.show(units, PROPERTIES).split("\n\n").map(parse).collect()
+        self.show(units, PROPERTIES).split("\n\n").map(parse).collect_map()
     }
 }

@@ -264,7 +264,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
         .flat_map(|at| group::crash(graph, *at).restarted.into_iter().filter(move |other| other != at))
         .collect();
     let convert = |at: &usize| (*at, ServiceImporter::new(graph, *at, members, false, follows.contains(at)));
-    let mut services: BTreeMap<usize, ServiceImporter<'_>> = members.iter().map(convert).collect();
+    let mut services: BTreeMap<usize, ServiceImporter<'_>> = members.iter().map(convert).collect_map();
     let hooks = activation.apply(&mut services, &after, &groups);
 
     for group in &groups {
