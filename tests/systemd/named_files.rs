@@ -24,7 +24,7 @@ fn apply_makes_the_first_deployment_to_a_host_whose_unit_is_enabled() {
     assert!(bed.sh(&format!("{apply} --dry-run")).contains("start woodward.service"));
 
     // A release that fails leaves the host empty, so that the next one is a first deployment too.
-    bed.sh("echo 'exit 1' >/run/shop/app/lib/release");
+    bed.sh("cd /run/shop; echo 'exit 1' >app/lib/release; sed -i '1a semantics = \"otp\"' shop.toml");
     assert!(bed.sh(&format!("! ({apply}) 2>&1")).contains("its files were removed"));
     assert_eq!(bed.sh("ls /etc/woodward/trees"), "");
 

@@ -38,6 +38,7 @@ use crate::util::values::quantities::duration;
 
 /// How long the services of a first deployment may take to prove themselves, after the unit has started.
 const FIRST_START_WAIT: &str = "1h";
+const UNIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serve the requests of -H on standard input and output
 #[derive(clap::Args)]
@@ -267,14 +268,21 @@ async fn deploy_first(
 ) -> Result<u8, Problem> {
     let waits = !command.args.iter().any(|arg| arg == "--no-wait");
     let (preparing, starting) = (host.clone(), host.clone());
-    let stored = blocking(move || preparing.prepare(&bundle)?.store()).await?;
+    let stored = blocking(move || preparing.prepare(&bundle)?.store().inspect(|_| preparing.reset())).await?;
 
     let start = async {
         blocking(move || starting.start(waits)).await?;
         let args = vec!["is-up".to_owned(), format!("--wait={FIRST_START_WAIT}")];
         if waits { execute(Command { args, ..command }, &outputs).await } else { Ok(0) }
     };
-    let code = tokio::time::timeout(limit.unwrap_or(Duration::MAX), start).await.unwrap_or_else(|_| {
+    // systemd restarts the unit at once when its tree gives up, so the wait may never notice that.
+    let watched = async {
+        tokio::select! {
+            code = start => code,
+            problem = wait_for_restart(&host) => Err(problem),
+        }
+    };
+    let code = tokio::time::timeout(limit.unwrap_or(Duration::MAX), watched).await.unwrap_or_else(|_| {
         Err(Problem::with_code(Code::TryAgain, "cannot apply: the tree was not up before the timeout"))
     });
 
@@ -284,6 +292,16 @@ async fn deploy_first(
             outputs.send(Output::Stderr("the tree was stopped, and its files were removed".to_owned())).await;
     }
     code
+}
+
+async fn wait_for_restart(host: &EmptyHost) -> Problem {
+    loop {
+        tokio::time::sleep(UNIT_POLL_INTERVAL).await;
+        let host = host.clone();
+        if let Err(problem) = blocking(move || host.check_not_restarted()).await {
+            return problem;
+        }
+    }
 }
 
 /// Rolls a tree back or removes it, together with its files.

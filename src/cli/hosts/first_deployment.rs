@@ -12,7 +12,7 @@ use crate::runtime::boot::tree_files_in;
 use crate::settings;
 use crate::tools::systemd::systemctl::Manager;
 use crate::units::Scope;
-use crate::util::report::{Code, Failure};
+use crate::util::report::Code;
 
 const UNIT: &str = "woodward.service";
 
@@ -61,14 +61,26 @@ impl EmptyHost {
 
     /// Starts the unit. With `waits`, it returns when the daemon has reported the start of its trees.
     pub(super) fn start(&self, waits: bool) -> Result<(), Problem> {
-        let manager = Manager::new(self.scope, None);
-        let started = manager.systemctl(if waits { &["start"] } else { &["start", "--no-block"] }, [UNIT]);
+        let words: &[&str] = if waits { &["start"] } else { &["start", "--no-block"] };
+        Manager::new(self.scope, None).systemctl(words, [UNIT]).map(drop).map_err(|_| self.failure())
+    }
 
-        started.map(drop).map_err(|_: Failure| {
-            let flag = manager.scope_flag();
-            Problem::with_code(Code::Failed, format!("cannot apply: {UNIT} has failed to start the tree"))
-                .hint(format!("find the cause on that host with journalctl{flag} -u {UNIT}"))
-        })
+    /// Makes systemd forget the earlier failures and restarts of the unit.
+    pub(super) fn reset(&self) {
+        // It fails for a unit that is not loaded, which has no such history.
+        let _ = Manager::new(self.scope, None).systemctl(&["reset-failed"], [UNIT]);
+    }
+
+    /// Fails if systemd has restarted the unit since [`EmptyHost::reset`], as it does when a tree gives up.
+    pub(super) fn check_not_restarted(&self) -> Result<(), Problem> {
+        let units = Manager::new(self.scope, None).properties("NRestarts", [UNIT]).unwrap_or_default();
+        if units.iter().any(|unit| unit.number("NRestarts") > 0) { Err(self.failure()) } else { Ok(()) }
+    }
+
+    fn failure(&self) -> Problem {
+        let flag = Manager::new(self.scope, None).scope_flag();
+        Problem::with_code(Code::Failed, format!("cannot apply: {UNIT} has failed to start the tree"))
+            .hint(format!("find the cause on that host with journalctl{flag} -u {UNIT}"))
     }
 
     pub(super) fn stop(&self) -> Result<(), Problem> {
