@@ -1,6 +1,6 @@
 //! Reports stored data that is lost for good, and looks for such losses in the history.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -10,14 +10,14 @@ use std::time::Duration;
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::typed::Marks;
-use super::{EventCallback, Record, history};
+use super::{EventCallback, Record, history, recent};
 use crate::os::clock;
 use crate::util::atomic_file::{self, ORDINARY};
 use crate::util::sync::Locked;
 use crate::util::task::{boxed, spawn_blocking};
 
-/// How long a loss stays a problem. No repair ends it, and monitoring that polls must still see it.
-const LOSS_IS_OPEN_FOR: Duration = Duration::from_secs(600);
+/// How long a loss stays a problem, in milliseconds. No repair ends it, and monitoring that polls must still see it.
+const LOSS_IS_OPEN_FOR: u64 = 600_000;
 /// The daemon's other tasks send the last events to its clients within this time.
 const FOLLOWER_GRACE: Duration = Duration::from_millis(100);
 /// The subject of the problem of a history that cannot be written.
@@ -25,27 +25,61 @@ pub(super) const HISTORY: &str = "history";
 /// The file in the history directory that collects the damaged lines.
 const DAMAGED_LINES: &str = "history.damaged";
 
+/// The losses of earlier daemons whose problems were still open: the text and the closing time, by subject.
+#[derive(Default)]
+pub(super) struct OpenLosses(BTreeMap<String, (String, u64)>);
+
+impl OpenLosses {
+    pub(super) fn read(&mut self, event: &FactLine) {
+        if !matches!(event.event_kind(), EventKind::NotKept | EventKind::KeptAgain) {
+            return;
+        }
+
+        let Marks { subject: Some(subject), open_until, .. } = event.marks() else { return };
+        match open_until {
+            Some(until) => self.0.insert(subject.to_owned(), (event.text.clone(), until)),
+            None => self.0.remove(subject),
+        };
+    }
+}
+
+fn loss_event(kind: EventKind, subject: &str, text: String, open_until: Option<u64>) -> FactLine {
+    let marks = Marks { subject: Some(subject), open_until, ..Marks::default() };
+    FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with_part(marks)
+}
+
 impl Record {
     /// Opens a problem about damaged or lost `data`, which closes by itself.
     pub(crate) fn report_loss(&self, data: &str, text: String) {
-        let subject = format!("loss of {data}");
-        let note = |kind: EventKind, subject: &str, text| {
-            FactLine::note(clock::wall(), 0, "", 0, kind.name(), text)
-                .with_part(Marks { subject: Some(subject), ..Marks::default() })
-        };
-        self.fact(note(EventKind::NotKept, &subject, text));
+        self.open_loss(format!("loss of {data}"), text, LOSS_IS_OPEN_FOR);
+    }
+
+    /// Reports the losses of earlier daemons again, because this daemon would find no trace of them.
+    pub(super) fn reopen_losses(&self, losses: OpenLosses) {
+        for (subject, (text, until)) in losses.0 {
+            // The clock may have been set back.
+            let left = until.saturating_sub(clock::wall()).min(LOSS_IS_OPEN_FOR);
+            if left > 0 {
+                self.open_loss(subject, text, left);
+            }
+        }
+    }
+
+    fn open_loss(&self, subject: String, text: String, millis: u64) {
+        self.fact(loss_event(EventKind::NotKept, &subject, text, Some(clock::wall() + millis)));
         self.keep();
 
         let reported = self.0.storage_problems.locked().get(&subject).cloned();
         let record = Arc::downgrade(&self.0);
         let Some(runtime) = &self.0.runtime else { return };
         runtime.spawn(boxed(async move {
-            tokio::time::sleep(LOSS_IS_OPEN_FOR).await;
+            tokio::time::sleep(Duration::from_millis(millis)).await;
             let Some(record) = record.upgrade().map(Record) else { return };
 
             // A later loss has a timer of its own.
             if record.0.storage_problems.locked().get(&subject) == reported.as_ref() {
-                record.fact(note(EventKind::KeptAgain, &subject, format!("no further {subject} was found")));
+                let text = format!("no further {subject} was found");
+                record.fact(loss_event(EventKind::KeptAgain, &subject, text, None));
                 record.keep();
             }
         }));
@@ -80,6 +114,12 @@ impl Record {
     /// Reports the history if it has been deleted. Otherwise the next event would reveal that.
     pub(crate) fn check_for_deleted_history(&self) {
         self.0.sinks.check_history();
+    }
+
+    /// Lets an operator delete the history without a report, because woodward is shutting down.
+    pub(super) fn release_history(&self) {
+        // The marker is missing if nothing was ever stored.
+        let _ = fs::remove_file(recent::history_marker(&self.0.places.run));
     }
 
     /// Waits until the history lacks events that it had, or should have had, at the last call.

@@ -254,7 +254,9 @@ impl Record {
         let logger = Arc::new(Logger::start()?);
         let settings = &places.settings;
         let mut ledger = EventStore::new(settings);
-        let (recent, earlier) = RecentEvents::open(&places.run, settings.memory_facts.0, &mut ledger);
+        let mut losses = losses::OpenLosses::default();
+        let (recent, earlier) =
+            RecentEvents::open(&places.run, settings.memory_facts.0, &mut ledger, &mut losses);
 
         let inner = Arc::new(Inner {
             sinks: Arc::new(Sinks::start(&places, &logger, &back, drop_in)?),
@@ -291,7 +293,10 @@ impl Record {
         let started = Event::DaemonStarted { follows, boot: boot.as_deref() };
         inner.record_event(FactLine::new(clock::wall(), 0, "", 0, started, text));
         inner.flush_events();
-        Ok(Record(inner))
+
+        let record = Record(inner);
+        record.reopen_losses(losses);
+        Ok(record)
     }
 
     /// Records an event and assigns its `seq`. The event is in memory at once, and reaches the sinks with the

@@ -79,6 +79,36 @@ fn a_deleted_history_is_reported_and_status_keeps_its_services() {
 }
 
 #[test]
+fn a_history_that_is_deleted_behind_a_dying_daemon_is_reported() {
+    let bed = Bed::up(TREE);
+    bed.wait("the history", |bed| !bed.read("state/t/run/facts.stored").is_empty());
+    kill(daemon_pid(&bed).unwrap(), libc::SIGSTOP);
+    fs::remove_dir_all(bed.path().join("state/t/history")).unwrap();
+
+    kill_the_daemon(&bed);
+    bed.wait("the warning", |bed| status(bed).contains("history.jsonl was deleted"));
+    bed.stop();
+}
+
+#[test]
+fn a_loss_stays_a_problem_when_the_daemon_crashes() {
+    let mut bed = Bed::up(TREE);
+    let index = "state/.revisions/t/index.json";
+    reboot(&mut bed, |bed| drop(bed.write(index, "{ torn")));
+    let events = |bed: &Bed| bed.client_ok(&["events", "--json"]);
+    bed.wait("the problem", |bed| events(bed).contains("problem_opened") && bed.read(index) != "{ torn");
+
+    for _ in 0..2 {
+        kill_the_daemon(&bed);
+        let problems = || bed.row("t")["problems"].to_string();
+        bed.wait("the problem", |_| problems().contains("a rollback to them is impossible"));
+        assert!(status(&bed).contains("warning: cannot read the revisions"), "{}", status(&bed));
+        assert!(!events(&bed).contains("problem_closed"));
+    }
+    bed.stop();
+}
+
+#[test]
 fn a_damaged_copy_of_the_saved_stops_is_reported_and_kept() {
     let bed = Bed::up(TREE);
     bed.client_ok(&["stop", "--save", "t/motor"]);

@@ -116,8 +116,9 @@ impl Sinks {
 
         let history = places.history.as_deref().map(|history| history::open(history, settings));
         let refused = Arc::new(AtomicU64::new(0));
-        let history = history
-            .map(|history| FileWriter::for_history(history, queue_capacity, refused.clone(), back.clone()));
+        let history = history.map(|history| {
+            FileWriter::for_history(history, &places.run, queue_capacity, refused.clone(), back.clone())
+        });
         let history =
             history.map(|files| SinkThread::start("history", queue_capacity, files, room())).transpose()?;
 

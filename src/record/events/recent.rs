@@ -15,6 +15,7 @@ use super::fact::FactLine;
 use super::history;
 use crate::os::clock;
 use crate::record::files::rotate::RotatingFile;
+use crate::record::losses::OpenLosses;
 
 /// The file of recent events in the run state.
 #[derive(Debug)]
@@ -34,22 +35,25 @@ pub(in crate::record) struct InheritedEvent {
 
 impl RecentEvents {
     /// Opens the file. The events of earlier daemons of this boot are added to the in-memory store, and also
-    /// returned, oldest first.
+    /// returned, oldest first. Their losses are added to `losses`.
     pub(in crate::record) fn open(
         run: &Path,
         bytes: u64,
         ledger: &mut EventStore,
+        losses: &mut OpenLosses,
     ) -> (RecentEvents, Vec<InheritedEvent>) {
         let boot = (run.join("facts.boot"), clock::boot().unwrap_or_default());
         if std::fs::read_to_string(&boot.0).ok().as_deref() != Some(&boot.1) {
             // Errors are ignored here, because the first append will then fail too and report it.
-            let old = history::files(&events_file(run)).into_iter().chain([alerted_file(run)]);
+            let old =
+                history::files(&events_file(run)).into_iter().chain([alerted_file(run), history_marker(run)]);
             old.for_each(|file| drop(std::fs::remove_file(file)));
             let _ = std::fs::create_dir_all(run).and_then(|()| std::fs::write(&boot.0, &boot.1));
         }
         let mut facts = Vec::new();
         let each = |line: FactLine, json: &[u8]| {
             ledger.restore(&line);
+            losses.read(&line);
             facts.push(InheritedEvent { seq: line.seq, at: line.at, json: json.into() });
         };
         // Events that cannot be read are skipped.
@@ -82,6 +86,11 @@ pub fn read(run: &Path) -> Vec<FactLine> {
 /// Returns the file in which earlier releases store up to which event they have sent alerts.
 fn alerted_file(run: &Path) -> PathBuf {
     run.join("facts.told")
+}
+
+/// Returns the file that names the history of a run once it has events. An orderly exit removes it.
+pub(in crate::record) fn history_marker(run: &Path) -> PathBuf {
+    run.join("facts.stored")
 }
 
 pub(in crate::record) fn events_file(run: &Path) -> PathBuf {

@@ -132,6 +132,8 @@ parts! {
         subject: Option<&'a str>,
         /// Whether woodward exits although that data is not written.
         at_exit: bool,
+        /// For a loss, the time at which its problem closes.
+        open_until: Option<u64>,
     }
 
     /// The data of a `revision` event that is meant only for the client of a change.

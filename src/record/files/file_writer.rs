@@ -8,16 +8,18 @@
 //! * Events are kept in memory, because there are few of them and those during an outage matter most.
 //! * Every later batch tries the disk again.
 
-use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fs, io};
 
 use super::log_file::{LogFile, LogFileHandle};
 use super::loss_tracking::{AppendOutcome, error_message};
 use super::rotate::{PartialWrite, RotatingFile};
 use crate::record::destinations::sink_thread::JobHandler;
 use crate::record::output::stream::Batch;
-use crate::record::recent::InheritedEvent;
+use crate::record::recent::{InheritedEvent, history_marker};
 use crate::record::{EventCallback, history};
 
 /// A job for a file writer thread.
@@ -54,6 +56,8 @@ struct History {
 /// The state of a file writer thread.
 pub(in crate::record) struct FileWriter {
     history: Option<History>,
+    /// The [`history_marker`], until it has been written.
+    marker: Option<PathBuf>,
     /// Whether events were written since the last sync.
     dirty: bool,
     /// The number of events that the queue has refused since it was last empty.
@@ -64,18 +68,25 @@ pub(in crate::record) struct FileWriter {
 impl FileWriter {
     /// Creates a writer for log files.
     pub(in crate::record) fn new(callback: EventCallback) -> FileWriter {
-        FileWriter { history: None, dirty: false, refused: Arc::default(), callback }
+        FileWriter { history: None, marker: None, dirty: false, refused: Arc::default(), callback }
     }
 
     /// Creates the writer for the history, with a backlog of at most `max_backlog` bytes.
     pub(in crate::record) fn for_history(
         file: RotatingFile,
+        run: &Path,
         max_backlog: usize,
         refused: Arc<AtomicU64>,
         callback: EventCallback,
     ) -> FileWriter {
         let history = History { file, backlog: Vec::new(), max_backlog, lost: 0, is_failing: false };
-        FileWriter { history: Some(history), dirty: false, refused, callback }
+        FileWriter {
+            history: Some(history),
+            marker: Some(history_marker(run)),
+            dirty: false,
+            refused,
+            callback,
+        }
     }
 
     fn write_lines(&self, share: &LogFileHandle, batch: &Batch) {
@@ -113,12 +124,30 @@ impl FileWriter {
             return;
         };
         let marks: Vec<(u64, u64)> = facts.iter().map(|fact| (fact.seq, fact.at)).collect();
-        let known = history::count_already_written(history::last_event(directory).as_ref(), &marks);
+        let last = history::last_event(directory);
+        let was_deleted = last.is_none() && self.has_lost_its_contents();
+        let known = history::count_already_written(last.as_ref(), &marks);
+
         let mut lines = Vec::new();
         facts[known..].iter().for_each(|fact| history::encode_json(&fact.json, &mut lines));
         if !lines.is_empty() {
             self.write_events(lines);
         }
+
+        // The next write reports it. A report before this daemon's first event would count as an earlier daemon's.
+        self.history.iter_mut().for_each(|history| history.file.was_deleted |= was_deleted);
+    }
+
+    /// Returns whether the history is missing or empty although an earlier daemon of this run has written to it.
+    fn has_lost_its_contents(&self) -> bool {
+        let Some((history, marker)) = self.history.as_ref().zip(self.marker.as_ref()) else { return false };
+        let file = history.file.path();
+
+        fs::read(marker).is_ok_and(|named| named == file.as_os_str().as_bytes())
+            && match fs::metadata(file) {
+                Ok(found) => found.is_file() && found.len() == 0,
+                Err(error) => error.kind() == io::ErrorKind::NotFound,
+            }
     }
 
     fn write_events(&mut self, lines: Vec<u8>) {
@@ -126,6 +155,10 @@ impl FileWriter {
         self.dirty = true;
         if let Some((kind, text)) = history.append(lines) {
             self.callback.note("", kind, text);
+        }
+        if let Some(marker) = self.marker.take_if(|_| !history.is_failing) {
+            // Without the marker, the next daemon only fails to notice a deletion.
+            let _ = fs::write(marker, history.file.path().as_os_str().as_bytes());
         }
         self.report_missing_events();
     }

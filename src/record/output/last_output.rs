@@ -54,6 +54,7 @@ impl Record {
             self.settled().await;
         }
         self.wait_for_sinks().await;
+        self.release_history();
     }
 
     /// Records the output that is lost because woodward exits before its destination has accepted it. Call
