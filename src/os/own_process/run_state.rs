@@ -106,6 +106,13 @@ fn watch_removals(directory: &Path) -> io::Result<AsyncFd<OwnedFd>> {
     watch_readable(OwnedFd::from(inotify))
 }
 
+/// Returns a descriptor that has priority data after each change of the mount table.
+pub(crate) fn watch_mount_table() -> io::Result<AsyncFd<OwnedFd>> {
+    let table = OwnedFd::from(fs::File::open("/proc/self/mountinfo")?);
+    // SAFETY: an owned descriptor stays the same and open as long as its owner.
+    Ok(unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }?)
+}
+
 /// Registers a non-blocking descriptor with the async runtime, so that a task can wait until it is readable.
 pub(crate) fn watch_readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an owned descriptor stays the same and open as long as its owner.

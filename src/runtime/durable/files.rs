@@ -101,6 +101,23 @@ impl Files {
         self.entries.values_mut().for_each(|entry| entry.need = entry.need.max(Some(Need::Presence)));
     }
 
+    /// Has all files compared with memory, because the disk may have missed writes. The files in `removed` may
+    /// be back.
+    pub(super) fn doubt_contents(&mut self, removed: BTreeMap<PathBuf, Data>) {
+        for entry in self.entries.values_mut() {
+            // A recoverable file never changes.
+            let need =
+                if matches!(entry.content, Content::Bytes(_)) { Need::Contents } else { Need::Presence };
+            entry.need = entry.need.max(Some(need));
+        }
+        for (file, data) in removed {
+            if !self.entries.contains_key(&file) {
+                self.put(data, file, Content::Absent, Need::Contents);
+            }
+        }
+        self.retry();
+    }
+
     /// Has all files checked, and all failures retried, at once.
     pub(super) fn check_all(&mut self) {
         self.version += 1;

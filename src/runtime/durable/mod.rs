@@ -14,12 +14,14 @@
 //! | `task` | Schedules the attempts. |
 //! | `disk` | Makes one attempt. |
 //! | `watch` | Notices what other programs do to the files. |
+//! | `mounts` | Notices when their file system is unmounted or mounted. |
 //! | `copies` | Writes the copies in the run state. |
 
 mod copies;
 mod data;
 mod disk;
 mod files;
+mod mounts;
 mod task;
 #[cfg(test)]
 pub(crate) mod tests;

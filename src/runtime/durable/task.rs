@@ -1,9 +1,10 @@
 //! The task that hands the due files to a thread, and retries those that fail. It has no timer while the disk
 //! matches memory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,8 +12,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::disk::{Attempt, Outcome};
+use super::mounts::Mounted;
 use super::watch::{Change, Watcher};
-use super::{Data, HANG_TIMEOUT, Need, Shared};
+use super::{Content, Data, HANG_TIMEOUT, Need, Shared};
 use crate::record::history::history_file;
 use crate::util::input::hang;
 use crate::util::sync::Locked;
@@ -34,10 +36,21 @@ struct Task {
     poll_at: Option<Instant>,
     /// Whether the history is checked at the next retry. It shares a directory with the stored files.
     doubts_history: bool,
+    mounted: Mounted,
+    /// The files that were removed while the usual file system was not in place.
+    removed_elsewhere: BTreeMap<PathBuf, Data>,
 }
 
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut task = Task { shared, watcher: None, retry_at: None, poll_at: None, doubts_history: false };
+    let mut task = Task {
+        shared,
+        watcher: None,
+        retry_at: None,
+        poll_at: None,
+        doubts_history: false,
+        mounted: Mounted::default(),
+        removed_elsewhere: BTreeMap::new(),
+    };
 
     loop {
         if task.retry_at.take_if(|at| *at <= Instant::now()).is_some() {
@@ -80,17 +93,38 @@ impl Task {
             changes = changes => changes,
         };
 
-        let mut files = self.shared.files.locked();
         for change in changes {
             match change {
                 Change::Removed(file) if file.parent().is_some_and(|it| file == history_file(it)) => {
                     self.doubts_history = true;
                 }
-                Change::Removed(file) => files.doubt(&file, Need::Presence),
-                Change::Edited(file) => files.doubt(&file, Need::Contents),
-                Change::Unknown => files.doubt_all(),
+                Change::Removed(file) => self.shared.files.locked().doubt(&file, Need::Presence),
+                Change::Edited(file) => self.shared.files.locked().doubt(&file, Need::Contents),
+                Change::Unknown => self.shared.files.locked().doubt_all(),
+                Change::Mounts(mounted) if mounted == self.mounted => {}
+                Change::Mounts(mounted) => self.follow_mounts(mounted),
             }
         }
+    }
+
+    fn follow_mounts(&mut self, mounted: Mounted) {
+        let mut problem = None;
+        match &mounted {
+            Mounted::AsAtFirst => {
+                self.shared.files.locked().doubt_contents(std::mem::take(&mut self.removed_elsewhere));
+            }
+            // The intact files of an unknown file system may contain what memory lacks.
+            Mounted::Covered(_) => self.shared.files.locked().doubt_all(),
+            Mounted::Missing(point) => {
+                problem = Some(format!(
+                    "the file system of the state directory is no longer mounted at {}; until it is mounted again, a reboot may undo new saved stops, variables, revisions and silences",
+                    point.display()
+                ));
+            }
+        }
+
+        self.mounted = mounted;
+        self.shared.record.set_storage_problem("to the file system of the state directory", problem);
     }
 
     async fn write(&mut self, data: &Data, batch: Vec<Attempt>) {
@@ -104,6 +138,12 @@ impl Task {
         }
 
         for (attempt, result) in results {
+            if self.mounted != Mounted::AsAtFirst && matches!(attempt.content, Content::Absent) {
+                self.removed_elsewhere.insert(attempt.file.clone(), data.clone());
+            } else {
+                self.removed_elsewhere.remove(&attempt.file);
+            }
+
             let loss = self.shared.files.locked().complete(&attempt, result);
             loss.into_iter().for_each(|text| self.shared.report_loss(data, text));
         }

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 use tokio::io::unix::AsyncFd;
 
+use super::mounts::{MountWatcher, Mounted};
 use crate::os::run_state::watch_readable;
 use crate::util::sync::Locked;
 
@@ -20,12 +21,16 @@ pub(super) enum Change {
     Edited(PathBuf),
     /// A whole directory was moved, deleted or unmounted, or events were lost.
     Unknown,
+    /// The mount table has changed.
+    Mounts(Mounted),
 }
 
 pub(super) struct Watcher {
     inotify: Inotify,
     readiness: AsyncFd<OwnedFd>,
     directories: Mutex<HashMap<WatchDescriptor, PathBuf>>,
+    /// It is `None` without `/proc`.
+    mounts: Option<MountWatcher>,
 }
 
 impl Watcher {
@@ -33,7 +38,7 @@ impl Watcher {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
         let readiness = watch_readable(inotify.as_fd().try_clone_to_owned()?)?;
 
-        Ok(Watcher { inotify, readiness, directories: Mutex::default() })
+        Ok(Watcher { inotify, readiness, directories: Mutex::default(), mounts: MountWatcher::new().ok() })
     }
 
     /// Watches the files in a directory. It blocks on the file system.
@@ -41,6 +46,8 @@ impl Watcher {
     /// A file that is replaced by a rename causes no change, because woodward writes in that way. Two daemons
     /// that share a file would otherwise overwrite it in turns for ever.
     pub(super) fn add(&self, directory: &Path) -> io::Result<()> {
+        self.mounts.iter().for_each(|mounts| mounts.add(directory));
+
         let of_files =
             AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM | AddWatchFlags::IN_CLOSE_WRITE;
         let watch = self.inotify.add_watch(directory, of_files | AddWatchFlags::IN_MOVE_SELF)?;
@@ -55,6 +62,14 @@ impl Watcher {
 
     /// Waits for the next changes. It is safe to cancel.
     pub(super) async fn changes(&self) -> Vec<Change> {
+        let Some(mounts) = &self.mounts else { return self.file_changes().await };
+        tokio::select! {
+            changes = self.file_changes() => changes,
+            mounted = mounts.changed() => vec![Change::Mounts(mounted)],
+        }
+    }
+
+    async fn file_changes(&self) -> Vec<Change> {
         let events = loop {
             let Ok(mut ready) = self.readiness.readable().await else { return std::future::pending().await };
             match self.inotify.read_events() {
