@@ -545,6 +545,8 @@ fn replay_rows<'a>(stored: &[&'a LastRow], facts: impl Iterator<Item = &'a FactL
         fact.into_iter().for_each(|fact| row.apply_event(fact));
     }
 
+    mark_waiting_followers(&mut folded);
+
     let mut rows: HashMap<&str, ChildState> =
         folded.into_iter().map(|(path, folded)| (path, folded.row)).collect();
     let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
@@ -569,6 +571,32 @@ fn replay_rows<'a>(stored: &[&'a LastRow], facts: impl Iterator<Item = &'a FactL
         stack.extend(below.into_iter().flatten().rev());
     }
     sorted
+}
+
+/// Gives the children that an operator's stop has taken down through their `restart_with` the cause that the
+/// daemon shows. No event records it, because waiting is not a change.
+fn mark_waiting_followers(rows: &mut HashMap<&str, RowBuilder>) {
+    let stops = rows.values().filter(|it| matches!(it.row.cause(), Some(Cause::Stopped { .. })));
+    let stops: HashSet<u64> = stops.map(|it| it.incident).collect();
+    let is_in_state = |path: &str, state| rows.get(path).is_some_and(|it| it.row.state == state);
+
+    let mut waiting = Vec::new();
+    for (&path, follower) in rows.iter().filter(|(_, it)| stops.contains(&it.incident)) {
+        if let Some(Cause::RestartedWith { path: leader }) = follower.row.cause()
+            && let Some(above) = format::parent(path).filter(|&it| format::parent(leader) == Some(it))
+            && is_in_state(above, State::Up)
+            && is_in_state(path, State::Stopped)
+            && is_in_state(leader, State::Stopped)
+        {
+            waiting.push((path, leader.clone()));
+        }
+    }
+
+    for (path, leader) in waiting {
+        if let Some(follower) = rows.get_mut(path) {
+            follower.row.set_cause(Some(Cause::WaitingFor { path: leader }));
+        }
+    }
 }
 
 impl RowBuilder {

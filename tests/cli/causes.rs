@@ -311,3 +311,52 @@ fn offline_status_keeps_the_children_whose_events_were_rotated_away() {
     wait_for_same_causes_offline(&bed);
     bed.stop();
 }
+
+const FOLLOWING: &str = r#"id = "t"
+order = "dependencies"
+child = [
+    { id = "db", command = "sleep 1000" },
+    { id = "app", command = "sleep 1000", after = ["db"], restart_with = ["db"] },
+    { id = "drive", command = "sleep 1000" },
+    { id = "job", kind = "oneshot", command = "false", schedule = { at = "0 0 29 2 *" } },
+]"#;
+
+#[test]
+fn offline_views_explain_a_follower_a_hold_and_a_failed_run() {
+    let bed = Bed::up(FOLLOWING);
+    bed.client_ok(&["stop", "db"]);
+    bed.client_ok(&["hold", "drive", "--for", "1h"]);
+    bed.client_ok(&["signal", "drive", "KILL"]);
+    assert!(!bed.client(&["start", "job"]).status.success());
+    wait_for(&bed, "t/drive", "/state", &json!("stopped"));
+    wait_for(&bed, "t/app", "/cause/kind", &json!("waiting_for"));
+    wait_for_same_causes_offline(&bed);
+
+    let state = bed.path().join("state").display().to_string();
+    let why = |path, text| check(&bed, &["why", path, "--state", &state, "--socket", "none"], 69, &[text]);
+    why("drive", "t/drive is not restarted: held by ");
+    why("job", "exit 1; that run was started by ");
+}
+
+#[test]
+fn a_parked_service_keeps_its_root_cause_once_woodward_is_dead() {
+    let mut bed = outage();
+    let live = bed.row("t/db")["root_cause"].clone();
+    bed.kill_keeper();
+
+    let state = bed.path().join("state").display().to_string();
+    let offline = bed.client(&["status", "--json", "--state", &state, "--socket", "none"]);
+    let rows: Vec<Value> = serde_json::from_slice(&offline.stdout).expect("status --json is an array");
+    assert_eq!(live["path"], "t/db");
+    assert_eq!(rows.iter().find(|row| row["path"] == "t/db").expect("a row")["root_cause"], live);
+}
+
+#[test]
+fn the_start_of_a_tree_is_not_blamed_on_a_stopped_service_that_it_includes() {
+    let bed = Bed::up(FOLLOWING);
+    for command in [["stop", "db"], ["stop", "t"], ["start", "t"]] {
+        bed.client_ok(&command);
+    }
+
+    check(&bed, &["why", "drive"], 0, &["t/drive was started because t was started by "]);
+}

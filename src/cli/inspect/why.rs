@@ -279,15 +279,24 @@ fn explain_from_history(
             compact(now.saturating_sub(last.last_seen))
         ));
     }
-    output(&explain(&Known {
-        path: &path,
-        facts: last.last_run_events(),
-        rows: &[],
-        lines: &[],
-        now,
-        zone,
-    }))?;
+    let known = Known { path: &path, facts: last.last_run_events(), rows: &[], lines: &[], now, zone };
+    let mut why = explain(&known);
+    if let Some(rows) = rows_under_hold(last, &path) {
+        // The rows say nothing about the present, so only the answer uses them.
+        why.answer = explain(&Known { rows: &rows, ..known }).answer;
+    }
+    output(&why)?;
     Err(failure)
+}
+
+/// Returns the rows at and above `path`, if a hold has kept that child down.
+fn rows_under_hold<'a>(last: &'a offline::LastKnown, path: &str) -> Option<Vec<&'a Row>> {
+    let rows: Vec<&Row> =
+        last.rows.iter().map(|it| &it.row).filter(|row| format::is_within(path, &row.path)).collect();
+    let is_down = rows.last().is_some_and(|row| matches!(row.state, State::Stopped | State::Parked));
+    let is_held = rows.iter().any(|row| row.held.is_some());
+
+    (is_down && is_held && last.end_event().is_none()).then_some(rows)
 }
 
 #[cfg(test)]

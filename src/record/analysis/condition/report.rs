@@ -12,7 +12,7 @@ use crate::os::clock;
 use crate::record::format::is_within;
 use crate::record::problems::{OpenProblem, ProblemList};
 use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted};
-use crate::record::view::Row;
+use crate::record::view::{Row, State};
 use crate::record::waits::{OpenWait, Protection};
 use crate::util::sort::StableSort;
 
@@ -332,8 +332,12 @@ impl Report {
     /// Marks every row as unknown, because the daemon that reported it no longer answers.
     pub(crate) fn into_unknown(mut self) -> Report {
         for row in &self.rows {
-            let services = self.conditions.get(row).services;
-            self.conditions.0.insert(row.path.clone(), Verdict { services, ..Verdict::unknown() });
+            let known = self.conditions.get(row);
+            let services = known.services;
+            // These children stay down with or without a daemon.
+            let stays_down = row.state == State::Parked || matches!(row.cause(), Some(Cause::Stopped { .. }));
+            let root = known.root.clone().filter(|_| stays_down);
+            self.conditions.0.insert(row.path.clone(), Verdict { services, root, ..Verdict::unknown() });
         }
         self
     }

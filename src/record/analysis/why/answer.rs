@@ -133,7 +133,13 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
         Some(_) => "is being started".to_owned(),
         None => describe_outcome(chain),
     };
-    let because = describe_cause(chain, cause).map(|because| format!(" {because}")).unwrap_or_default();
+    let is_failed_run = chain.own_events().next_back().is_some_and(|it| it.has_kind(EventKind::JobFailed));
+    let because =
+        if is_failed_run && cause.path == path && cause.meaning() == Meaning::Command(Command::Start) {
+            format!("; that run was started {}", cause.by_whom())
+        } else {
+            describe_cause(chain, cause).map(|because| format!(" {because}")).unwrap_or_default()
+        };
 
     let has_daemonized = chain.own_events().any(|fact| fact.has_kind(EventKind::BackgroundKilled));
     let background = if has_daemonized { "; its background processes were killed" } else { "" };

@@ -244,7 +244,15 @@ impl<'a> Chain<'a> {
 
     /// Returns the event that began the incident.
     fn cause(&self) -> Option<&'a FactLine> {
-        self.events.iter().find(|fact| !fact.is_report()).copied()
+        let mut events = self.events.iter().copied().filter(|fact| !fact.is_report()).peekable();
+        let first = *events.peek()?;
+
+        // The start of a supervisor is recorded after the starts of the stopped children that it includes.
+        let starts = events.take_while(|fact| fact.has_kind(EventKind::StartedByHand));
+        starts
+            .filter(|start| start.path != first.path)
+            .find(|start| is_within(&first.path, &start.path))
+            .or(Some(first))
     }
 
     /// Returns the events about the path itself, oldest first.
