@@ -30,6 +30,7 @@
 //! | `GET /v1/incidents?path=A,B&since=&until=&n=` | The failures and commands of a time range, with their consequences |
 //! | `GET /v1/actions?path=` | The commands that apply to each child, and the commands that undo them |
 //! | `GET /v1/impact?path=` | The services that a stop or a restart would interrupt |
+//! | `GET /v1/refusal?command=&path=&only=&save=` | Why a stop or a restart would be refused now |
 //! | `GET /v1/usage?path=` | Each child's resource usage, restarts by reason and time to readiness |
 //! | `GET /v1/chaos` | The processes of every generation (requires the `chaos` setting) |
 //! | `POST /v1/chaos?path=&fault=&time=&pick=` | Injects one fault (requires the `chaos` setting) |

@@ -133,6 +133,7 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
         ("GET", ["", "v1", "show", child]) => show::show(state, Path((*child).to_owned()), params).await,
         ("GET", ["", "v1", "find"]) => queries::find(state, params).await,
         ("GET", ["", "v1", "why"]) => queries::why(state, params).await,
+        ("GET", ["", "v1", "refusal"]) => commands::preview::refusal(state, ConnectInfo(peer), params).await,
         ("GET", ["", "v1", "up"]) => super::wait::up(state, params).await,
         ("GET", ["", "v1", "wait"]) => super::wait::wait(state, params).await,
         ("GET", ["", "v1", "waits"]) => waits::list(state, params).await,

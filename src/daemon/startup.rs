@@ -92,7 +92,7 @@ pub(super) async fn load_initial_trees(
         }
         // If saving fails, the next daemon takes over in the same way.
         let _ = applied.keep();
-        let saved = Saved::open(args.history.as_deref(), &args.run);
+        let saved = Saved::open(args.history.as_deref(), &args.run, earlier.sources());
         return Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true, saved });
     }
 
@@ -100,7 +100,8 @@ pub(super) async fn load_initial_trees(
         Some(earlier) => Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() },
         None => trees::options(&args.trees),
     };
-    let saved = Saved::open(args.history.as_deref(), &args.run);
+    let taken_over = earlier.as_ref().filter(|_| running).map(Applied::sources).unwrap_or_default();
+    let saved = Saved::open(args.history.as_deref(), &args.run, taken_over);
 
     let mut invalid = Vec::new();
     if let Some(settings) = settings.filter(|_| is_boot(args, &command) && !running) {

@@ -1,6 +1,7 @@
 //! The engine's answer to the question which children a request affects, with their full paths.
 
 use tokio::sync::oneshot;
+use woodward_engine::effect::ErrorKind;
 use woodward_engine::{Engine, PathId, Verb};
 
 use super::Handle;
@@ -13,13 +14,16 @@ pub(crate) struct Impact {
     pub stops: Vec<String>,
     pub stays_up: Vec<String>,
     pub stays_down: Vec<String>,
+    /// Why the engine would refuse the request, so that none of this happens.
+    pub refusal: Option<ErrorKind>,
 }
 
 impl Impact {
     pub(super) fn of(engine: &Engine, path: &str, verb: &Verb) -> Impact {
-        let Some(impact) = engine.find(path).map(|id| engine.impact(id, verb)) else {
-            return Impact::default();
-        };
+        let Some(id) = engine.find(path) else { return Impact::default() };
+        let impact = engine.impact(id, verb);
+        let refusal =
+            if let Verb::Restart { only } = verb { engine.refusal_of_restart(id, *only) } else { None };
         let spell = |ids: Vec<PathId>| ids.into_iter().map(|id| engine.path(id)).collect();
 
         Impact {
@@ -27,6 +31,7 @@ impl Impact {
             stops: spell(impact.stops),
             stays_up: spell(impact.stays_up),
             stays_down: spell(impact.stays_down),
+            refusal,
         }
     }
 }

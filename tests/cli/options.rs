@@ -101,3 +101,37 @@ fn simulate_and_replay_print_json() {
     assert_eq!((steps.len(), &steps[4]["at"]), (8, &json!(500)));
     assert_eq!(steps[4]["changes"][1]["to"], json!({"state": "stopping", "generation": 3}));
 }
+
+#[test]
+fn a_dry_run_reports_the_refusal_of_its_command() {
+    let bed = Bed::up(
+        r#"id = "t"
+        order = "dependencies"
+        child = [
+            { id = "db", command = "sleep 1000" },
+            { id = "app", command = "sleep 1000", after = ["db"] },
+            { id = "follower", command = "sleep 1000", after = ["db"], restart_with = ["db"] },
+            { id = "job", kind = "oneshot", command = "true", after = ["db"], schedule = { at = "0 0 29 2 *" } },
+            { id = "off", child = [{ id = "inner", command = "sleep 1000" }] },
+            { id = "pool", strategy = "one_for_all", child = [{ id = "w${n}", each.n = 3, command = "sleep 1000" }] },
+        ]"#,
+    );
+    bed.client_ok(&["stop", "db", "off", "w0"]);
+    bed.client_ok(&["hold", "w2"]);
+
+    let restarts =
+        ["db", "app", "follower", "job", "inner", "t", "w0", "pool/w*"].map(|path| vec!["restart", path]);
+    for command in restarts.into_iter().chain([vec!["stop", "--save", "job"]]) {
+        let preview = bed.client(&[&command[..], &["--dry-run"]].concat());
+        let real = bed.client(&command);
+
+        assert!(!real.status.success(), "{command:?}");
+        assert_eq!(preview.status, real.status, "{command:?}: {preview:?}");
+        assert_eq!(String::from_utf8_lossy(&preview.stderr), String::from_utf8_lossy(&real.stderr));
+    }
+
+    assert!(!check(&bed, &["restart", "w0"], 1, &["it is stopped"]).contains("also restarts"));
+    let lines = json_lines(&bed, &["restart", "db", "--dry-run", "--json"], 1);
+    assert_eq!(lines[0]["problem"]["error"], "cannot restart t/db: it is stopped");
+    bed.stop();
+}

@@ -225,12 +225,14 @@ fn a_dry_run_predicts_that_a_full_disk_refuses_to_save() {
     disk.boot(&mut bed);
     let apply = ["apply", "--var", "speed=2", "--save", "--dry-run"];
     let set = ["set", "web", "memory_max=300M", "--save", "--dry-run"];
+    let stop = ["stop", "motor", "--save", "--dry-run"];
+    bed.client_ok(&stop);
     bed.client_ok(&apply);
     bed.client_ok(&set);
     disk.must("test -z \"$(find disk -name '*.probe' -o -name t.d)\"");
 
     let filler = disk.fill();
-    for command in [&apply[..], &apply[..4], &set] {
+    for command in [&apply[..], &apply[..4], &set, &stop] {
         let output = bed.client(command);
         let is_refused = String::from_utf8_lossy(&output.stderr).contains("No space left");
         assert!(is_refused && !output.status.success(), "{output:?}");
@@ -310,6 +312,28 @@ fn a_deleted_state_directory_is_written_again() {
 
     assert_eq!(bed.state("t/motor"), "stopped");
     bed.client_ok(&["rollback", "t", "--to", "2"]);
+    bed.stop();
+}
+
+#[test]
+fn a_disk_that_is_mounted_again_gets_what_it_has_missed() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    disk.boot(&mut bed);
+    bed.client_ok(&["stop", "--save", "web"]);
+    disk.must("mkdir spare && mount --bind disk spare");
+
+    let is_reported = |bed: &Bed| status(bed).contains("is no longer mounted");
+    let while_unmounted = |commands: &[&[&str]], is_stored: &str| {
+        disk.must("umount -l disk");
+        bed.wait("the warning", is_reported);
+        commands.iter().for_each(|command| drop(bed.client_ok(command)));
+        disk.must("mount --bind spare disk");
+        bed.wait("the disk to be up to date", |bed| !is_reported(bed) && disk.succeeds(is_stored));
+    };
+    while_unmounted(&[&["stop", "--save", "motor"]], "grep -q motor spare/state/t.saved.json");
+    while_unmounted(&[&["start", "motor"], &["start", "web"]], "test ! -e spare/state/t.saved.json");
+    disk.must("umount -l spare");
     bed.stop();
 }
 

@@ -263,3 +263,36 @@ fn the_stop_of_a_job_cannot_be_saved_even_if_the_job_is_already_stopped() {
     }
     bed.stop();
 }
+
+#[test]
+fn a_takeover_restores_a_file_that_was_deleted_while_the_keeper_was_dead() {
+    let mut bed = Bed::up(TREE);
+    bed.client_ok(&["apply", "--var", "speed=2", "--save"]);
+    bed.client_ok(&["stop", "--save", "-m", "hands inside", "t/motor"]);
+    let stored = bed.read("state/t.saved.json");
+    bed.kill_keeper();
+    std::fs::remove_file(bed.path().join("state/t.saved.json")).expect("the file exists");
+
+    bed.run(&["tree.toml"]);
+    bed.wait("the file", |bed| bed.read("state/t.saved.json") == stored);
+    reboot(&mut bed);
+    wait_until_started(&bed);
+    assert_saved_stop(&bed, "t/motor");
+    bed.stop();
+}
+
+#[test]
+fn a_takeover_does_not_restore_a_forgotten_variable() {
+    let mut bed = Bed::up(TREE);
+    bed.client_ok(&["apply", "--var", "speed=2", "--save"]);
+    bed.kill_keeper();
+    let state = bed.path().join("state").display().to_string();
+    bed.client_ok(&["forget", "t", "--var", "speed", "--state", &state, "--socket", "none"]);
+
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    reboot(&mut bed);
+    wait_until_started(&bed);
+    assert_eq!(bed.read("starts"), "1\n1\n");
+    bed.stop();
+}

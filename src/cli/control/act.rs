@@ -95,7 +95,7 @@ pub fn send_request(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode 
     report::end(send_all(args, request))
 }
 
-/// Prints what a `stop` or `restart` would affect. It only reads from the daemon.
+/// Prints what a `stop` or `restart` would affect, or why it would be refused. It changes nothing.
 pub fn preview(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
     report::end(preview_all(args, request))
 }
@@ -123,9 +123,21 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
     let has_flag = |flag: &str| request.query.iter().any(|(name, _)| name == flag);
     let is_only = has_flag("only");
 
+    let mut worst = Code::Done;
     let mut restarted: HashSet<String> = HashSet::new();
     for (endpoint, path) in locate_here(&client, request)? {
         if ChildPath::new(&path).with_ancestors().any(|path| restarted.contains(path)) {
+            continue;
+        }
+
+        if let Some(problem) = refusal(&client, endpoint, request, &path) {
+            let failure = Failure::from(problem.clone());
+            if args.json {
+                let outcome = Step::Outcome { path, row: None, problem: Some(problem), lines: Vec::new() };
+                wait::print(&format!("{}\n", serde_json::json!(outcome)));
+            }
+            failure.report();
+            worst = if worst == Code::Done { failure.code } else { worst };
             continue;
         }
 
@@ -171,7 +183,18 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         wait::print(&Style::for_stdout().for_locale(&text));
     }
 
-    Ok(Code::Done)
+    Ok(worst)
+}
+
+/// Returns why the daemon would refuse the request for `path`. An earlier daemon does not report that.
+fn refusal(client: &Client, endpoint: &Endpoint, request: &ChildRequest<'_>, path: &str) -> Option<Problem> {
+    let mut uri = format!("/v1/refusal?command={}&path={}", request.command, encode(path));
+    for (name, value) in request.query.iter().filter(|(name, _)| name != "now") {
+        uri.push_str(&format!("&{}={}", encode(name), encode(value)));
+    }
+
+    let mut response = client.get::<serde_json::Value>(endpoint, &uri).ok()?;
+    serde_json::from_value(response.get_mut("problem")?.take()).ok()
 }
 
 /// Returns a list of paths from the impact of `path`. It is empty if the daemon does not

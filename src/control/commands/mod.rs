@@ -6,6 +6,7 @@
 mod group;
 mod instance;
 mod outcome;
+pub(super) mod preview;
 mod refusal;
 mod reload;
 
@@ -114,6 +115,17 @@ impl ChildCommand {
                 Err(error) => Err(CommandError::ServiceAction(error)),
             },
         }
+    }
+
+    /// Returns why the command is not even sent to the engine. `plan` is that of the tree of `path`.
+    fn refusal(&self, daemon: &Backend<impl DaemonApi>, path: &str, plan: Option<&Plan>) -> Option<Problem> {
+        let Some(plan) = plan else {
+            return refusal::of_invalid_tree(self.name(), &daemon.states_around(path));
+        };
+
+        let starts = matches!(self, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
+        let is_job = || plan.workers.iter().any(|worker| worker.schedule.is_some() && *worker.path == *path);
+        if starts && is_job() { refusal::of_job(self.name(), path, &daemon.states_around("")) } else { None }
     }
 
     /// Returns the request that the engine gets for an existing child.
@@ -345,7 +357,10 @@ impl<H: DaemonApi> CommandTask<H> {
         };
         let goes_along = if verb == "stop" { impact.stops.clone() } else { impact.starts.clone() };
         let stays_up = impact.stays_up.clone();
-        self.send(&Step::Plan { path: self.path.clone(), goes_along: goes_along.clone(), stays_up }).await;
+        let refused = command.refusal(&self.daemon, &self.path, plan.as_deref());
+        let announced =
+            if refused.is_some() || impact.refusal.is_some() { Vec::new() } else { goes_along.clone() };
+        self.send(&Step::Plan { path: self.path.clone(), goes_along: announced, stays_up }).await;
 
         if wait
             && let ChildCommand::Instance(arguments) = &command
@@ -355,21 +370,8 @@ impl<H: DaemonApi> CommandTask<H> {
             return self.start_instance(&runtime, arguments.clone(), who.clone()).await;
         }
 
-        let starts = matches!(command, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
-        let is_job = |plan: &Plan| {
-            plan.workers.iter().any(|worker| worker.schedule.is_some() && *worker.path == *self.path)
-        };
-        if starts
-            && plan.as_deref().is_some_and(is_job)
-            && let Some(problem) = refusal::of_job(verb, &self.path, &self.daemon.states_around(""))
-        {
-            return self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
-        }
-
-        if plan.is_none()
-            && let Some(problem) = refusal::of_invalid_tree(verb, &self.daemon.states_around(&self.path))
-        {
-            return self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
+        if refused.is_some() {
+            return self.send(&self.outcome(&self.path, refused, Vec::new())).await;
         }
 
         let top = parent(&self.path).filter(|_| !goes_along.is_empty()).unwrap_or(&self.path);

@@ -62,11 +62,22 @@ pub(super) fn of_job(verb: &str, path: &str, rows: &[ChildState]) -> Option<Prob
     let row = find(rows, path).filter(|row| matches!(row.state, State::Done | State::Stopped))?;
     find(rows, parent(path)?).filter(|above| is_running(above))?;
 
-    let cause = stuck_dependency(row, rows)?;
-    Some(
-        cannot(verb, path, &format!("its dependency {}", describe(&cause)))
-            .hint(format!("woodward start {}", cause.path)),
-    )
+    Some(of_dependency(verb, path, &stuck_dependency(row, rows)?))
+}
+
+/// Predicts that a child which is down stays down, because its dependency is stopped or parked and is not
+/// among the siblings that the command `starts`.
+pub(super) fn of_blocked(verb: &str, path: &str, starts: &[String], rows: &[ChildState]) -> Option<Problem> {
+    let row = find(rows, path).filter(|row| matches!(row.state, State::Waiting | State::Parked))?;
+    let cause = stuck_dependency(row, rows).filter(|cause| cause.state != State::Waiting)?;
+
+    let comes_back = starts.iter().any(|sibling| is_within(&cause.path, sibling));
+    (!comes_back).then(|| of_dependency(verb, path, &cause))
+}
+
+fn of_dependency(verb: &str, path: &str, cause: &ChildState) -> Problem {
+    cannot(verb, path, &format!("its dependency {}", describe(cause)))
+        .hint(format!("woodward start {}", cause.path))
 }
 
 /// Refuses a command for a tree whose file could not be read at boot. `records` begins with its root.

@@ -68,6 +68,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/incidents", get(incidents::list::<H>))
         .route("/v1/actions", get(crate::control::actions::list::<H>))
         .route("/v1/impact", get(impact::impact::<H>))
+        .route("/v1/refusal", get(commands::preview::refusal::<H>))
         .route("/v1/usage", get(usage::usage::<H>))
         .route("/v1/events", get(follow::events::<H>))
         .route("/v1/logs", get(follow::logs::<H>))

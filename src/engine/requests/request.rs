@@ -437,6 +437,15 @@ impl Engine {
         self.paths[id].is_stopped() || self.paths[id].child.is_some_and(cannot_come_back)
     }
 
+    /// Returns the error with which an operator's restart of this path would be refused now.
+    #[doc(hidden)]
+    pub fn refusal_of_restart(&self, id: PathId, only: bool) -> Option<ErrorKind> {
+        if self.node_at(self.paths[id].parent).is_none() {
+            return Some(ErrorKind::Noproc);
+        }
+        self.refuses_restart(id, only).then_some(ErrorKind::Held)
+    }
+
     /// Returns whether a restart would stop `child_index` and then be unable to start it. A held supervisor
     /// starts no children, and no supervisor starts a held one.
     fn could_not_start_again(&self, node_index: NodeIndex, child_index: ChildIndex, only: bool) -> bool {

@@ -65,7 +65,6 @@ pub(super) async fn check(directory: &Path) -> Result<(), Failure> {
 }
 
 /// Fails if the disk would refuse these decisions of a tree now.
-#[cfg(feature = "full")]
 pub(super) async fn probe(directory: &Path, tree: &str, decisions: &Decisions) -> Result<(), Failure> {
     let file = file(directory, tree);
     let (owned, json) = (file.clone(), encode(decisions).unwrap_or_default());

@@ -164,8 +164,9 @@ pub(crate) struct Saved {
 }
 
 impl Saved {
-    /// Reads the decisions at the beginning of a run.
-    pub(crate) fn open(history: Option<&Path>, run: &Path) -> Saved {
+    /// Reads the decisions at the beginning of a run. `taken_over` are the trees of an earlier run whose
+    /// services are still running.
+    pub(crate) fn open(history: Option<&Path>, run: &Path, taken_over: &[Source]) -> Saved {
         let mut saved = Saved::from_copy(history, run);
         let mut known = Known::default();
         if let Some(directory) = &saved.directory {
@@ -177,8 +178,10 @@ impl Saved {
         // Services that are taken over keep the decisions that their previous daemon knew.
         let earlier = saved.known.load_full();
         let is_unreadable = |tree: &str| ["", tree].iter().any(|name| known.unreadable.contains_key(*name));
-        let kept: Vec<_> =
-            earlier.local.clone().into_iter().filter(|(tree, _)| is_unreadable(tree)).collect();
+        let was_deleted =
+            |tree: &str| !known.local.contains_key(tree) && taken_over.iter().any(|source| source.id == tree);
+        let mut kept = earlier.local.clone();
+        kept.retain(|tree, _| is_unreadable(tree) || was_deleted(tree));
         known.local.extend(kept);
         saved.update(|all| *all = known);
         saved.drop_ended_stops(history, run);
@@ -333,6 +336,15 @@ fn apply_changes(decisions: &mut Decisions, changes: Changes) {
     }
 }
 
+fn stop_of(path: &str, who: &Who) -> Changes {
+    vec![(format!("stop/{path}"), Some(Decision::new(None, who)))]
+}
+
+fn cannot_save_stop(path: &str, failure: Failure) -> Failure {
+    let message = format!("cannot save the stop of {path}: {}; nothing was stopped", failure.message);
+    Failure { message, ..failure }
+}
+
 fn saved_event(path: &str, text: String, who: &Who) -> FactLine {
     FactLine::note(clock::wall(), 0, path, 0, "saved", text).wanted_by(who)
 }
@@ -346,16 +358,12 @@ enum Storage<'s> {
 impl Handle {
     /// Saves the stop of a path, and then stops it. Nothing is stopped if the stop cannot be saved.
     pub(crate) async fn stop_and_save(&self, path: &str, who: Who) -> Result<Reply, Failure> {
-        let cannot = |failure: Failure| Failure {
-            message: format!("cannot save the stop of {path}: {}; nothing was stopped", failure.message),
-            ..failure
-        };
+        let cannot = |failure| cannot_save_stop(path, failure);
         let turn = self.saved.turn.lock().await;
         self.check_stop(path).map_err(cannot)?;
         let tree = ChildPath::new(path).tree();
         let epoch = self.groups.epoch(path);
-        let stop = vec![(format!("stop/{path}"), Some(Decision::new(None, &who)))];
-        self.store_decisions(tree, stop).await.map_err(cannot)?;
+        self.store_decisions(tree, stop_of(path, &who)).await.map_err(cannot)?;
         // The next node may have read the store before the write arrived.
         let has_moved = self.groups.epoch(path) != epoch || self.groups.is_expired(path);
         if has_moved {
@@ -368,6 +376,26 @@ impl Handle {
         let answered = self.post_request(path, Verb::Stop { with_dependents: false }, who);
         drop(turn);
         answered.await.map_err(|_| Failure::new(Code::TryAgain, Closed.to_string()))
+    }
+
+    /// Fails if [`Handle::stop_and_save`] would be refused now.
+    pub(crate) async fn check_saving_stop(&self, path: &str, who: &Who) -> Result<(), Failure> {
+        let cannot = |failure| cannot_save_stop(path, failure);
+        self.check_stop(path).map_err(cannot)?;
+        self.probe(ChildPath::new(path).tree(), stop_of(path, who)).await.map_err(cannot)
+    }
+
+    /// Fails if a tree has nowhere to store these changes, or if its file could not take them now.
+    async fn probe(&self, tree: &str, changes: Changes) -> Result<(), Failure> {
+        let Storage::Directory(directory) = self.storage(tree)? else { return Ok(()) };
+        self.check_listed(directory)?;
+
+        let mut decisions = self.saved.known.load().local.get(tree).cloned().unwrap_or_default();
+        apply_changes(&mut decisions, changes);
+        if !decisions.is_empty() {
+            files::check(directory).await?;
+        }
+        files::probe(directory, tree, &decisions).await
     }
 
     /// Returns whether the stop of exactly this path is saved.

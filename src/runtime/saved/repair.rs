@@ -174,8 +174,7 @@ pub(crate) fn forget_variables(directory: &Path, tree: &str, names: &[String]) -
     }
     decisions.retain(|key, _| names.iter().all(|name| key.strip_prefix("var/") != Some(name)));
 
-    match files::encode(&decisions) {
-        Some(json) => atomic_file::replace(&file, json, atomic_file::PRIVATE).map_err(cannot),
-        None => atomic_file::remove(&file).map_err(cannot),
-    }
+    // The file stays even if it is empty, because a takeover would restore a missing one.
+    let json = files::encode(&decisions);
+    atomic_file::replace(&file, json.as_deref().unwrap_or(b"{}\n"), atomic_file::PRIVATE).map_err(cannot)
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Changes, Decision, Decisions, SharedStore, Storage, apply_changes, files, overlay, variables};
+use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, variables};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::runtime::applied::Source;
@@ -161,20 +161,9 @@ impl Handle {
         who: &Who,
     ) -> Result<(), Failure> {
         for source in self.sources_of(file) {
-            if let Storage::Directory(directory) = self.storage(&source.id).map_err(cannot_save)? {
-                files::check(directory).await.map_err(cannot_save)?;
-                self.probe(directory, &source.id, assignments(vars, who)).await.map_err(cannot_save)?;
-            }
+            self.probe(&source.id, assignments(vars, who)).await.map_err(cannot_save)?;
         }
         Ok(())
-    }
-
-    /// Fails if the file of a tree could not take these changes now.
-    async fn probe(&self, directory: &Path, tree: &str, changes: Changes) -> Result<(), Failure> {
-        self.check_listed(directory)?;
-        let mut decisions = self.saved.known.load().local.get(tree).cloned().unwrap_or_default();
-        apply_changes(&mut decisions, changes);
-        files::probe(directory, tree, &decisions).await
     }
 
     /// Saves variables that have been applied to a tree.
@@ -234,9 +223,9 @@ impl Handle {
         }
 
         for (tree, keys) in removals.iter().filter(|(_, keys)| !keys.is_empty()).collect::<Vec<_>>() {
-            if let Ok(Storage::Directory(directory)) = self.storage(tree) {
+            if let Ok(Storage::Directory(_)) = self.storage(tree) {
                 let changes: Changes = keys.iter().map(|key| (key.clone(), None)).collect();
-                let probed = self.probe(directory, tree, changes).await;
+                let probed = self.probe(tree, changes).await;
                 probed.map_err(|failure| cannot(format!("{}; nothing was changed", failure.message)))?;
             }
         }
