@@ -150,7 +150,7 @@ pub(crate) fn through_links(file: &Path) -> PathBuf {
 }
 
 /// Returns `$PWD` if it names the current directory through a symbolic link.
-fn linked_directory() -> Option<PathBuf> {
+pub(crate) fn linked_directory() -> Option<PathBuf> {
     let logical = PathBuf::from(std::env::var_os("PWD")?);
     let physical = std::env::current_dir().ok()?;
     let is_link = logical.is_absolute() && !has_parent_component(&logical) && logical != physical;

@@ -69,7 +69,7 @@ pub(super) fn one_line(diagnostic: &Diagnostic) -> String {
 /// Returns the tree files in a directory, sorted by name.
 pub(crate) fn tree_files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = input::list(directory)?;
-    files.retain(|file| is_toml(file));
+    files.retain(|file| is_toml(file) && !head::is_disabled(file));
     files.stable_sort();
     Ok(files)
 }

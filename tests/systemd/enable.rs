@@ -43,6 +43,23 @@ fn root_enables_a_running_tree_and_the_boot_starts_it_as_it_ran() {
 }
 
 #[test]
+fn enable_keeps_a_link_and_a_tree_that_is_disabled_while_it_runs_stays_disabled() {
+    let bed = Systemd::up(&two_service_tree(), unchanged);
+    let shell = project(&bed, "root");
+    let enable =
+        format!("{shell} ln -sfn shop /srv/current; cd /srv/current; woodward enable shop.toml 2>&1");
+    assert!(bed.sh(&enable).contains("follow a switch of /srv/current only"));
+    assert!(bed.sh("systemctl cat woodward@shop").contains("WorkingDirectory=-/srv/current"));
+
+    bed.sh("systemctl start woodward@shop && woodward disable shop && systemctl restart woodward@shop");
+    bed.sh("systemctl stop woodward@shop && systemctl enable --now woodward");
+    bed.sh("woodward is-up t && ! woodward is-up shop");
+
+    bed.sh(&format!("{enable} && systemctl restart woodward"));
+    bed.wait("woodward is-up shop t");
+}
+
+#[test]
 fn a_tree_joins_the_shared_unit_if_that_is_enabled() {
     let bed = Systemd::up(&two_service_tree(), unchanged);
     let shell = project(&bed, "root");

@@ -5,9 +5,10 @@ use std::process::ExitCode;
 
 use super::enable::boot_directory;
 use crate::settings::boot;
-use crate::tools::systemd::boot_unit::{BootUnit, remove};
-use crate::tree::head::{follow_pointer, name_of};
-use crate::util::report::{self, Code, Failure};
+use crate::tools::systemd::boot_unit::{BootUnit, cannot_write, remove, write};
+use crate::tree::head::{DISABLED, follow_pointer, is_disabled, name_of};
+use crate::util::input;
+use crate::util::report::{self, Code, Failure, print_stderr};
 
 /// Keep a tree from starting at boot, without stopping it
 ///
@@ -22,6 +23,18 @@ pub struct Args {
 /// Runs the command.
 pub fn run(args: &Args) -> ExitCode {
     report::end(disable(&args.tree).map(|()| Code::Done))
+}
+
+/// Adds or removes the line that keeps `woodward.service` from starting a pointer file.
+pub(super) fn mark_disabled(entry: &Path, is_wanted: bool) -> Result<(), Failure> {
+    if is_disabled(entry) == is_wanted {
+        return Ok(());
+    }
+
+    let bytes = input::read(entry).map_err(|error| cannot_write(entry, &error))?;
+    let text = String::from_utf8_lossy(&bytes);
+    let mark = if is_wanted { DISABLED } else { "" };
+    write(entry, &format!("{mark}{}", text.trim_start_matches(DISABLED)), 0o644)
 }
 
 fn disable(given: &Path) -> Result<(), Failure> {
@@ -54,6 +67,19 @@ fn disable(given: &Path) -> Result<(), Failure> {
         remove(&entry)?;
         remove(&boot::environment_file(&entry))?;
         report::print(&format!("removed {}\n", entry.display()));
+    } else if is_pointer && !entry.is_symlink() {
+        mark_disabled(&entry, true)?;
+        report::print(&format!("marked {} as disabled; the running unit still needs it\n", entry.display()));
+    } else {
+        let remedy = if is_pointer {
+            format!("run woodward disable {tree} again when the unit has stopped")
+        } else {
+            "move that file out of its directory when the unit has stopped".to_owned()
+        };
+        print_stderr(format_args!(
+            "warning: if woodward.service is ever enabled, it will start {}\nhint: {remedy}",
+            entry.display()
+        ));
     }
 
     report::print(&format!("{tree} will not start at boot; nothing was stopped\n"));

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::target::{self, Target};
-use crate::daemon::trees::{absolute, cannot_read_settings, through_links, variable};
+use crate::daemon::trees::{absolute, cannot_read_settings, linked_directory, through_links, variable};
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Passes, Plan};
 use crate::record::is_journal_unreadable;
@@ -62,10 +62,10 @@ fn enable(args: &Args) -> Result<(), Failure> {
     let running =
         client.as_ref().and_then(|client| Some((client, client.endpoints().iter().find(runs_tree)?)));
 
-    let mut working_directory = std::env::current_dir().ok();
+    let mut working_directory = linked_directory().or_else(|| std::env::current_dir().ok());
     if let Some((environment, directory)) = running.and_then(|(_, endpoint)| manual_start(endpoint)) {
+        working_directory = Some(as_entered(directory, &environment, &file));
         options.environment.extend(environment);
-        working_directory = Some(directory);
     }
     for (name, value) in boot::kept_environment(&entry) {
         options.environment.entry(name).or_insert(value);
@@ -80,12 +80,21 @@ fn enable(args: &Args) -> Result<(), Failure> {
         boot_unit::write(&entry, &format!("include = {include}\n"), 0o644)?;
         report::print(&format!("wrote {}\n", entry.display()));
     }
+    super::disable::mark_disabled(&entry, false)?;
     let names: Vec<&str> = environment.keys().map(String::as_str).collect();
     report::print(&format!("kept {} in {}\n", names.join(", "), boot::environment_file(&entry).display()));
 
     let inherits_directory =
         plan.workers.iter().any(|it| it.working_directory.is_none() && !it.command.is_empty());
     let working_directory = working_directory.filter(|_| inherits_directory);
+    if let Some(link) = working_directory.as_ref().filter(|it| input::resolved(it) != **it) {
+        print_stderr(format_args!(
+            "warning: the services without a working_directory follow a switch of {} only when woodward itself is restarted\n\
+             hint: set working_directory = \"${{dir}}\" in [defaults]",
+            link.display()
+        ));
+    }
+
     match BootUnit::of(&entry) {
         Some(unit) => enable_unit(&unit, &entry, &id, working_directory.as_deref(), running.is_some()),
         None => {
@@ -136,6 +145,16 @@ fn manual_start(endpoint: &Endpoint) -> Option<(Environment, PathBuf)> {
     let pairs = text.split('\0').filter_map(|pair| pair.split_once('='));
     let environment = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map();
     Some((environment, process.join("cwd").read_link().ok()?))
+}
+
+/// Returns a daemon's working directory with the symbolic links through which its shell has entered it. If such
+/// a link has been switched since, it still counts as long as it leads to the tree file.
+fn as_entered(directory: PathBuf, environment: &Environment, file: &Path) -> PathBuf {
+    let is_valid = |entered: &PathBuf| {
+        let target = input::resolved(entered);
+        entered.is_absolute() && (target == directory || target != *entered && file.starts_with(entered))
+    };
+    environment.get("PWD").map(PathBuf::from).filter(is_valid).unwrap_or(directory)
 }
 
 /// Saves the variables of the running tree, or those of `--var`. Returns the plan that the next boot gets.
@@ -255,7 +274,8 @@ fn warn_about_sharing(entry: &Path, working_directory: Option<&Path>) {
         ));
     }
 
-    let entries = boot::entries(entry.parent().unwrap_or(entry));
+    let mut entries = boot::entries(entry.parent().unwrap_or(entry));
+    entries.retain(|other| !head::is_disabled(other));
     let shared = boot::environment(&entries);
     for other in &entries {
         let own = boot::kept_environment(other);

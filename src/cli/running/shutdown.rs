@@ -110,7 +110,11 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
 /// Names the trees that the next boot will start again.
 fn announce_return_at_boot(trees: &[String]) {
     let entries = boot::directory().map(|directory| boot::entries(&directory)).unwrap_or_default();
-    let is_enabled = |entry: &&PathBuf| BootUnit::of(entry).is_some_and(|unit| unit.is_enabled());
+    let is_enabled = |entry: &&PathBuf| {
+        BootUnit::of(entry).is_some_and(|unit| {
+            unit.is_enabled() && !(unit.is_shared() && crate::tree::head::is_disabled(entry))
+        })
+    };
 
     for tree in
         entries.iter().filter(is_enabled).map(|entry| boot::tree_of(entry)).filter(|it| trees.contains(it))

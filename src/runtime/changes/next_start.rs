@@ -101,7 +101,8 @@ impl Revisions {
             let find_in =
                 |files: Vec<std::path::PathBuf>| files.into_iter().find(|it| boot::tree_of(it) == tree);
             let installed = command.directory.clone().or_else(boot::directory);
-            if let Some(entry) = installed.and_then(|directory| find_in(boot::entries(&directory))) {
+            let entry = installed.and_then(|directory| find_in(boot::entries(&directory)));
+            if let Some(entry) = entry.filter(|entry| !crate::tree::head::is_disabled(entry)) {
                 return Some(format!(
                     "the next boot will start {tree} again from {}; to prevent that, run woodward disable {tree}",
                     entry.display()

@@ -39,6 +39,15 @@ pub(crate) fn follow_pointer(file: &Path) -> PathBuf {
     read_text(file).and_then(|text| target_in(file, &text)).unwrap_or_else(|| file.to_owned())
 }
 
+/// The first line of a pointer file that only its own running unit still needs.
+pub(crate) const DISABLED: &str =
+    "# Disabled by woodward disable. The trees directory does not start this file.\n";
+
+/// Returns whether a file in the `trees` directory has been marked as disabled.
+pub(crate) fn is_disabled(file: &Path) -> bool {
+    input::peek(file, DISABLED.len()).is_some_and(|start| start == DISABLED.as_bytes())
+}
+
 /// Returns the ID of the tree in a file. The file must be valid only if the ID has variables, or if a layer
 /// may replace it.
 pub(crate) fn tree_id(file: &Path, options: &Options) -> Option<String> {
