@@ -68,6 +68,14 @@ struct UndoState {
     set: BTreeMap<PathBuf, String>,
 }
 
+/// The latest start of a service, if its named files were not those of the revision in effect.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct OtherFiles {
+    pub generation: u64,
+    /// A named path that differed, for people.
+    pub at: String,
+}
+
 /// The applied configuration of all running trees.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Applied {
@@ -110,6 +118,9 @@ pub struct Applied {
     /// The finished one-shots that an apply runs again, each with the generation of its earlier run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) reruns: BTreeMap<String, u64>,
+    /// The services that were last started from other files, by path.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) other_files: BTreeMap<String, OtherFiles>,
     #[serde(skip)]
     run: Option<PathBuf>,
     /// The plans that an earlier run had for the services whose plan is now different.
@@ -138,6 +149,7 @@ impl Applied {
             invalid: Vec::new(),
             outdated: BTreeSet::new(),
             reruns: BTreeMap::new(),
+            other_files: BTreeMap::new(),
             commands: BTreeMap::new(),
             run,
             former: BTreeMap::new(),
@@ -163,6 +175,7 @@ impl Applied {
         self.outdated.clone_from(&earlier.outdated);
         self.commands.clone_from(&earlier.commands);
         self.reruns.clone_from(&earlier.reruns);
+        self.other_files.clone_from(&earlier.other_files);
         // If services are still running, the files were read with the earlier overrides, which stay in
         // effect.
         let set = earlier.set.iter().filter(|(file, layer)| self.override_layer(file) == **layer);

@@ -14,6 +14,7 @@ use ractor::ActorRef;
 use tokio::sync::oneshot;
 use woodward_engine::{Exit, Gen, Reply, Verb};
 
+use super::applied::OtherFiles;
 use super::apply::{ApplyResponse, Forecast, Proposal, Refused};
 use super::dynamic::Addition;
 use super::worker::WorkerEvent;
@@ -89,6 +90,10 @@ pub(super) enum ApplyStep {
     Run { plan: Arc<WorkerPlan>, started: oneshot::Sender<Gen>, ended: oneshot::Sender<Result<Exit, String>> },
     /// Kills such a one-shot.
     Kill(Gen),
+    /// Drops the sender when the named files of all services that have started so far have been compared.
+    AwaitComparisons(oneshot::Sender<()>),
+    /// The result of such a comparison for each service, and the senders that have waited for it.
+    Compared { results: Vec<(String, Option<OtherFiles>)>, waiting: Vec<oneshot::Sender<()>> },
     /// Takes a tree out of the stored configuration.
     Remove {
         tree: String,

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
-use std::process::Child;
+use std::process::{Child, Command};
 
 use super::check;
 use crate::support::bed::{Bed, kill, write_program};
@@ -28,6 +28,16 @@ fn switch_link(bed: &Bed, target: &str) {
     symlink(target, &temporary)
         .and_then(|()| fs::rename(temporary, bed.path().join("current")))
         .expect("switched");
+}
+
+/// Runs shell commands in the directory `checkout`, with a Git that has no settings of this user.
+fn in_checkout(bed: &Bed, script: &str) {
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &format!("mkdir -p checkout; cd checkout; {script}")]).current_dir(bed.path());
+    shell.env_clear().envs([("PATH", "/usr/local/bin:/usr/bin:/bin"), ("EMAIL", "test@example.org")]);
+    shell.envs([("GIT_AUTHOR_NAME", "A Test"), ("GIT_COMMITTER_NAME", "A Test")]);
+    let output = shell.output().expect("the shell starts");
+    assert!(output.status.success(), "{output:?}");
 }
 
 fn assert_nothing_changed(bed: &Bed) {
@@ -69,12 +79,16 @@ fn a_switched_link_is_reported_until_the_restart_and_after_a_crash_of_the_daemon
 #[test]
 fn a_changed_program_script_directory_or_commit_is_reported_and_changed_data_is_not() {
     let mut bed = Bed::new();
-    for directory in ["site", "site.new", "checkout/.git/logs"] {
+    for directory in ["site", "site.new"] {
         fs::create_dir_all(bed.path().join(directory)).expect("the directory can be created");
     }
-    for file in ["app.sh", "data", "checkout/.git/logs/HEAD"] {
+    for file in ["app.sh", "data"] {
         bed.write(file, SLEEP);
     }
+    in_checkout(
+        &bed,
+        "git init; echo 1 >a; git add a; GIT_COMMITTER_DATE='1700000000 +0000' git commit -m one",
+    );
     write_program(&bed.path().join("tool"), &format!("#!/bin/sh\n{SLEEP}"));
     start(
         &mut bed,
@@ -89,10 +103,15 @@ fn a_changed_program_script_directory_or_commit_is_reported_and_changed_data_is_
         ]"#,
     );
     assert_nothing_changed(&bed);
+    for script in ["git -c gc.reflogExpire=never gc", "echo 2 >a; git stash"] {
+        in_checkout(&bed, script);
+        assert_nothing_changed(&bed);
+    }
 
-    for file in ["app.sh", "data", "checkout/.git/logs/HEAD"] {
+    for file in ["app.sh", "data"] {
         bed.write(file, SLEEP);
     }
+    in_checkout(&bed, "git commit --allow-empty -m two");
     write_program(&bed.path().join("tool"), &format!("#!/bin/sh\n{SLEEP}"));
     for (from, to) in [("site", "site.old"), ("site.new", "site")] {
         fs::rename(bed.path().join(from), bed.path().join(to)).expect("the directory can be renamed");
@@ -104,6 +123,54 @@ fn a_changed_program_script_directory_or_commit_is_reported_and_changed_data_is_
         status.lines().filter_map(|line| Some(line.split_once("woodward restart t/")?.1)).collect();
     named.sort_unstable();
     assert_eq!(named, ["moved", "program", "pulled", "script"], "{status}");
+}
+
+#[test]
+fn a_service_that_inherits_the_directory_of_an_earlier_release_is_reported() {
+    // A shell sets `PWD` to the link, and systemd does not.
+    for is_from_shell in [true, false] {
+        let mut bed = Bed::new();
+        let tree = "id = 't'\n[[child]]\nid = 'web'\ncommand = 'sh app.sh'\nfiles = ['app.sh']\n\
+                    [[child]]\nid = 'db'\ncommand = 'sleep 1000'\n";
+        for release in ["1", "2"] {
+            fs::create_dir(bed.path().join(release)).expect("the directory can be created");
+            bed.write(&format!("{release}/app.sh"), &format!("echo {release} >../served; {SLEEP}"));
+            bed.write(&format!("{release}/t.toml"), tree);
+        }
+        switch_link(&bed, "1");
+        let current = bed.path().join("current");
+        bed.run_with(&[current.join("t.toml")], |command| match is_from_shell {
+            true => command.current_dir(&current).env("PWD", &current),
+            false => command.current_dir(&current).env_remove("PWD"),
+        });
+        bed.wait_until_up();
+        assert!(!check(&bed, &["status"], 0, &[]).contains("earlier release"));
+
+        switch_link(&bed, "2");
+        let commands: [&[&str]; 3] = [&["apply", "--dry-run"], &["apply"], &["status"]];
+        for command in commands {
+            check(&bed, command, 0, &["t/web was started in an earlier release", "set working_directory"]);
+        }
+
+        bed.write("2/t.toml", &format!("defaults.working_directory = '${{dir}}'\n{tree}"));
+        assert!(!check(&bed, &["apply"], 0, &[]).contains("earlier release"));
+        assert_eq!(bed.read("served"), "2\n");
+    }
+}
+
+#[test]
+fn a_rollback_says_that_it_does_not_restore_changed_code() {
+    let mut bed = Bed::new();
+    bed.write("app.sh", SLEEP);
+    start(&mut bed, "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sh app.sh ${n}'");
+    check(&bed, &["apply", "--var", "n=2"], 0, &[]);
+    assert!(!check(&bed, &["rollback", "--dry-run"], 0, &[]).contains("restores no code"));
+
+    bed.write("app.sh", "exec sleep 2000");
+    let commands: [&[&str]; 2] = [&["apply", "--undo", "--dry-run"], &["rollback"]];
+    for command in commands {
+        check(&bed, command, 0, &["restores no code: t/a", "app.sh has been modified since revision 1"]);
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use crate::support::bed::{Bed, kill};
+use crate::support::daemon::kill_the_daemon;
 
 const TREE: &str = r#"id = "t"
 [[child]]
@@ -101,6 +102,46 @@ fn a_rollback_changes_nothing_until_the_files_of_its_target_are_back() {
     switch_to(&bed, "one");
     bed.client_ok(&["rollback", "t", "--to", "1"]);
     assert_eq!((bed.read("served"), bed.state("t/web")), ("one\n".into(), "up".into()));
+    bed.stop();
+}
+
+#[test]
+fn an_apply_restarts_a_service_that_was_started_from_withdrawn_files() {
+    let bed = start();
+    switch_to(&bed, "two");
+    bed.client_ok(&["restart", "t/web"]);
+    // A dry run waits for the comparison that the restart has begun.
+    bed.client_ok(&["apply", "--dry-run"]);
+    switch_to(&bed, "one");
+    kill_the_daemon(&bed);
+    assert_eq!(bed.read("served"), "two\n");
+
+    let status = bed.client_ok(&["status"]);
+    assert!(status.contains("have been restored") && status.contains("woodward restart t/web"), "{status}");
+    let db = bed.pid("t/db");
+    bed.client_ok(&["apply"]);
+    assert_eq!((bed.read("served"), bed.read("migrations")), ("one\n".into(), "run\n".into()));
+
+    let web = bed.pid("t/web");
+    write_release(&bed, "one", "1");
+    bed.client_ok(&["apply"]);
+    assert_eq!((bed.pid("t/web"), bed.pid("t/db")), (web, db));
+    bed.stop();
+}
+
+#[test]
+fn a_failed_revision_has_not_served_if_its_services_come_up_with_other_files() {
+    let bed = start();
+    switch_to(&bed, "bad");
+    fail(&bed, 1, &["apply"]);
+    switch_to(&bed, "one");
+    bed.client_ok(&["restart", "t/web"]);
+
+    write_release(&bed, "bad", "3");
+    switch_to(&bed, "bad");
+    let text = fail(&bed, 1, &["apply", "--rollback"]);
+    assert!(text.contains("ln -sfn one") && text.contains("--to 1"), "{text}");
+    assert!(!bed.client_ok(&["revisions"]).contains("then served"));
     bed.stop();
 }
 

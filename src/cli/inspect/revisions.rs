@@ -251,7 +251,8 @@ pub(in crate::cli) fn changed_code_notes(
     let query = if top.is_empty() { String::new() } else { format!("?path={}", encode(top)) };
     let mut all: Vec<ChangedCode> =
         client.get(endpoint, &format!("/v1/changed-code{query}")).unwrap_or_default();
-    all.iter_mut().for_each(|changed| changed.paths.retain(selected));
+    // The selection leaves out the services that are about to restart, which does not help all of them.
+    all.iter_mut().filter(|it| it.remedy.is_none()).for_each(|changed| changed.paths.retain(selected));
 
     let note = |changed: &ChangedCode| format!("note: {}\n", printable(&changed.describe()));
     all.iter().filter(|changed| !changed.paths.is_empty()).map(note).collect()

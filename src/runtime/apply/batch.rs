@@ -240,6 +240,8 @@ impl Applier<'_> {
         let handle = self.runtime.clone();
         let read = spawn_blocking(move || batch.read(&handle, operation).map(|()| batch));
         let mut batch = read.await.map_err(|_| Refused::Closed)??;
+        self.announce_newer_code(&mut batch).await;
+        self.runtime.wait_for_compared_files().await;
 
         let Batch { earlier, removals, proposals, terms, .. } = &mut batch;
         proposals.iter_mut().for_each(|proposal| proposal.skips_trials = terms.skips_trials);

@@ -1,19 +1,21 @@
 //! Reads a rollback or an undo from the stored revisions.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::proposal::{self, source_of};
-use super::{Batch, Proposal, Refused};
-use crate::plan::Plan;
+use super::{Applier, Batch, Proposal, Refused};
+use crate::plan::{Plan, WorkerPlan, diff};
 use crate::record::fact::FactLine;
 use crate::record::typed::Notice;
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::changes::machine::{Cause, Ledger, Revision, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Revisions, notice};
-use crate::runtime::set;
+use crate::runtime::{changed_code, set};
 use crate::util::input;
 use crate::util::report::{Code, Failure};
+use crate::util::secrets::hide;
 
 fn rollback_target<'l>(ledger: &'l Ledger, tree: &str, to: Option<u64>) -> Result<&'l Revision, Failure> {
     let why = match (to, to.map_or_else(|| ledger.rollback_target(), |number| ledger.get(number))) {
@@ -189,6 +191,38 @@ impl Batch {
         self.proposals.push(proposal);
         self.restores.insert(tree.to_owned(), number);
         Ok(snapshot)
+    }
+}
+
+impl Applier<'_> {
+    /// Adds a notice for each tree in which going back starts a service whose code is newer than the target.
+    /// Only the services that name their `files` are protected from that.
+    pub(super) async fn announce_newer_code(&self, batch: &mut Batch) {
+        for Proposal { plan, source, .. } in &batch.proposals {
+            let stored = self.runtime.revisions().stored();
+            let target =
+                batch.restores.get(&source.id).and_then(|number| stored.revision(&source.id, *number));
+            let Some(target) = target else { continue };
+
+            let running = self.runtime.plans.load_full();
+            let running: HashMap<&str, _> =
+                running.iter().flat_map(|it| &it.workers).map(|it| (&*it.path, it)).collect();
+            let is_started = |new: &&WorkerPlan| {
+                !new.apply_first
+                    && running.get(&*new.path).is_none_or(|old| !diff::is_same(&old.to_plan(), new))
+            };
+            let started = plan.workers.iter().filter(|it| it.files.is_empty()).filter(is_started);
+            let started: Arc<[WorkerPlan]> = started.cloned().collect();
+
+            if let Some((service, path)) = changed_code::modified_since(started, target.origin.at).await {
+                let text = format!(
+                    "going back restores no code: {service} starts from what is on disk now, and {} has been modified since revision {}",
+                    path.display(),
+                    target.number
+                );
+                batch.announcements.push(notice(&source.id, hide(&plan.secrets, &text)));
+            }
+        }
     }
 }
 

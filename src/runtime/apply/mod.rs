@@ -107,6 +107,15 @@ impl Handle {
         answered.await.ok()
     }
 
+    /// Waits until it is known which of the services that have started so far have other files than their
+    /// revision.
+    pub(super) async fn wait_for_compared_files(&self) {
+        let (waiting, compared) = oneshot::channel();
+        self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::AwaitComparisons(waiting))));
+        // The sender is only ever dropped.
+        _ = compared.await;
+    }
+
     /// Returns the limits of a service that `woodward set` has overridden, each with its value in the tree
     /// files.
     pub fn set_values(&self, path: &str) -> Vec<(String, Option<String>)> {

@@ -82,6 +82,11 @@ impl Proposal {
         }
     }
 
+    /// Returns whether the named files on disk have just been found to be those of the plan.
+    pub(in crate::runtime) fn has_checked_files(&self) -> bool {
+        self.is_from_disk || self.purpose == Purpose::Undo
+    }
+
     /// Returns whether the proposal changes anything. Rereading an unchanged tree, as on a SIGHUP for log
     /// rotation, must not create a revision.
     pub(super) fn changes_anything(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::Changes;
 use super::machine::{Cause, Event, Fault, Ledger, Machine, Revision, Stage};
+use crate::record::format::is_within;
 use crate::record::state::{ChildState, Moment, STEADY_AFTER};
 use crate::record::view::{Kind, State};
 use crate::runtime::verdict::{Proof, is_up};
@@ -143,7 +144,7 @@ impl Changes {
     }
 
     /// Returns the generations of the services that have kept a revision from going live, if they all run
-    /// now.
+    /// now, and no service of the tree was started from other files than those of the revision.
     async fn serving_processes(&self, tree: &str, revision: &Revision) -> Option<Vec<u64>> {
         let mut scopes = self.runtime.unfinished_paths(tree).await?;
         scopes.push(match (&revision.crash_loop, &revision.fault) {
@@ -151,7 +152,13 @@ impl Changes {
             _ => tree.to_owned(),
         });
 
+        // The view comes first, so that the comparisons cover every start in it.
         let view = self.runtime.view.load_full();
+        self.runtime.wait_for_compared_files().await;
+        if self.runtime.applied.load().other_files.keys().any(|path| is_within(path, tree)) {
+            return None;
+        }
+
         let uptimes = self.runtime.uptimes(Proof::Uptime, tree);
         let now = Moment::now();
 

@@ -1,7 +1,7 @@
 //! The dispatcher's part of an apply: it assigns keys to the new plan, previews the changes, saves the
 //! configuration and hands the plan to the engine.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -19,7 +19,7 @@ use super::super::changes::machine::Revision;
 use super::super::groups::Happening;
 use super::super::running_plan::{RunningPlan, WorkerRef};
 use super::super::table::KeyedPlan;
-use super::{Dispatcher, ReplyChannel, ShutdownState};
+use super::{Dispatcher, ReplyChannel, ShutdownState, started_files};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::{self, Change, Effect};
@@ -51,6 +51,7 @@ impl Dispatcher {
     }
 
     fn try_to_apply(&mut self, proposal: Proposal, dry: bool, who: Who) -> ApplyResponse {
+        let has_checked_files = proposal.has_checked_files();
         let Proposal {
             plan,
             source,
@@ -75,15 +76,21 @@ impl Dispatcher {
             return Err(Refused::Broken(format!("cannot apply {id}: {why}; nothing was changed")));
         }
 
-        let instances = self.replan_instances(&plan, purpose)?;
+        // A restart helps these services only if the files on disk are those of the new plan.
+        let with_other_files = if has_checked_files { self.running_other_files() } else { Vec::new() };
+        let to_reload: HashSet<&str> =
+            with_other_files.iter().map(|it| ChildPath::new(it).planned()).collect();
+
+        let instances = self.replan_instances(&plan, purpose, &with_other_files)?;
         let running = Arc::new(RunningPlan::new((*plan).clone()));
         // A new key makes the engine retry what the last apply has parked, since the fix may be outside the
         // tree file.
         let is_retried = |worker: &WorkerRef| {
             !skips_trials && purpose != Purpose::Set && self.has_failed_trial(&worker.path)
         };
-        let renewal =
-            self.table.assign_keys(running, |worker| self.waits_for_old_probe(worker) || is_retried(worker));
+        let renewal = self.table.assign_keys(running, |worker| {
+            self.waits_for_old_probe(worker) || is_retried(worker) || to_reload.contains(&*worker.path)
+        });
 
         // A placeholder is enough for the preview, which only checks whether the keys differ.
         let placeholder = Key(u32::MAX);
@@ -106,6 +113,7 @@ impl Dispatcher {
         };
 
         let mut forecast = self.forecast(&id, &plan, &instances, prospects);
+        started_files::add_reason(&mut forecast, &with_other_files);
         // The digest is checked in the same turn as the change is made, so nothing can come between them.
         forecast.digest =
             digest::check_tree(expected.as_deref(), dry, || self.digest(&forecast, Some((&*plan, &source))))?;
@@ -119,6 +127,11 @@ impl Dispatcher {
         }
         applied.store_tree(source, &options);
         applied.retain_outdated(|generation| self.live.contains_key(&Gen(generation)));
+        if has_checked_files {
+            applied
+                .other_files
+                .retain(|path, it| !is_within(path, &id) || self.live.contains_key(&Gen(it.generation)));
+        }
 
         for path in forecast.paths.iter().filter(|path| path.generation != 0 && !path.supervisor) {
             if path.changed.iter().any(|changed| changed.change.effect == Effect::Restart) {
@@ -296,8 +309,14 @@ impl Dispatcher {
         })
     }
 
-    /// Instantiates the new templates for each running instance that has its own arguments.
-    fn replan_instances(&self, plan: &Plan, purpose: Purpose) -> Result<Vec<ReplannedInstance>, Refused> {
+    /// Instantiates the new templates for each running instance that has its own arguments. The
+    /// instances in `to_reload` are restarted even if they are unchanged.
+    fn replan_instances(
+        &self,
+        plan: &Plan,
+        purpose: Purpose,
+        to_reload: &[String],
+    ) -> Result<Vec<ReplannedInstance>, Refused> {
         let templates: HashMap<&str, &WorkerPlan> =
             plan.workers.iter().map(|worker| (worker.path.as_str(), worker)).collect();
         let mut instances = Vec::new();
@@ -318,7 +337,8 @@ impl Dispatcher {
             let plan = tree::instantiate(new, &entry.arguments)
                 .map_err(|why| Refused::Instance { path: path.clone(), why })?;
             let is_retried = purpose != Purpose::Set && self.engine.has_failed_trial(row.path);
-            let is_same = !is_retried && diff::is_same(&entry.plan.to_plan(), &plan);
+            let is_same =
+                !is_retried && !to_reload.contains(&path) && diff::is_same(&entry.plan.to_plan(), &plan);
             instances.push(ReplannedInstance { path, key, plan, is_same });
         }
         Ok(instances)

@@ -37,6 +37,11 @@ impl Dispatcher {
                     self.run_first(&plan, generation);
                 }
             }
+            ApplyStep::AwaitComparisons(waiting) => self.await_comparisons(waiting),
+            ApplyStep::Compared { results, waiting } => {
+                self.finish_comparison(results);
+                drop(waiting);
+            }
             ApplyStep::Kill(generation) => self.kill_first(generation),
             ApplyStep::Remove { tree, dry, expected, who, answer } => {
                 drop(answer.send(self.remove_tree(&tree, dry, expected.as_deref(), &who)))

@@ -38,6 +38,7 @@ mod reporting;
 mod requests;
 mod scheduling;
 mod service_action;
+mod started_files;
 mod starts;
 mod take_over;
 mod timer;
@@ -269,6 +270,7 @@ struct Configuration {
     /// For each path that the last apply restarts, the changed keys that cause the restart.
     restart_reasons: HashMap<String, Vec<String>>,
     runs_first: Option<apply_steps::RunsFirst>,
+    comparisons: started_files::Comparisons,
 }
 
 impl Dispatcher {
@@ -353,6 +355,7 @@ impl Dispatcher {
                 applied: handle.applied,
                 restart_reasons: HashMap::new(),
                 runs_first: None,
+                comparisons: started_files::Comparisons::default(),
             },
             directory: external::Directory::new(handle.directory),
             evict_within,

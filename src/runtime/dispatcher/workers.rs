@@ -101,6 +101,8 @@ impl Dispatcher {
             self.feed_engine(Event::Failed { generation, why: FailedStart::Error });
             return;
         };
+        self.compare_files_of(generation, &child.path, &child.plan);
+
         let incident = match self.queues.starting.take() {
             Some((of, incident)) if of == generation => incident,
             _ => Incident::default(),

@@ -1,7 +1,11 @@
 //! Finds the running services whose program, script or working directory has changed since their start.
 //!
 //! A start records nothing for this. A query compares the change times of the files with the start time that
-//! Linux keeps for each process, so the answer is the same after a crash of the daemon.
+//! Linux keeps for each process, so the answer is the same after a crash of the daemon. Only for a
+//! service that names its `files` does `dispatcher/started_files.rs` record more.
+
+mod checkouts;
+mod earlier_release;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::Metadata;
@@ -16,7 +20,9 @@ use serde::{Deserialize, Serialize};
 use super::Handle;
 use super::running_plan::WorkerRef;
 use crate::os::clock;
+use crate::plan::WorkerPlan;
 use crate::plan::programs::{self, DEFAULT_PATH};
+use crate::record::format::is_within;
 use crate::record::view::State;
 use crate::safe_path;
 use crate::util::input::{self, hang};
@@ -50,6 +56,9 @@ pub(crate) struct ChangedCode {
     pub paths: Vec<String>,
     /// A clause such as `the script /srv/shop/app.py has changed`.
     pub change: String,
+    /// What to do, if a restart does not load the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
 }
 
 impl ChangedCode {
@@ -63,9 +72,11 @@ impl ChangedCode {
         if !more.is_empty() {
             services += &format!(" and {} more", more.len());
             let mut above = crate::plan::ChildPath::new(&named[0]).ancestors();
-            let common =
-                above.find(|top| self.paths.iter().all(|it| crate::record::format::is_within(it, top)));
+            let common = above.find(|top| self.paths.iter().all(|it| is_within(it, top)));
             to_restart = common.map_or(to_restart, |top| shell_quote(&[top.to_owned()]));
+        }
+        if let Some(remedy) = &self.remedy {
+            return format!("{services} {was} started in an earlier release: {}; {remedy}", self.change);
         }
         format!(
             "{services} {was} started before a change on disk: {}; to load it, run woodward restart {to_restart}",
@@ -165,9 +176,9 @@ fn scripts(command: &[String]) -> Vec<String> {
 /// What a command is made of on disk.
 struct Code {
     parts: Vec<(Role, PathBuf, Times)>,
-    /// The working directory if it is a Git checkout that the command may load code from, and the time of its
-    /// last new commit.
-    checkout: Option<(PathBuf, u64)>,
+    /// The working directory if it is a Git checkout that the command may load code from, and the changes of
+    /// its commit.
+    checkout: Option<(PathBuf, Vec<checkouts::Move>)>,
 }
 
 impl Code {
@@ -193,14 +204,20 @@ impl Code {
         let parts = paths.into_iter().filter_map(with_times).collect();
 
         // A database that merely runs in the checkout is not affected by a `git pull`.
-        let commits = safe_path::metadata(&base.join(".git/logs/HEAD")).ok();
-        let commits = commits.filter(|_| is_interpreter(name) || program.as_deref().is_some_and(is_script));
-        Code { parts, checkout: commits.map(|log| (base, changed_at(&log))) }
+        let moves = checkouts::moves(&base);
+        let moves = moves.filter(|_| is_interpreter(name) || program.as_deref().is_some_and(is_script));
+        Code { parts, checkout: moves.map(|moves| (base, moves)) }
     }
 
     fn latest_change(&self) -> u64 {
         let parts = self.parts.iter().map(|(.., times)| times.redirected.max(times.changed));
-        parts.chain(self.checkout.iter().map(|(_, at)| *at)).max().unwrap_or(0)
+        let moves = self.checkout.iter().flat_map(|(_, moves)| moves);
+        parts.chain(moves.map(|it| it.at)).max().unwrap_or(0)
+    }
+
+    /// Returns the checkout, if it has had another commit before the first move that `is_new`.
+    fn moved_checkout(&self, is_new: &dyn Fn(u64) -> bool) -> Option<&PathBuf> {
+        self.checkout.as_ref().filter(|(_, moves)| checkouts::has_moved(moves, is_new)).map(|(it, _)| it)
     }
 
     /// Describes a change that `is_new` to the process `pid`.
@@ -236,7 +253,7 @@ impl Code {
         };
 
         self.parts.iter().find_map(of_part).or_else(|| {
-            let (directory, _) = self.checkout.as_ref().filter(|(_, at)| is_new(*at))?;
+            let directory = self.moved_checkout(is_new)?;
             Some(format!(
                 "another commit has been checked out in the working directory {}",
                 directory.display()
@@ -263,6 +280,35 @@ fn is_script(program: &Path) -> bool {
         && start == *b"#!"
 }
 
+fn search_path(worker: &WorkerPlan) -> &str {
+    let variable = worker.environment.iter().find(|(name, _)| name == "PATH");
+    variable.map_or(DEFAULT_PATH, |(_, path)| path)
+}
+
+/// Returns whether the process of a service is its program. That of a container or a unit is only a proxy.
+fn is_plain(worker: &WorkerPlan) -> bool {
+    worker.container.is_none() && worker.unit.is_none()
+}
+
+/// Returns one of the services whose code has been modified after `since`, and the path that shows it.
+pub(super) async fn modified_since(services: Arc<[WorkerPlan]>, since: u64) -> Option<(String, PathBuf)> {
+    if services.is_empty() {
+        return None;
+    }
+
+    let find = move || {
+        let is_new = |at: u64| at > since && at <= clock::wall();
+        services.iter().filter(|it| is_plain(it) && !it.command.is_empty()).find_map(|worker| {
+            let code = Code::of(&worker.command, worker.working_directory.as_deref(), search_path(worker));
+            let part =
+                code.parts.iter().find(|(.., times)| is_new(times.redirected) || is_new(times.changed));
+            let path = part.map(|(_, path, _)| path).or_else(|| code.moved_checkout(&is_new))?;
+            Some((worker.path.clone(), path.clone()))
+        })
+    };
+    tokio::time::timeout(TIMEOUT, hang::in_background("changed code", &[], find)).await.ok()?
+}
+
 /// Returns when a process was started, in clock ticks since the boot, or 0 if it is gone.
 fn start_ticks(generation: u64, pid: i32) -> u64 {
     let known = START_TICKS.locked().get(&(generation, pid)).copied();
@@ -284,8 +330,7 @@ fn compare(services: &[(WorkerRef, (u64, i32))]) -> BTreeMap<String, Vec<String>
     for (worker, (generation, pid)) in services {
         let command = worker.command.to_argv();
         let directory = worker.working_directory.as_deref();
-        let search_path = worker.environment.iter().find(|(name, _)| name == "PATH");
-        let search_path = search_path.map_or(DEFAULT_PATH, |(_, path)| path);
+        let search_path = search_path(worker);
 
         // The members of a pool usually differ only in arguments that name no file.
         let key =
@@ -324,26 +369,57 @@ impl Handle {
             START_TICKS.locked().clear();
         }
 
+        let applied = self.applied.load_full();
+        let has_other_files = |path: &str| {
+            let other = applied.other_files.get(path).zip(pids.get(path));
+            other.is_some_and(|(other, (generation, _))| other.generation == *generation)
+        };
+
         let mut all = Vec::new();
         for plan in self.plans.load_full().iter() {
             // Changed named files need an apply, and a restart would load them without their migration.
             let has_files = plan.workers_within(top).any(|it| !it.files.is_empty());
             let needs_apply = has_files && self.revisions().new_code(plan.id()).await.is_some();
 
-            // The process of a container or a unit is only a proxy, and a one-shot loads its code at each run.
-            let is_plain = |it: &&WorkerRef| it.container.is_none() && it.unit.is_none() && !it.oneshot;
-            let workers =
-                plan.workers_within(top).filter(is_plain).filter(|it| it.files.is_empty() || !needs_apply);
-            let services: Arc<[_]> =
-                workers.filter_map(|worker| Some((worker.clone(), *pids.get(&*worker.path)?))).collect();
-            if services.is_empty() {
-                continue;
+            let mut changes: BTreeMap<String, Vec<String>> = BTreeMap::new();
+            for (path, other) in applied.other_files.iter().filter(|_| !needs_apply) {
+                if is_within(path, plan.id()) && has_other_files(path) {
+                    let change = format!("the files of this revision have been restored at {}", other.at);
+                    changes.entry(change).or_default().push(path.clone());
+                }
             }
 
-            let compared = hang::in_background("changed code", &[], move || compare(&services));
-            let changes = tokio::time::timeout(TIMEOUT, compared).await.unwrap_or_default();
-            let hidden =
-                |(change, paths): (String, _)| ChangedCode { paths, change: hide(plan.secrets(), &change) };
+            // A one-shot loads its code at each run.
+            let workers = || plan.workers_within(top).filter(|it| is_plain(it) && !it.oneshot);
+            let inherits = |it: &&WorkerRef| it.working_directory.is_none() && pids.contains_key(&*it.path);
+            let inheriting: Arc<[WorkerRef]> = workers().filter(inherits).cloned().collect();
+            let file = applied.sources().iter().find(|it| it.id == plan.id()).map(|it| it.file.clone());
+
+            let is_open = |it: &&WorkerRef| it.files.is_empty() || !needs_apply && !has_other_files(&it.path);
+            let services: Arc<[_]> = workers()
+                .filter(is_open)
+                .filter_map(|it| Some((it.clone(), *pids.get(&*it.path)?)))
+                .collect();
+
+            if !services.is_empty() || !inheriting.is_empty() {
+                let find = move || {
+                    let left_behind = file.as_ref().and_then(|file| earlier_release::find(file, &inheriting));
+                    (compare(&services), left_behind)
+                };
+                let found = tokio::time::timeout(TIMEOUT, hang::in_background("changed code", &[], find));
+                let (compared, left_behind) = found.await.unwrap_or_default();
+
+                changes.extend(compared);
+                all.extend(
+                    left_behind.map(|it| ChangedCode { change: hide(plan.secrets(), &it.change), ..it }),
+                );
+            }
+
+            let hidden = |(change, paths): (String, _)| ChangedCode {
+                paths,
+                change: hide(plan.secrets(), &change),
+                remedy: None,
+            };
             all.extend(changes.into_iter().map(hidden));
         }
         all

@@ -1,0 +1,143 @@
+//! Finds out whether a service that names its `files` was started from those of its revision.
+//!
+//! A crash or a `restart` between a `git pull` and an apply starts other code. Once that code has been
+//! withdrawn, nothing on disk shows it any more. The files are therefore compared on another thread while the
+//! service starts, and a difference is stored with the applied configuration.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use woodward_engine::Gen;
+
+use super::Dispatcher;
+use crate::os::clock;
+use crate::plan::ChildPath;
+use crate::plan::diff::{Change, Effect};
+use crate::record::fact::FactLine;
+use crate::runtime::applied::{Applied, OtherFiles};
+use crate::runtime::apply::{Changed, Forecast, What};
+use crate::runtime::inbox::{ApplyStep, Input};
+use crate::runtime::running_plan::WorkerRef;
+use crate::util::task::{spawn, spawn_blocking};
+
+/// The starts that wait for the next comparison. One comparison runs at a time, and covers many starts.
+#[derive(Default)]
+pub(super) struct Comparisons {
+    starts: Vec<Start>,
+    /// Each is dropped when the starts before it have been compared.
+    waiting: Vec<oneshot::Sender<()>>,
+    is_running: bool,
+}
+
+struct Start {
+    path: String,
+    generation: Gen,
+    worker: WorkerRef,
+}
+
+/// Returns the path of each start, and what differs from its revision. It blocks on the file system.
+fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFiles>)> {
+    let mut by_tree: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
+    let mut results = Vec::new();
+
+    for Start { path, generation, worker } in starts {
+        let tree = ChildPath::new(&path).tree();
+        let changed = by_tree.entry(tree.to_owned()).or_insert_with(|| {
+            let named = applied.named_files(tree);
+            named.map(|(file, recorded)| recorded.changed(&file, Vec::new())).unwrap_or_default()
+        });
+
+        let named = worker.files.iter().find(|named| changed.contains(&named.path));
+        let other =
+            named.map(|it| OtherFiles { generation: generation.0, at: it.path.display().to_string() });
+        results.push((path, other));
+    }
+    results
+}
+
+impl Dispatcher {
+    /// Has the files of a service that is starting compared, if it names any. A job loads them at each run.
+    pub(super) fn compare_files_of(&mut self, generation: Gen, path: &str, worker: &WorkerRef) {
+        if !worker.files.is_empty() && worker.schedule.is_none() {
+            let start = Start { path: path.to_owned(), generation, worker: worker.clone() };
+            self.configuration.comparisons.starts.push(start);
+            self.begin_comparison();
+        }
+    }
+
+    /// Drops `waiting` when the files of all starts so far have been compared.
+    pub(super) fn await_comparisons(&mut self, waiting: oneshot::Sender<()>) {
+        self.configuration.comparisons.waiting.push(waiting);
+        self.begin_comparison();
+    }
+
+    fn begin_comparison(&mut self) {
+        let comparisons = &mut self.configuration.comparisons;
+        if comparisons.is_running {
+            return;
+        }
+        let Comparisons { starts, waiting, .. } = std::mem::take(comparisons);
+        if starts.is_empty() {
+            return;
+        }
+
+        comparisons.is_running = true;
+        let applied = self.configuration.applied.load_full();
+        let inbox = self.inbox.clone();
+        spawn(async move {
+            let results = spawn_blocking(move || compare(&applied, starts)).await.unwrap_or_default();
+            inbox.post(Input::ApplyStep(Box::new(ApplyStep::Compared { results, waiting })));
+        });
+    }
+
+    /// Stores the results of a comparison, and begins the next one.
+    pub(super) fn finish_comparison(&mut self, mut results: Vec<(String, Option<OtherFiles>)>) {
+        let applied = self.configuration.applied.load_full();
+        if applied.other_files.is_empty() && results.iter().all(|(_, other)| other.is_none()) {
+            results.clear();
+        }
+
+        if let Some((first, _)) = results.first().cloned() {
+            let mut applied = (*applied).clone();
+            for (path, other) in results {
+                match other {
+                    Some(other) => applied.other_files.insert(path, other),
+                    None => applied.other_files.remove(&path),
+                };
+            }
+            applied.other_files.retain(|path, _| self.engine.find(path).is_some());
+
+            if let Err(error) = applied.keep() {
+                let text = format!("cannot record which files it was started from: {error}");
+                self.record.fact(FactLine::note(clock::wall(), 0, &first, 0, "not_kept", text));
+            }
+            self.configuration.applied.store(Arc::new(applied));
+        }
+
+        self.configuration.comparisons.is_running = false;
+        self.begin_comparison();
+    }
+
+    /// Returns the services that are running from other files than those of their revision. A one-shot is left
+    /// to finish.
+    pub(super) fn running_other_files(&self) -> Vec<String> {
+        let applied = self.configuration.applied.load();
+        let is_running = |other: &OtherFiles| {
+            self.live.get(&Gen(other.generation)).is_some_and(|live| !live.worker.child.plan.oneshot)
+        };
+        applied.other_files.iter().filter(|(_, it)| is_running(it)).map(|(path, _)| path.clone()).collect()
+    }
+}
+
+/// Gives the key `files` as the reason for the restart of these services, whose paths are sorted.
+pub(super) fn add_reason(forecast: &mut Forecast, services: &[String]) {
+    for path in forecast.paths.iter_mut().filter(|it| it.what == What::Restart) {
+        let has_reason = path.changed.iter().any(|it| it.change.key == "files");
+        if !has_reason && services.binary_search(&path.path).is_ok() {
+            let change = Change { key: "files".to_owned(), effect: Effect::Restart };
+            path.changed.push(Changed { change, place: None });
+        }
+    }
+}
