@@ -354,7 +354,7 @@ fn a_parked_service_keeps_its_root_cause_once_woodward_is_dead() {
 #[test]
 fn the_start_of_a_tree_is_not_blamed_on_a_stopped_service_that_it_includes() {
     let bed = Bed::up(FOLLOWING);
-    for command in [["stop", "db"], ["stop", "t"], ["start", "t"]] {
+    for command in [["restart", "drive"], ["stop", "db"], ["stop", "t"], ["start", "t"]] {
         bed.client_ok(&command);
     }
 

@@ -332,11 +332,11 @@ impl Report {
     /// Marks every row as unknown, because the daemon that reported it no longer answers.
     pub(crate) fn into_unknown(mut self) -> Report {
         for row in &self.rows {
-            let known = self.conditions.get(row);
-            let services = known.services;
-            // These children stay down with or without a daemon.
-            let stays_down = row.state == State::Parked || matches!(row.cause(), Some(Cause::Stopped { .. }));
-            let root = known.root.clone().filter(|_| stays_down);
+            let services = self.conditions.get(row).services;
+            // These children stay down with or without a daemon, so their supervisors explain nothing.
+            let stays_down = row.state == State::Parked || row.is_stopped_by_operator();
+            let alone = stays_down.then(|| Report::of(vec![row.clone()], 0));
+            let root = alone.and_then(|alone| alone.conditions.get(row).root.clone());
             self.conditions.0.insert(row.path.clone(), Verdict { services, root, ..Verdict::unknown() });
         }
         self
