@@ -12,7 +12,7 @@ use std::io::IsTerminal;
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
 use crate::record::condition::{Condition, Conditions, Count, Status};
 use crate::record::format::{self, is_within, leaf, span};
-use crate::record::state::ChildState;
+use crate::record::state::{Cause, ChildState};
 use crate::runtime::view::{Held, Kind, State};
 use crate::util::values::durations::{compact, remaining};
 
@@ -177,7 +177,11 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
             Some(path) => format!("waiting for {}", leaf(path)),
             None => join_with_colon("waiting for its turn", reason),
         }),
-        State::Stopped if row.manual && row.cause().is_some() && !row.is_stopped_by_operator() => {
+        State::Stopped
+            if row.manual
+                && !matches!(row.cause(), None | Some(Cause::StoppedWith { .. }))
+                && !row.is_stopped_by_operator() =>
+        {
             parts.push("manual start only".to_owned())
         }
         State::Up | State::Done | State::Stopped if !reason.is_empty() => parts.push(reason.to_owned()),
