@@ -24,6 +24,7 @@ help:
 	@echo "  make failover-demo   fail a tree over between three hosts with etcd, then run a whole site (root)"
 	@echo "Test"
 	@echo "  make quick-test      the quick tests; needs no root and installs nothing"
+	@echo "  make one TEST=NAME   rebuild after an edit, and run the black-box tests whose names contain NAME"
 	@echo "  make check           also rustfmt, clippy, the unit tests and more black-box tests; needs Python 3"
 	@echo "  make test            the test suite; needs root and installs about 1 GB of packages"
 	@echo "  make release-check   the packages, whole sites and long repetitions, with the release build (root, micromamba)"
@@ -165,9 +166,7 @@ wheel: portable notices
 		python3 -m pip wheel --quiet --no-deps --wheel-dir $(PACKAGES) .
 
 FORMATS = tar deb rpm
-# With the same profile, the small build and the portable build write the same file, so they must not run in parallel.
-packages: image
-	$(MAKE) wheel
+packages: image wheel
 	$(if $(filter rpm,$(FORMATS)),command -v rpmbuild >/dev/null || examples/packages rpm)
 	$(if $(CROSS),command -v qemu-$(ARCH) >/dev/null || examples/packages qemu-user)
 	units/package/portable $(ARCH) --profile $(PROFILE) --package woodward-c
@@ -300,7 +299,15 @@ quick-test:
 	cargo test --quiet --package woodward-engine --test rules --test oracle
 	cargo test --quiet --test main -- --test-threads=$(TEST_THREADS) $(BASIC_TESTS) $(SLOW_TESTS:%=--skip %)
 
-# The loop for contributors. It leaves out tests that need root or other software, and the slowest of the rest.
+# Runs the black-box tests whose names contain TEST. Huge pages save the compiler's allocator many page faults, but
+# the servers in the tests would read that setting too.
+.PHONY: one
+one:
+	$(if $(TEST),,$(error cannot choose a test: set TEST, as in make one TEST=supervision::health::))
+	MALLOC_CONF=thp:always cargo test --test main --no-run
+	cargo test --quiet --test main -- $(TEST)
+
+# The check before a commit. It leaves out tests that need root or other software, and the slowest of the rest.
 QUICK_TESTS = cli:: config:: supervision:: recovery:: tidy::
 SLOW_TESTS = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killing_the_keeper upgrade::repeated \
 	no_input_panics hundreds_of_containers a_thousand_children cli::verdicts::every_route
