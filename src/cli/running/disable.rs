@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use super::enable::boot_directory;
 use crate::settings::boot;
-use crate::tools::systemd::boot_unit::{BootUnit, cannot_write, remove, write};
+use crate::tools::systemd::boot_unit::{self, BootUnit, cannot_write, remove};
 use crate::tree::head::{DISABLED, follow_pointer, is_disabled, name_of};
 use crate::util::input;
 use crate::util::report::{self, Code, Failure, print_stderr};
@@ -34,7 +34,7 @@ pub(super) fn mark_disabled(entry: &Path, is_wanted: bool) -> Result<(), Failure
     let bytes = input::read(entry).map_err(|error| cannot_write(entry, &error))?;
     let text = String::from_utf8_lossy(&bytes);
     let mark = if is_wanted { DISABLED } else { "" };
-    write(entry, &format!("{mark}{}", text.trim_start_matches(DISABLED)), 0o644)
+    boot_unit::write(entry, &format!("{mark}{}", text.trim_start_matches(DISABLED)), 0o644)
 }
 
 fn disable(given: &Path) -> Result<(), Failure> {
