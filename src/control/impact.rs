@@ -35,6 +35,9 @@ pub(crate) struct StopImpact {
     pub siblings: Vec<String>,
     /// The siblings that depend on the child and keep running.
     pub stays_up: Vec<String>,
+    /// The running services at or below `stays_up` that are drained until the child is up again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stays_drained: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -68,11 +71,14 @@ pub(super) async fn impact<H: DaemonApi>(
     let restart = server.daemon.impact(&path, restart).await;
     let alone = server.daemon.impact(&path, alone).await;
 
-    let stop = StopImpact {
-        stops: running_below(&children, stop.stops.iter().chain([&path])),
-        stays_up: stop.stays_up,
-        siblings: stop.stops,
-    };
+    let workers = plan.iter().flat_map(|plan| &plan.workers);
+    let drainable = workers.filter(|worker| worker.busy.as_ref().is_some_and(|busy| busy.drain.is_some()));
+    let drainable: HashSet<&str> = drainable.map(|worker| &*worker.path).collect();
+    let stops = running_below(&children, stop.stops.iter().chain([&path]));
+    let mut stays_drained = running_below(&children, &stop.stays_up);
+    stays_drained.retain(|path| !stops.is_empty() && drainable.contains(path.as_str()));
+
+    let stop = StopImpact { stays_drained, stops, stays_up: stop.stays_up, siblings: stop.stops };
     let restart = RestartImpact {
         restarts: running_below(&children, restart.starts.iter().chain([&path])),
         stops: running_below(&children, &restart.stops),

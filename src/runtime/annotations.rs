@@ -43,8 +43,10 @@ pub(super) struct Annotation {
     pub(super) outage: Option<Box<Outage>>,
     /// Whether the main process exited successfully and its background processes were killed.
     daemonized: bool,
-    /// The operator who held or stopped the child.
+    /// The operator who stopped the child.
     pub(super) operator: Option<Who>,
+    /// The operator who held the child. A hold outlasts stops and starts.
+    pub(super) holder: Option<Box<Who>>,
     /// The backoff delay before the next start.
     delay: Option<Duration>,
     /// The error of the most recent failed start.
@@ -94,8 +96,10 @@ impl Annotations {
 
         let is_stuck = || self.cause(path) == Some(&Cause::Unkillable);
         match fact.what {
-            What::Held { .. } | What::StoppedByHand => self.set_operator(path, known.operator.cloned()),
-            What::Released | What::StartedByHand => self.set_operator(path, None),
+            What::StoppedByHand => self.set_operator(path, known.operator.cloned()),
+            What::StartedByHand => self.set_operator(path, None),
+            What::Held { .. } => self.set_holder(path, known.operator),
+            What::Released => self.set_holder(path, None),
             What::Backoff { until, .. } => self.get_or_insert(path).delay = Some(until.since(known.now)),
             What::Stuck if !is_stuck() => {
                 let annotation = self.get_or_insert(path);
@@ -371,6 +375,11 @@ impl Annotations {
         }
     }
 
+    fn set_holder(&mut self, path: &str, holder: Option<&Who>) {
+        self.get_or_insert(path).holder = holder.cloned().map(Box::new);
+        self.changed.push(path.into());
+    }
+
     /// Returns the annotations that have changed since the last call, or all of them with `all`.
     pub(super) fn take_changed(&mut self, all: bool) -> Vec<SavedAnnotation> {
         let mut changed = std::mem::take(&mut self.changed);
@@ -386,7 +395,8 @@ impl Annotations {
                 reason: annotation.cause.as_deref().map(Cause::to_string),
                 cause: annotation.cause.clone(),
                 failing_since: annotation.outage.as_ref().map(|outage| outage.since.0),
-                hand: annotation.operator.clone(),
+                hand: annotation.operator.as_ref().or(annotation.holder.as_deref()).cloned(),
+                holder: annotation.holder.clone(),
             })
         };
         changed.into_iter().filter_map(to_saved).collect()
@@ -399,12 +409,13 @@ impl Annotations {
 
     /// Restores an annotation from the state log.
     pub(super) fn restore(&mut self, annotation: SavedAnnotation) {
-        let SavedAnnotation { path, reason, cause, failing_since, hand } = annotation;
+        let SavedAnnotation { path, reason, cause, failing_since, hand, holder } = annotation;
         let cause = cause.filter(|cause| *cause.innermost() != Cause::Unknown);
 
         let restored = self.get_or_insert(&path);
         restored.cause = cause.or_else(|| Some(Box::new(older::cause(&path, &reason?))));
         restored.outage = failing_since.map(|since| Box::new(Outage::new(Time(since))));
+        restored.holder = holder.or_else(|| hand.clone().map(Box::new));
         restored.operator = hand;
     }
 

@@ -51,6 +51,7 @@ pub(crate) mod command;
 mod compact_view;
 mod compat;
 mod console;
+mod deadlines;
 pub(crate) mod directory;
 mod dispatcher;
 pub(crate) mod durable;
@@ -151,6 +152,7 @@ pub struct Handle {
     waits: tokio::sync::watch::Sender<Vec<crate::record::waits::OpenWait>>,
     /// The wall clock minus the monotonic clock when the view was published, in milliseconds.
     clock_offset: Arc<std::sync::atomic::AtomicI64>,
+    deadlines: Arc<deadlines::Deadlines>,
 }
 
 /// The error for a request that the dispatcher dropped, because it has exited or is recovering from a panic.

@@ -124,7 +124,7 @@ impl Annotations {
 
         let held = row
             .hold
-            .map(|hold| held(hold, annotation.and_then(|annotation| annotation.operator.as_ref()), moment));
+            .map(|hold| held(hold, annotation.and_then(|annotation| annotation.holder.as_deref()), moment));
         let Standing { cause: change, wanted } = standing(row, state, annotation, table);
         let is_success = wanted == Some(Wanted::Completed);
         let wanted = wanted.unwrap_or(if is_listening { Wanted::Idle } else { Wanted::usual(kind, state) });

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::busy::{BY_FILE, end_exposure, exposing, finish, in_background, tree, waiting_client};
 use super::waits::{only_wait, waits};
 use crate::support::bed::{Bed, kill};
-use crate::support::daemon::kill_the_daemon;
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 /// A job that runs until the file `go` exists.
 const BACKUP: &str = r#"[[child]]
@@ -91,6 +91,52 @@ fn a_run_that_is_cut_short_in_its_hook_has_failed() {
     wait_for_alert(&bed, "t/backup has lost a run");
 }
 
+/// Returns the job's progress file in the history.
+fn saved_progress(bed: &Bed) -> String {
+    let files = std::fs::read_dir(bed.path().join("state/t/jobs")).into_iter().flatten().flatten();
+    let file = files.map(|file| file.path()).find(|file| file.extension().is_some_and(|it| it == "json"));
+
+    file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default()
+}
+
+/// Kills every process, and runs the tree again without its run state.
+fn cut_power(bed: &mut Bed) {
+    kill(daemon_pid(bed).expect("a daemon runs"), libc::SIGSTOP);
+    bed.kill_keeper();
+    bed.wait("the end of all processes", |bed| {
+        let left = bed.leftovers();
+        left.iter()
+            .filter_map(|it| it.split(' ').next()?.parse().ok())
+            .for_each(|pid| kill(pid, libc::SIGKILL));
+        left.is_empty()
+    });
+    std::fs::remove_dir_all(bed.path().join("state/t/run")).expect("the run state exists");
+
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+}
+
+#[test]
+fn a_run_that_a_power_cut_interrupts_has_failed() {
+    let mut bed = site("", "");
+    begin_backup(&bed);
+
+    bed.wait("the saved start", |bed| saved_progress(bed).contains(r#""is_running":true"#));
+    cut_power(&mut bed);
+    let row = bed.row("t/backup");
+    assert_eq!([&row["condition"], &row["job"]["last_run"]["cause"]["kind"]], ["failed", "cut_short"]);
+    assert!(bed.client_ok(&["events", "--json"]).contains("job_failed"));
+    wait_for_alert(&bed, "it was cut short because the host went down");
+
+    begin_backup(&bed);
+    bed.write("go", "");
+    bed.wait("the success", |bed| bed.row("t/backup")["job"]["last_run"]["result"] == "succeeded");
+    bed.wait("the saved success", |bed| saved_progress(bed).contains("succeeded"));
+    cut_power(&mut bed);
+    assert_eq!(bed.row("t/backup")["condition"], "healthy");
+    bed.stop();
+}
+
 #[test]
 fn a_stop_of_the_job_itself_is_no_failure_and_says_that_it_suspends_the_schedule() {
     let bed = site("", "");
@@ -104,6 +150,7 @@ fn a_stop_of_the_job_itself_is_no_failure_and_says_that_it_suspends_the_schedule
     assert!(bed.client_ok(&["stop", "--dry-run", "backup"]).contains("would suspend its schedule"));
     let text = bed.client_ok(&["stop", "backup"]);
     assert!(text.contains("its run is cut short") && text.contains("its schedule is suspended"), "{text}");
+    assert!(!text.contains("--save"), "a job's stop cannot be saved: {text}");
 
     bed.client_ok(&["start", "t"]);
     assert_eq!(bed.row("t/backup")["condition"], "healthy");

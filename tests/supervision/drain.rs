@@ -113,12 +113,42 @@ fn a_service_stays_drained_until_the_dependency_that_was_stopped_is_up() {
     // The camera works without the lamp, so the lamp must not keep it drained.
     bed.client_ok(&["stop", "--now", "lamp"]);
 
+    let preview = bed.client_ok(&["stop", "--dry-run", "mount"]);
+    assert!(preview.contains("would keep drained until it is up again: t/camera"), "{preview}");
     assert!(bed.client_ok(&["stop", "mount"]).contains("stays drained until t/mount is up"));
     kill_the_daemon(&bed);
     wait_for_status(&bed, "drained until t/mount is up");
     assert_eq!(bed.read("calls"), "drain-camera\n");
 
     bed.client_ok(&["start", "mount"]);
+    wait_for_calls(&bed, "drain-camera resume-camera");
+    bed.stop();
+}
+
+#[test]
+fn a_service_is_resumed_if_it_could_start_without_the_stopped_one() {
+    let devices = "[[child]]\nid = \"devices\"\n[[child.child]]\nid = \"lamp\"\ncommand = \"sleep 1000\"\n";
+    let bed = by_dependencies(&[devices.to_owned(), logging_service("camera", r#"after = ["devices"]"#)]);
+
+    assert!(!bed.client_ok(&["stop", "--dry-run", "lamp"]).contains("drained"));
+    assert!(!bed.client_ok(&["stop", "--save", "lamp"]).contains("stays drained"));
+    wait_for_calls(&bed, "drain-camera resume-camera");
+
+    bed.client_ok(&["restart", "camera"]);
+    assert_eq!(bed.state("t/camera"), "up");
+    bed.stop();
+}
+
+#[test]
+fn a_service_is_resumed_when_an_apply_removes_the_dependency() {
+    let mount = "[[child]]\nid = \"mount\"\ncommand = \"sleep 1000\"\n";
+    let after = r#"after = ["mount"]"#;
+    let bed = by_dependencies(&[mount.to_owned(), logging_service("camera", after)]);
+    bed.client_ok(&["stop", "mount"]);
+    wait_for_status(&bed, "drained until t/mount is up");
+
+    bed.write("tree.toml", &bed.read("tree.toml").replace(after, ""));
+    bed.client_ok(&["apply"]);
     wait_for_calls(&bed, "drain-camera resume-camera");
     bed.stop();
 }

@@ -4,7 +4,8 @@
 use serde_json::{Value, json};
 
 use super::problems::{list, message, start};
-use crate::support::bed::Bed;
+use crate::support::bed::{Bed, kill};
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 /// Returns a service that fails its health check while the file `ID.hangs` exists.
 fn checked(id: &str, action: &str, keys: &str) -> String {
@@ -135,4 +136,90 @@ fn a_boot_within_its_time_limit_excuses_the_missed_runs_of_a_frequent_job() {
         assert_eq!(list(&bed)["problems"], json!([]));
         bed.stop();
     }
+}
+
+#[test]
+fn a_silence_of_a_dependency_does_not_hide_a_service_that_is_drained_for_it() {
+    let tree = r#"id = "t"
+order = "dependencies"
+[[child]]
+id = "mount"
+command = ["sh", "-c", "test ! -e broken && echo ready && exec sleep 1000"]
+ready.log = "ready"
+limit.intensity = 0
+[[child]]
+id = "camera"
+command = "sleep 1000"
+after = ["mount"]
+busy = { file = "exposing", drain = "true", resume = "true" }
+"#;
+    let bed = start("", tree);
+    bed.wait_until_up();
+
+    bed.client_ok(&["stop", "mount"]);
+    bed.wait("the idle camera", |bed| bed.row("t/camera")["condition"] == "degraded");
+    assert_eq!(list(&bed)["problems"], json!([]));
+
+    bed.client_ok(&["silence", "mount", "--for", "1h"]);
+    bed.write("broken", "");
+    bed.client(&["start", "mount"]);
+    message(&bed, "t/mount");
+    assert_eq!(list(&bed)["problems"][0]["affected"], json!(["t/camera"]));
+    bed.stop();
+}
+
+#[test]
+fn a_new_daemon_keeps_the_time_since_which_a_check_has_failed() {
+    let bed = Bed::up(&format!("id = 't'\n{}", checked("driver", "report", "")));
+    let saved_time = |bed: &Bed| {
+        let log = std::fs::read(bed.path().join("state/t/run/journal")).ok()?;
+        let log = String::from_utf8_lossy(&log);
+        Some(
+            log.rsplit_once("\"unhealthy_since\":")?
+                .1
+                .chars()
+                .take_while(char::is_ascii_digit)
+                .collect::<String>(),
+        )
+    };
+    bed.write("driver.hangs", "");
+    bed.wait("the verdict", |bed| saved_time(bed).is_some());
+    let first = saved_time(&bed);
+
+    kill_the_daemon(&bed);
+    wait_for_checks(&bed, "t/driver", "failing", 3);
+    assert_eq!(saved_time(&bed), first);
+    bed.stop();
+}
+
+#[test]
+fn a_frozen_daemon_is_replaced_when_only_an_alert_is_pending() {
+    let bed = start("", "id = 't'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\nlimit.intensity = 0\n");
+    bed.wait_until_up();
+    bed.client_ok(&["silence", "db", "--for", "8s"]);
+    bed.client_ok(&["signal", "db", "KILL"]);
+
+    // By now the keeper no longer watches the daemon because of the exit.
+    bed.wait("the problem", |bed| bed.client_ok(&["events", "--json"]).contains("problem_opened"));
+    let frozen = daemon_pid(&bed).expect("a daemon runs");
+    kill(frozen, libc::SIGSTOP);
+
+    bed.wait("another daemon", |bed| daemon_pid(bed).is_some_and(|now| now != frozen));
+    message(&bed, "t/db is parked");
+    bed.stop();
+}
+
+#[test]
+fn a_hold_keeps_its_operator_through_a_stop_and_a_start() {
+    let bed = Bed::up("id = 't'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n");
+    bed.client_ok(&["hold", "db", "-m", "debugging"]);
+    let held = bed.row("t/db")["held"].clone();
+    assert_eq!(held["text"], "debugging");
+
+    for command in ["stop", "start"] {
+        bed.client_ok(&[command, "db"]);
+        kill_the_daemon(&bed);
+        assert_eq!(bed.row("t/db")["held"], held, "after {command}");
+    }
+    bed.stop();
 }

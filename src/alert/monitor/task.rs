@@ -74,6 +74,9 @@ pub(super) async fn run(post: Alerter, options: Options, Unstarted { mut inputs,
         if let Some(next) = task.next_survey.filter(|next| *next != timer.deadline()) {
             timer.as_mut().reset(next);
         }
+        if let Some(runtime) = &task.runtime {
+            runtime.announce_survey(task.next_survey.map(|next| next.duration_since(Instant::now())));
+        }
 
         tokio::select! {
             input = inputs.recv() => match input {

@@ -175,6 +175,11 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         }
         if !stays_up.is_empty() {
             text += &format!("  would not stop its dependents: {}\n", stays_up.join(", "));
+
+            let drained = followers(&client, endpoint, &path, "/stop/stays_drained");
+            if !drained.is_empty() && !has_flag("now") {
+                text += &format!("  would keep drained until it is up again: {}\n", drained.join(", "));
+            }
         }
         if request.command == "stop" && rows.iter().any(|row| row.path == path && row.schedule().is_some()) {
             text += "  would suspend its schedule\n";
@@ -256,6 +261,7 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
             && request.command == "stop"
             && !args.json
             && is_undone_by_boot(&client, endpoint, &path)
+            && can_save_stop(&client, endpoint, request, &path)
         {
             unsaved_stops.push(path.clone());
         }
@@ -311,6 +317,14 @@ fn is_undone_by_boot(client: &Client, endpoint: &Endpoint, path: &str) -> bool {
     cfg!(feature = "full")
         && !path.contains('#')
         && rows.first().is_some_and(|row| is_unsaved(row) && !row.manual)
+}
+
+/// Returns whether the daemon would accept the same stop with `--save`. It refuses that for a job, for example.
+fn can_save_stop(client: &Client, endpoint: &Endpoint, stop: &ChildRequest<'_>, path: &str) -> bool {
+    let saved =
+        ChildRequest { command: stop.command, selection: stop.selection, query: flags([("save", true)]) };
+
+    refusal(client, endpoint, &saved, path).is_none()
 }
 
 /// Sends the request for one path. Returns the other children that it restarts, and the outcome.

@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 /// The JSON fields that hold a full path or a list of full paths.
-const PATH_FIELDS: [&str; 18] = [
+const PATH_FIELDS: [&str; 19] = [
     "root",
     "path",
     "paths",
@@ -18,6 +18,7 @@ const PATH_FIELDS: [&str; 18] = [
     "with",
     "goes_along",
     "stays_up",
+    "stays_drained",
     "with_only",
     "affected",
     "down",

@@ -61,6 +61,7 @@ use super::applied::Applied;
 use super::changes::store::Snapshot;
 use super::changes::{Progress, Revisions};
 use super::compact_view::CompactView;
+use super::deadlines::Deadlines;
 use super::durable::Durable;
 use super::groups::Groups;
 use super::health::HealthMonitor;
@@ -128,6 +129,7 @@ pub(super) async fn start(
         directory: tokio::sync::watch::Sender::default(),
         waits: tokio::sync::watch::Sender::default(),
         clock_offset: Arc::new(clock::ahead().into()),
+        deadlines: Arc::default(),
     };
 
     let (end, ended) = oneshot::channel();
@@ -221,6 +223,7 @@ struct Dispatcher {
     held_stops: gates::HeldStops,
     jobs: Jobs,
     timer: Timer,
+    deadlines: Arc<Deadlines>,
     trees: Trees,
     groups: Groups,
     active: ActiveGroups,
@@ -346,6 +349,7 @@ impl Dispatcher {
             held_stops: gates::HeldStops::default(),
             jobs,
             timer: Timer::start(inbox.clone()),
+            deadlines: handle.deadlines,
             trees: Trees { end: Some(end), ..Trees::default() },
             active: ActiveGroups::adopted(groups.tokens()),
             groups,
@@ -476,7 +480,7 @@ impl Dispatcher {
             self.jobs_deadline(now),
         ];
         let supervision = supervision.into_iter().flatten().min();
-        self.timer.announce(supervision, now, &self.context.os);
+        self.deadlines.set_supervision(supervision, &self.context.os);
         let dues = [supervision, self.starts.deadline(now), self.directory.deadline(), next];
         self.timer.set(dues.into_iter().flatten().min());
 

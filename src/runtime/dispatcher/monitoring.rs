@@ -4,7 +4,7 @@
 //! [`HealthMonitor`]: super::super::health::HealthMonitor
 
 use woodward_engine::view::{Row, State};
-use woodward_engine::{Event, Gen};
+use woodward_engine::{Event, Gen, Time};
 
 use super::super::health::memory::MemoryWatch;
 use super::super::health::{Outcome, TRIGGERED, WatchdogMessage, is_held};
@@ -63,6 +63,7 @@ impl Dispatcher {
     pub(super) fn postpone_health_checks(&mut self, generation: Gen) {
         if let Some(watched) = self.live.get_mut(&generation).and_then(|live| live.watched.as_mut()) {
             self.monitor.postpone(generation, watched);
+            self.save_unhealthy_since(generation);
         }
     }
 
@@ -96,8 +97,11 @@ impl Dispatcher {
                 // A service that an earlier daemon reported as unhealthy stays degraded until a check
                 // succeeds.
                 let reported = live.notified().and_then(|notified| notified.reported_failure.clone());
-                match (&mut live.watched, reported) {
-                    (Some(watched), Some(why)) => watched.continue_failing(&why),
+                // Earlier releases saved no time.
+                let since = live.notified().and_then(|notified| notified.unhealthy_since).map(Time);
+                let since = since.or_else(|| reported.as_ref().map(|_| clock::now()));
+                match (&mut live.watched, since) {
+                    (Some(watched), Some(since)) => watched.continue_failing(since, reported.as_deref()),
                     (None, Some(_)) => unchecked.push(row.generation),
                     (_, None) => {}
                 }
@@ -108,6 +112,7 @@ impl Dispatcher {
 
         for generation in unchecked {
             self.end_report(generation, "it has no health check any more");
+            self.save_unhealthy_since(generation);
         }
     }
 
@@ -233,7 +238,20 @@ impl Dispatcher {
         }
     }
 
+    /// Saves since when a generation has been unhealthy, so that a new daemon does not delay its problem.
+    fn save_unhealthy_since(&mut self, generation: Gen) {
+        let Some(live) = self.live.get_mut(&generation) else { return };
+        let since = live.watched.as_ref().and_then(|watched| watched.unhealthy_since()).map(|since| since.0);
+
+        if live.notified().and_then(|notified| notified.unhealthy_since) != since {
+            live.details_mut().notified.unhealthy_since = since;
+            self.notification_changed(generation);
+        }
+    }
+
     fn apply_health_outcomes(&mut self, generation: Gen, outcomes: Vec<Outcome>) {
+        self.save_unhealthy_since(generation);
+
         for outcome in outcomes {
             let Some(live) = self.live.get_mut(&generation) else { return };
             match outcome {
@@ -257,7 +275,7 @@ impl Dispatcher {
 
 #[cfg(test)]
 mod tests {
-    use woodward_engine::{PathId, Time};
+    use woodward_engine::PathId;
 
     use super::*;
 

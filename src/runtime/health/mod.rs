@@ -460,11 +460,19 @@ impl Watched {
         }
     }
 
-    /// Continues with a service that was reported as unhealthy before this watch began.
-    pub(super) fn continue_failing(&mut self, why: &str) {
-        self.record_failure(why);
-        self.watch.continue_episode(clock::now());
-        self.health_record.set_unhealthy_since(self.watch.unhealthy_since());
+    /// Continues with a service that was unhealthy before this watch began. `reported` is the failure that has
+    /// been reported, if any.
+    pub(super) fn continue_failing(&mut self, since: Time, reported: Option<&str>) {
+        self.watch.continue_episode(since, reported.is_some());
+
+        if let Some(why) = reported {
+            self.record_failure(why);
+            self.health_record.set_unhealthy_since(Some(since));
+        }
+    }
+
+    pub(super) fn unhealthy_since(&self) -> Option<Time> {
+        self.watch.unhealthy_since()
     }
 
     fn record_success(&mut self) {

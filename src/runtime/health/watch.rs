@@ -152,10 +152,10 @@ impl Watch {
         self
     }
 
-    /// Continues the episode of a service that an earlier watch has reported as unhealthy.
-    pub(crate) fn continue_episode(&mut self, now: Time) {
-        self.episode = Some((now, self.misses));
-        self.evidence.is_at_fault = true;
+    /// Continues the episode of an earlier watch, which may have reported it already.
+    pub(crate) fn continue_episode(&mut self, since: Time, is_reported: bool) {
+        self.episode = Some((since, self.misses));
+        self.evidence.is_at_fault = is_reported;
     }
 
     /// Forgets since when the service has been failing, because that time is excused.

@@ -35,6 +35,7 @@ use crate::record::format::rfc3339;
 use crate::record::state::{Cause, JobState, LastRun, Wanted};
 use crate::record::typed;
 use claims::SharedProgress;
+use result::LostRun;
 use saved::{JobFiles, SavedJob};
 
 /// The longest sleep, in milliseconds. Timers follow the monotonic clock, so this is how soon a change of the
@@ -94,6 +95,8 @@ struct Job {
     is_replaced: bool,
     /// Whether the stop signal of the current run is being held back, so that the run can still finish.
     is_spared: bool,
+    /// The run that vanished with an earlier woodward, until it has been recorded.
+    lost_run: Option<LostRun>,
     /// The progress that the nodes share, if the job is in a failover group.
     shared: Option<SharedProgress>,
 }
@@ -147,6 +150,10 @@ impl Jobs {
                         // Another node may have run the earlier due times, and there is no store to ask.
                         job.skip_to(now);
                     }
+                    // A successor learns the end of a run from the keeper.
+                    if job.saved.is_running && !self.is_successor {
+                        job.lose_run(plan.failover().is_some() || plan.is_placed_by_pacemaker());
+                    }
                     job
                 });
 
@@ -185,6 +192,14 @@ impl Jobs {
             let decisions = job.advance(path, id, seconds(now), context);
             job.is_unsaved |= job.saved.ledger != before;
 
+            let is_running = decisions.iter().any(|decision| matches!(decision, Decision::Run(_)))
+                || id.is_some_and(|id| has_run_under_way(context.engine, id));
+            let was_running = std::mem::replace(&mut job.saved.is_running, is_running);
+            job.is_unsaved |= was_running != is_running;
+            if let Some(lost) = job.lost_run.take() {
+                context.record.fact(lost.describe(path, now));
+            }
+
             for decision in &decisions {
                 match decision {
                     Decision::Missed { .. } => {
@@ -208,7 +223,11 @@ impl Jobs {
             if std::mem::replace(&mut job.next, next) != next || job.is_unsaved {
                 actions.extend(id.map(|id| (id, JobAction::Show)));
             }
-            if job.is_unsaved && job.shared.as_ref().is_none_or(SharedProgress::is_loaded) {
+            // The end of a run is also saved if its failover group has just left this node.
+            let has_own_progress = was_running && !job.saved.is_new;
+            if job.is_unsaved
+                && (has_own_progress || job.shared.as_ref().is_none_or(SharedProgress::is_loaded))
+            {
                 job.is_unsaved = false;
                 self.files.write(path, &job.saved);
             }
@@ -294,6 +313,12 @@ impl Jobs {
     }
 }
 
+fn has_run_under_way(engine: &Engine, id: PathId) -> bool {
+    use woodward_engine::view::State::{Starting, Stopping, Up};
+
+    engine.row(id).is_some_and(|row| matches!(row.state, Starting | Up | Stopping))
+}
+
 /// Returns whether a child is down because an operator has stopped or held it, a supervisor above it, or a
 /// sibling that it waits for.
 fn is_down_on_purpose(engine: &Engine, id: PathId) -> bool {
@@ -332,6 +357,7 @@ impl Job {
             is_blocked_on_purpose: false,
             is_replaced: false,
             is_spared: false,
+            lost_run: None,
             shared: None,
         }
     }

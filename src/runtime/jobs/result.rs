@@ -3,7 +3,7 @@
 
 use woodward_engine::{Exit, Reason, What};
 
-use super::Jobs;
+use super::{Job, Jobs};
 use crate::record::fact::FactLine;
 use crate::record::format::parent;
 use crate::record::kinds::EventKind;
@@ -51,6 +51,48 @@ impl Situation<'_> {
     }
 }
 
+/// A run whose process and run state are both gone, so that the engine reports no exit.
+pub(super) struct LostRun {
+    /// Whether the job can run on other nodes, so that its row does not keep the failure.
+    can_move: bool,
+}
+
+impl LostRun {
+    fn cause() -> Cause {
+        Cause::CutShort { detail: "the host went down or woodward was killed".to_owned() }
+    }
+
+    pub(super) fn describe(&self, path: &str, now: u64) -> FactLine {
+        let event = Event::JobFailed { cut: true, stays_down: self.can_move };
+        FactLine::new(now, 0, path, 0, event, format!("the run failed: {}", LostRun::cause()))
+    }
+}
+
+impl Job {
+    /// Notes that the run which an earlier woodward began has no end.
+    pub(super) fn lose_run(&mut self, can_move: bool) {
+        self.set_result(if can_move {
+            LastRun::Stopped
+        } else {
+            LastRun::Failed { cause: LostRun::cause() }
+        });
+        self.lost_run = Some(LostRun { can_move });
+    }
+
+    fn set_result(&mut self, result: LastRun) {
+        self.saved.miss = None;
+        if !std::mem::take(&mut self.saved.is_overrunning) {
+            self.saved.skip = None;
+        }
+        self.saved.result = Some(result.to_string());
+        self.saved.last_run = Some(result);
+
+        self.is_replaced = false;
+        self.is_spared = false;
+        self.is_unsaved = true;
+    }
+}
+
 impl Jobs {
     /// Notes whether the stop signal of a job's run is being held back.
     pub(in crate::runtime) fn set_spared(&mut self, path: &str, is_spared: bool) {
@@ -79,6 +121,11 @@ impl Jobs {
         let result = match what {
             What::StoppedByHand => {
                 return Some(event(Event::Plain(EventKind::JobSuspended), suspension(&line.path)));
+            }
+            What::Starting | What::Declined => {
+                // The next poll saves whether a run is under way.
+                self.quiet = 0..0;
+                return None;
             }
             What::Done => LastRun::Succeeded,
             What::Ended { reason: Reason::NotReady, .. } => LastRun::Failed { cause: Cause::RuntimeExceeded },
@@ -111,15 +158,7 @@ impl Jobs {
         // The later runs on other nodes would never clear a failure that this node keeps.
         let result = if cut.is_some() && situation.is_leaving { LastRun::Stopped } else { result };
 
-        job.saved.miss = None;
-        if !std::mem::take(&mut job.saved.is_overrunning) {
-            job.saved.skip = None;
-        }
-        job.saved.result = Some(result.to_string());
-        job.saved.last_run = Some(result);
-        job.is_replaced = false;
-        job.is_spared = false;
-        job.is_unsaved = true;
+        job.set_result(result);
         self.quiet = 0..0;
 
         failure

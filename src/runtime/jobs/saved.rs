@@ -38,6 +38,8 @@ pub(super) struct SavedJob {
     pub(super) skip: Option<String>,
     /// Whether the current run has caused a skip.
     pub(super) is_overrunning: bool,
+    /// Whether a run is under way. After a power cut, nothing else shows that the run has no result.
+    pub(super) is_running: bool,
     /// Whether this node has no earlier knowledge of the job, so that `ledger` is only a guess.
     #[serde(skip)]
     pub(super) is_new: bool,

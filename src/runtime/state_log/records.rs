@@ -164,6 +164,9 @@ pub(in crate::runtime) struct NotifiedState {
     /// The failure of a health check that only reports, until the check succeeds again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) reported_failure: Option<String>,
+    /// Since when its health checks have not succeeded, on the monotonic clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) unhealthy_since: Option<u64>,
     /// The memory use that was reported as above the mark, until it is below again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) reported_memory: Option<String>,
@@ -209,6 +212,9 @@ impl NotifiedState {
     pub(in crate::runtime) fn has_content(&self) -> bool {
         let texts = [&self.status, &self.phase, &self.device, &self.reported_failure, &self.reported_memory];
         self.busy
+            || self.seen_busy
+            || self.spells.iter().any(Option::is_some)
+            || self.unhealthy_since.is_some()
             || self.drained.is_some()
             || self.leftovers_signalled
             || texts.iter().any(|text| text.is_some())
@@ -240,9 +246,12 @@ pub(in crate::runtime) struct SavedAnnotation {
     /// The cause as text, which is all that earlier releases read and write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) reason: Option<String>,
-    /// The operator who held or stopped the child.
+    /// The operator who stopped the child, or else the one who held it. Earlier releases know only this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) hand: Option<Who>,
+    /// The operator who held the child.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) holder: Option<Box<Who>>,
 }
 
 /// The stored form of [`adopt::SavedPath`], plus the arguments of an instance.

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use super::PROBLEM_AFTER;
-use super::rules::{Forest, checks_wait_for};
+use super::rules::{Forest, awaited_dependency};
 use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::view::{Kind, State};
 
@@ -25,7 +25,8 @@ pub(super) enum Excuse {
     FirstAttempt,
     /// Its stop, or its restart for the memory mark, waits for busy work until `busy.max`.
     Wait,
-    /// Its checks began to fail when a dependency went down.
+    /// Its checks began to fail when a dependency went down, or it is kept drained for a dependency. It shares
+    /// that dependency's problem or excuse.
     Dependency,
 }
 
@@ -44,7 +45,7 @@ impl Forest<'_> {
             State::Starting | State::Stopping if is_first_attempt => Some(Excuse::FirstAttempt),
             State::Up if has_failed_checks(child) || self.time_overdue(child).is_some() => None,
             State::Up if child.delayed.is_some() => Some(Excuse::Wait),
-            State::Up if checks_wait_for(child).is_some() => Some(Excuse::Dependency),
+            State::Up if awaited_dependency(child).is_some() => Some(Excuse::Dependency),
             _ => None,
         }
     }

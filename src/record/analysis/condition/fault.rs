@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Condition::{self, Degraded, Failed, Stopped};
 use super::ProblemKind;
 use super::excuses::Excuse;
-use super::rules::{Forest, checks_wait_for, failing_checks, has_finished};
+use super::rules::{Forest, awaited_dependency, drained_for, failing_checks, has_finished};
 use crate::record::format::parent;
 use crate::record::state::{Cause, ChildState, STEADY_AFTER};
 use crate::record::view::{Kind, State};
@@ -133,7 +133,7 @@ impl Forest<'_> {
 
         for (at, node) in self.nodes.iter().enumerate() {
             let dependency =
-                checks_wait_for(&node.row).filter(|_| self.excuse(at) == Some(Excuse::Dependency));
+                awaited_dependency(&node.row).filter(|_| self.excuse(at) == Some(Excuse::Dependency));
             if let Some(&dependency) = dependency.and_then(|path| self.by_path.get(&path)) {
                 followers.entry(self.roots[dependency]).or_default().push(&node.row);
             }
@@ -191,7 +191,8 @@ impl Forest<'_> {
         let down = if is_finished {
             let waiting = followers
                 .iter()
-                .filter(|follower| follower.state == State::Waiting && child.state == State::Stopped);
+                .filter(|follower| follower.state == State::Waiting || drained_for(follower).is_some())
+                .filter(|_| child.state == State::Stopped);
             self.time_down(at).min(waiting.map(|follower| follower.age(self.now)).max())
         } else {
             self.time_down(at)
@@ -231,8 +232,12 @@ impl Forest<'_> {
     pub(super) fn time_down(&self, at: usize) -> Option<Duration> {
         let node = &self.nodes[at];
         let child = &*node.row;
-        if child.job.is_some() || self.excuse(at).is_some() {
+        if self.excuse(at).is_some() {
             return None;
+        }
+        // A job is not expected to be up, but its run is expected to finish.
+        if child.job.is_some() {
+            return self.time_overdue(child);
         }
 
         let age = child.age(self.now);

@@ -10,6 +10,7 @@ use super::{Condition, Conditions, Fault, Report};
 use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted};
 use crate::record::view::State::{self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting};
 use crate::record::view::{HealthRecord, Held, Kind, Row, blank};
+use crate::record::waits::Protection;
 
 const CRASH: Cause = Cause::Exited { code: 1 };
 const DAY: u64 = 86_400;
@@ -225,6 +226,13 @@ fn a_service_that_runs_without_working_is_down_unless_it_is_held() {
         ("sick", unhealthy(|record| record.count_check(false))),
         ("sick", unhealthy(|record| record.count_not_run("no memory"))),
         ("busy_overdue", with(child("t/db", Up), |db| db.overdue_from = Some(Time(0)))),
+        (
+            "busy_overdue",
+            with(child("t/backup", Up), |job| {
+                job.set_job(JobState { schedule: "12:00".to_owned(), ..JobState::default() });
+                job.overdue_from = Some(Time(0));
+            }),
+        ),
     ] {
         for (second, kind, is_critical) in [(60, kind, false), (300, "down", true)] {
             let [fault] = &faults(&[child("t/", Up), db.clone()], second)[..] else { panic!("{db:#?}") };
@@ -254,6 +262,20 @@ fn checks_that_fail_because_of_a_dependency_are_part_of_its_problem() {
     let [fault] = &faults(because("t/db", Parked, CRASH))[..] else { panic!("there is one fault") };
     assert_eq!(fault.affected, ["t/app"]);
     assert_eq!(faults(stopped("t/db", Stopped)), []);
+}
+
+#[test]
+fn a_service_that_is_kept_drained_is_part_of_the_problem_of_its_dependency() {
+    let mut camera = child("t/camera", Up);
+    let drained_for = Some("t/mount".to_owned());
+    camera.protection = Some(Box::new(Protection { drained: true, drained_for, ..Protection::default() }));
+    let faults = |mount| faults(&[child("t/", Up), mount, camera.clone()], DAY);
+
+    for cause in [(Parked, CRASH), (Stopped, Cause::Exited { code: 0 })] {
+        let [fault] = &faults(because("t/mount", cause.0, cause.1))[..] else { panic!("there is one fault") };
+        assert_eq!(fault.affected, ["t/camera"]);
+    }
+    assert_eq!(faults(stopped("t/mount", Stopped)), []);
 }
 
 #[test]

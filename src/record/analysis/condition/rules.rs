@@ -79,7 +79,7 @@ pub(crate) fn inputs(row: &ChildState) -> impl Iterator<Item = Input> + use<> {
         (State::Stopped, _) if older::may_have_given_up(row) => Some(Input::Children(row.path.clone())),
         _ => None,
     };
-    for_state.into_iter().chain(checks_wait_for(row).map(Input::Row))
+    for_state.into_iter().chain(awaited_dependency(row).map(Input::Row))
 }
 
 impl<'a> Forest<'a> {
@@ -119,7 +119,7 @@ impl<'a> Forest<'a> {
                 self.verdicts[at].root = Some(Box::new(self.root_cause(self.roots[at])));
             }
         }
-        self.degrade_unchecked();
+        self.degrade_dependents();
         self.roll_up();
 
         self.nodes.iter().map(|node| node.row.path.clone()).zip(self.verdicts).collect()
@@ -186,7 +186,9 @@ impl<'a> Forest<'a> {
             }
             State::Done | State::Up if row.schedule().is_some() => match row.job_failure() {
                 Some(cause) => Verdict::new(Failed, format!("Its last run failed: {cause}.")),
-                None if row.state == State::Up => failing_protection(row).unwrap_or_else(|| RUNNING.clone()),
+                None if row.state == State::Up => failing_protection(row)
+                    .or_else(|| self.overdue_work(row))
+                    .unwrap_or_else(|| RUNNING.clone()),
                 None if row.next.is_some() => Verdict::new(Healthy, "It is waiting for its next run."),
                 None => Verdict::new(Healthy, "Its schedule has no future runs."),
             },
@@ -427,12 +429,12 @@ impl<'a> Forest<'a> {
             .find_map(|at| self.nodes[at].row.held.as_ref())
     }
 
-    /// Degrades the services whose health checks fail because of a dependency that stays down. A dependency
-    /// that is only being restarted degrades nothing, so that conditions do not flap.
-    fn degrade_unchecked(&mut self) {
+    /// Degrades the services that are drained or fail their health checks because of a dependency that stays
+    /// down. A dependency that is only being restarted degrades nothing, so that conditions do not flap.
+    fn degrade_dependents(&mut self) {
         for (at, node) in self.nodes.iter().enumerate() {
             let is_candidate = node.row.state == State::Up && self.verdicts[at].condition == Healthy;
-            let Some(path) = checks_wait_for(&node.row).filter(|_| is_candidate) else { continue };
+            let Some(path) = awaited_dependency(&node.row).filter(|_| is_candidate) else { continue };
             let Some(&other) = self.by_path.get(&path) else { continue };
             let dependency = &self.verdicts[other];
             let state = match dependency.condition {
@@ -442,7 +444,9 @@ impl<'a> Forest<'a> {
                 _ => continue,
             };
 
-            let text = format!("Its health checks fail because {path} {state}.");
+            let effect =
+                if drained_for(&node.row).is_some() { "It stays drained" } else { "Its health checks fail" };
+            let text = format!("{effect} because {path} {state}.");
             self.verdicts[at] = Verdict { root: dependency.root.clone(), ..Verdict::new(Degraded, text) };
         }
     }
@@ -496,8 +500,18 @@ impl<'a> Forest<'a> {
 }
 
 /// Returns the dependency because of which failed health checks do not restart a service.
-pub(super) fn checks_wait_for(row: &Row) -> Option<String> {
+fn checks_wait_for(row: &Row) -> Option<String> {
     row.health.as_ref()?.now().waits_for
+}
+
+/// Returns the dependency that must be up before a drained service is resumed.
+pub(super) fn drained_for(row: &ChildState) -> Option<&String> {
+    row.protection.as_ref()?.drained_for.as_ref()
+}
+
+/// Returns the dependency without which a running service does no work.
+pub(super) fn awaited_dependency(row: &ChildState) -> Option<String> {
+    drained_for(row).cloned().or_else(|| checks_wait_for(row))
 }
 
 /// Returns whether a service is down because it has exited normally.

@@ -3,7 +3,8 @@
 //! * An operation drains a service only while no work that it waits for depends on that service. Otherwise that
 //!   work could never finish.
 //! * After the operation, a service stays drained until the dependencies that the operation has stopped are up
-//!   again. A dependency that was down before does not count, because the service was working without it.
+//!   again. A dependency that was down before does not count, because the service was working without it. Nor
+//!   does a child that stays down below a running supervisor, because the service could start in that state.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -85,7 +86,7 @@ impl Dispatcher {
         needed
     }
 
-    fn dependencies_of(&self, path: &str) -> HashSet<String> {
+    pub(super) fn dependencies_of(&self, path: &str) -> HashSet<String> {
         let relied_on = self.engine.find(path).into_iter().flat_map(|id| self.engine.relies_on(id));
         relied_on.map(|id| self.engine.path(id)).collect()
     }
@@ -106,15 +107,24 @@ impl Dispatcher {
         stops.filter(is_dependency).cloned().collect()
     }
 
-    /// Returns the first of these dependencies that is expected to come up, and is not up yet.
-    pub(super) fn first_missing(&self, dependencies: &BTreeSet<String>) -> Option<String> {
+    /// Returns the first of the `stopped` paths that a generation still has to wait for.
+    pub(super) fn first_missing(&self, generation: Gen, stopped: &BTreeSet<String>) -> Option<String> {
+        let live = stopped.first().and(self.live.get(&generation))?;
+        // An apply may have changed the dependencies since the stop.
+        let dependencies = self.dependencies_of(&live.worker.child.path);
+
         let is_missing = |path: &&String| {
+            if !dependencies.contains(*path) {
+                return ChildPath::new(path).ancestors().any(|it| dependencies.contains(it))
+                    && self.is_in_state(path, &[State::Stopping, State::Backoff, State::Starting]);
+            }
+
             let Some(id) = self.engine.find(path) else { return false };
             let is_down =
                 self.engine.row(id).is_some_and(|row| !matches!(row.state, State::Up | State::Done));
             is_down && !self.engine.is_dropped(id)
         };
 
-        dependencies.iter().find(is_missing).cloned()
+        stopped.iter().find(is_missing).cloned()
     }
 }

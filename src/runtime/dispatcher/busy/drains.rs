@@ -89,7 +89,7 @@ impl Dispatcher {
         dependencies.extend(stopping);
         let has_grown = dependencies.len() > known;
 
-        let missing = self.first_missing(&self.busy.drains[&generation].saved.dependencies);
+        let missing = self.first_missing(generation, &self.busy.drains[&generation].saved.dependencies);
         // Within an operation, the order of the drains may need the service to work until its dependency stops.
         let is_protected = self.busy.operations.iter().any(|planned| planned.protected.contains(&generation));
         let missing = missing.filter(|path| !is_protected || !self.is_in_state(path, &[State::Stopping]));

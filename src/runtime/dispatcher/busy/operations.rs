@@ -350,7 +350,10 @@ impl Dispatcher {
             let keeps_running = !planned.stops.iter().any(|stop| is_within(&watched.path, stop));
             let is_lasting = matches!(operation, Operation::Stop { .. }) && !self.jobs.contains(path);
             if is_lasting && keeps_running && self.busy.drains.contains_key(generation) {
-                report(EventKind::BusyDrained, format!("it stays drained until {path} is up again"));
+                let dependencies = self.dependencies_of(&watched.path);
+                if let Some(awaited) = planned.stops.iter().find(|stop| dependencies.contains(*stop)) {
+                    report(EventKind::BusyDrained, format!("it stays drained until {awaited} is up again"));
+                }
             }
         }
     }
