@@ -93,7 +93,7 @@ fn a_run_that_is_cut_short_in_its_hook_has_failed() {
 
 /// Returns the job's progress file in the history.
 fn saved_progress(bed: &Bed) -> String {
-    let files = std::fs::read_dir(bed.path().join("state/t/jobs")).into_iter().flatten().flatten();
+    let files = std::fs::read_dir(bed.path().join("state/t/history/jobs")).into_iter().flatten().flatten();
     let file = files.map(|file| file.path()).find(|file| file.extension().is_some_and(|it| it == "json"));
 
     file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default()

@@ -117,7 +117,7 @@ fn a_service_stays_drained_until_the_dependency_that_was_stopped_is_up() {
     assert!(preview.contains("would keep drained until it is up again: t/camera"), "{preview}");
     assert!(bed.client_ok(&["stop", "mount"]).contains("stays drained until t/mount is up"));
     kill_the_daemon(&bed);
-    wait_for_status(&bed, "drained until t/mount is up");
+    wait_for_status(&bed, "it stays drained because t/mount is stopped");
     assert_eq!(bed.read("calls"), "drain-camera\n");
 
     bed.client_ok(&["start", "mount"]);
@@ -145,7 +145,7 @@ fn a_service_is_resumed_when_an_apply_removes_the_dependency() {
     let after = r#"after = ["mount"]"#;
     let bed = by_dependencies(&[mount.to_owned(), logging_service("camera", after)]);
     bed.client_ok(&["stop", "mount"]);
-    wait_for_status(&bed, "drained until t/mount is up");
+    wait_for_status(&bed, "it stays drained because t/mount is stopped");
 
     bed.write("tree.toml", &bed.read("tree.toml").replace(after, ""));
     bed.client_ok(&["apply"]);
