@@ -106,18 +106,35 @@ fn services_of_an_init_can_be_controlled_and_explained() {
         assert!(client.fails(&["restart", "wbe"], 64).contains("did you mean box/web?"));
         client.fails(&["stop"], 64);
 
-        // A follower learns that the daemon has died, and the next daemon serves the same commands.
+        // After a crash of the daemon, the next one serves the same commands.
         let generation = client.web()["generation"].clone();
         let is_daemon = |pid: &i32| {
             fs::read(format!("/proc/{pid}/cmdline"))
                 .is_ok_and(|line| line.split(|byte| *byte == 0).nth(1) == Some(b"daemon"))
         };
         send_signal(children(init.pid()).into_iter().find(is_daemon).expect("a daemon"), libc::SIGKILL);
-        assert_eq!(until("the follower to exit", || follower.try_wait().expect("a child")).code(), Some(75));
+        let version = Command::new(&client.program).arg("--version").output().expect("a version");
+        let is_small = String::from_utf8_lossy(&version.stdout).contains("small build");
+        if is_small {
+            let exit = until("the follower to exit", || follower.try_wait().expect("a child"));
+            assert_eq!(exit.code(), Some(75));
+        }
         client.ok(&["is-up", "--wait", "60s", "web"]);
         assert_eq!(client.web()["generation"], generation);
         client.ok(&["restart", "web"]);
         assert_ne!(client.web()["generation"], generation);
+
+        // The follower of the full build continues with the next daemon.
+        if !is_small {
+            let reloads = || init.read("followed").matches("reloaded").count();
+            let before = reloads();
+            until("the follower to continue", || {
+                client.ok(&["reload", "web"]);
+                (reloads() > before).then_some(())
+            });
+            follower.kill().expect("the follower is running");
+            follower.wait().expect("a child");
+        }
     }
 }
 
