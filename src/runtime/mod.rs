@@ -270,6 +270,9 @@ pub(crate) async fn start_with_saved(
     (handle, ended)
 }
 
+#[cfg(feature = "full")]
+type ConditionByPath = std::collections::HashMap<String, crate::record::condition::Condition>;
+
 impl Handle {
     /// Returns the latest published view, without waiting.
     pub fn view(&self) -> Arc<View> {
@@ -296,16 +299,13 @@ impl Handle {
         )
     }
 
-    /// Returns the current faults and the conditions of the `wanted` paths, or `None` before the first view.
+    /// Returns the current faults, the conditions of the `wanted` paths, and which of those paths are held.
+    /// Returns `None` before the first view.
     #[cfg(feature = "full")]
     pub(crate) fn faults_and_conditions(
         &self,
         wanted: impl Fn(&str) -> bool,
-    ) -> Option<(
-        Vec<crate::record::condition::Fault>,
-        std::collections::HashMap<String, crate::record::condition::Condition>,
-        Vec<String>,
-    )> {
+    ) -> Option<(Vec<crate::record::condition::Fault>, ConditionByPath, Vec<String>)> {
         use crate::record::condition::{Condition, Conditions};
         let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
         let (conditions, faults) =

@@ -133,8 +133,8 @@ fn services_of_an_init_can_be_controlled_and_explained() {
                 (reloads() > before).then_some(())
             });
             follower.kill().expect("the follower is running");
-            follower.wait().expect("a child");
         }
+        follower.wait().expect("a child");
     }
 }
 
