@@ -171,7 +171,9 @@ impl Forest<'_> {
             Some(Excuse::Wait) => child.protection.as_ref().is_none_or(|it| !it.has_error()),
             _ => false,
         };
-        if is_excused && child.state == State::Up && child.job.is_none() {
+        // Of a job's troubles, they excuse only a run that takes too long.
+        let is_long_run = child.job_failure().is_none() && self.time_overdue(child).is_some();
+        if is_excused && child.state == State::Up && (child.job.is_none() || is_long_run) {
             return None;
         }
 
