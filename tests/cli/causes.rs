@@ -107,7 +107,9 @@ fn a_tree_whose_woodward_has_died_is_a_critical_problem() {
     let mut bed = Bed::up(TREE);
     let state = bed.path().join("state").display().to_string();
 
+    // The daemon still answers until it has noticed that its keeper is gone.
     bed.kill_keeper();
+    bed.wait("the daemon to exit", |bed| bed.client(&["status"]).status.code() == Some(69));
     check(&bed, &["status", "--state", &state], 69, &["1 problem:", "(critical", "woodward has died"]);
     check(&bed, &["status", "t", "--state", &state], 69, &["woodward has died", "next: woodward run FILE"]);
 
