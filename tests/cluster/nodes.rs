@@ -467,19 +467,23 @@ fn a_node_that_never_reached_etcd_can_be_shut_down() {
 }
 
 #[test]
-fn a_frozen_daemon_loses_its_groups_at_the_deadline_and_rejoins() {
+fn a_frozen_daemon_is_replaced_and_its_group_runs_once() {
     let nodes = Nodes::start(2);
-    let before = pids(&nodes.nodes[0]);
-    let daemon = daemon_of(&nodes.nodes[0]);
-    kill(daemon, libc::SIGSTOP);
-    nodes.wait_until_up(1);
-    assert!(!before.iter().any(|pid| is_alive(*pid)));
-    kill(daemon, libc::SIGCONT);
-    nodes.nodes[0].wait("the node to join again", |bed| events_of_kind(bed, "cluster_joined").len() >= 2);
-    assert!(runs_nothing(&nodes.nodes[0]));
     let node = &nodes.nodes[0];
+    let before = pids(node);
+    let daemon = daemon_of(node);
+
+    kill(daemon, libc::SIGSTOP);
+    node.wait("a new daemon", |bed| daemon_pid(bed).is_some_and(|pid| pid != daemon));
+    node.wait("it to answer", |bed| bed.client(&["cluster", "status"]).status.success());
+
+    // On a busy machine, the lease can expire before the new daemon renews it.
+    node.wait("the group to run once", |_| match before.map(is_alive) {
+        [true, true] => nodes.starts().len() == 1,
+        [false, false] => nodes.starts().len() == 2,
+        _ => false,
+    });
     assert_eq!((events_of_kind(node, "restart").len(), events_of_kind(node, "limit_exceeded").len()), (0, 0));
-    nodes.wait_for_starts(&["n0", "n1"]);
 }
 
 #[test]

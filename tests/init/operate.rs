@@ -113,27 +113,19 @@ fn services_of_an_init_can_be_controlled_and_explained() {
                 .is_ok_and(|line| line.split(|byte| *byte == 0).nth(1) == Some(b"daemon"))
         };
         send_signal(children(init.pid()).into_iter().find(is_daemon).expect("a daemon"), libc::SIGKILL);
-        let version = Command::new(&client.program).arg("--version").output().expect("a version");
-        let is_small = String::from_utf8_lossy(&version.stdout).contains("small build");
-        if is_small {
-            let exit = until("the follower to exit", || follower.try_wait().expect("a child"));
-            assert_eq!(exit.code(), Some(75));
-        }
         client.ok(&["is-up", "--wait", "60s", "web"]);
         assert_eq!(client.web()["generation"], generation);
         client.ok(&["restart", "web"]);
         assert_ne!(client.web()["generation"], generation);
 
-        // The follower of the full build continues with the next daemon.
-        if !is_small {
-            let reloads = || init.read("followed").matches("reloaded").count();
-            let before = reloads();
-            until("the follower to continue", || {
-                client.ok(&["reload", "web"]);
-                (reloads() > before).then_some(())
-            });
-            follower.kill().expect("the follower is running");
-        }
+        // The follower continues with the next daemon.
+        let reloads = || init.read("followed").matches("reloaded").count();
+        let before = reloads();
+        until("the follower to continue", || {
+            client.ok(&["reload", "web"]);
+            (reloads() > before).then_some(())
+        });
+        follower.kill().expect("the follower is running");
         follower.wait().expect("a child");
     }
 }
