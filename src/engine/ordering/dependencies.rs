@@ -5,7 +5,7 @@
 //! After every change, two rules are evaluated for the child and its neighbours:
 //!
 //! * A marked child may stop when none of its dependents is both running and marked. The check looks through
-//!   dependents that are down to the ones that depend on them.
+//!   dependents that are down or removed to the ones that depend on them.
 //! * A waiting child may start when all of its dependencies are ready or done and unmarked, **and** no
 //!   transitive dependent (under `one_for_all`, no sibling) is marked and still running. A child thus never
 //!   starts while a dependent still has to stop.
@@ -19,7 +19,7 @@ use crate::Engine;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Edges};
 use crate::records::node::{NodeIndex, Phase};
 use crate::spec::Strategy;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 impl Engine {
     /// Applies the start and stop rules to every changed child and its neighbours, until nothing changes any
@@ -92,7 +92,7 @@ impl Engine {
         // Their rows name the dependency that they wait for.
         affected.iter().for_each(|&other| self.mark_dirty(other));
         if self.nodes[node_index].marked > 0 {
-            affected.extend(self.nearest_live(child_index, |edges| &edges.after));
+            affected.extend(self.nearest_live(child_index, Edges::stop_later));
         }
         self.nodes[node_index].barred.extend(affected);
         if !self.child[child_index].state.is_live()
@@ -107,23 +107,19 @@ impl Engine {
     }
 
     fn may_stop(&self, child_index: ChildIndex) -> bool {
-        self.nearest_live(child_index, |edges| &edges.dependents)
+        self.nearest_live(child_index, Edges::stop_earlier)
             .iter()
             .all(|&dependent| !self.child[dependent].mark)
     }
 
     /// Returns the nearest live children along the edges that `which` selects, in reverse list order. The
     /// search continues through children that are down.
-    fn nearest_live(
-        &self,
-        child_index: ChildIndex,
-        which: impl Fn(&Edges) -> &Vec<ChildIndex>,
-    ) -> Vec<ChildIndex> {
+    fn nearest_live(&self, child_index: ChildIndex, which: fn(&Edges) -> Vec<ChildIndex>) -> Vec<ChildIndex> {
         let mut found = Vec::new();
         let mut seen = HashSet::new();
         let mut open = vec![child_index];
         while let Some(other) = open.pop() {
-            for &neighbour in self.edges(other, &which) {
+            for neighbour in self.child[other].edges.as_deref().map(which).unwrap_or_default() {
                 if seen.insert(neighbour) {
                     if self.child[neighbour].state.is_live() {
                         found.push(neighbour)
@@ -329,6 +325,7 @@ impl Engine {
         for child_index in self.list_children(node_index) {
             self.link_dependencies(child_index);
         }
+        self.link_through_removed(node_index);
     }
 
     /// Adds the edges of a new child: to its dependencies, and from the siblings that already name it in
@@ -345,6 +342,53 @@ impl Engine {
                 self.link(dependent, child_index);
             }
         }
+        if self.nodes[node_index].sup.items.iter().any(|item| item.id == id) {
+            self.link_through_removed(node_index);
+        }
+    }
+
+    /// Restores the stop order that planned children gave before they were removed.
+    fn link_through_removed(&mut self, node_index: NodeIndex) {
+        let sup = self.nodes[node_index].sup.clone();
+        let removed = sup.items.iter().filter(|item| self.child_by_id(node_index, &item.id).is_none());
+        let removed: HashMap<&str, &[Box<str>]> = removed.map(|item| (&*item.id, &*item.after)).collect();
+        if removed.is_empty() {
+            return;
+        }
+
+        for child_index in self.list_children(node_index) {
+            let item = self.child[child_index].item.clone();
+            let mut seen = HashSet::new();
+            let mut open: Vec<&[Box<str>]> =
+                item.after.iter().filter_map(|id| removed.get(&**id).copied()).collect();
+            while let Some(ids) = open.pop() {
+                for id in ids.iter().filter(|&id| seen.insert(id)) {
+                    match self.child_by_id(node_index, id) {
+                        Some(dependency) => self.link_indirectly(child_index, dependency),
+                        None => open.extend(removed.get(&**id)),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Keeps the stop order between the dependents and the dependencies of a child that is being removed.
+    pub(crate) fn keep_stop_order(&mut self, child_index: ChildIndex) {
+        let child = &self.child[child_index];
+        let node = &self.nodes[child.node];
+        let Some(edges) = child.edges.as_deref().filter(|_| node.live > 0 || !node.is_ending()) else {
+            return;
+        };
+
+        let dependencies = edges.stop_later();
+        for dependent in edges.stop_earlier() {
+            dependencies.iter().for_each(|&dependency| self.link_indirectly(dependent, dependency));
+        }
+    }
+
+    fn link_indirectly(&mut self, child_index: ChildIndex, after: ChildIndex) {
+        self.child[child_index].edges.get_or_insert_default().indirect_after.insert(after);
+        self.child[after].edges.get_or_insert_default().indirect_dependents.insert(child_index);
     }
 
     fn link_dependencies(&mut self, child_index: ChildIndex) {
@@ -372,20 +416,23 @@ impl Engine {
     pub(crate) fn unlink_edges(&mut self, child_index: ChildIndex) {
         let Some(edges) = self.child[child_index].edges.take() else { return };
         let node_index = self.child[child_index].node;
-        for &dependency in &edges.after {
+        let (dependencies, dependents) = (edges.stop_later(), edges.stop_earlier());
+        for &dependency in &dependencies {
             if let Some(edges) = &mut self.child[dependency].edges {
                 edges.dependents.retain(|&other| other != child_index);
                 edges.followers.retain(|&other| other != child_index);
+                edges.indirect_dependents.remove(&child_index);
             }
         }
-        for &dependent in &edges.dependents {
+        for &dependent in &dependents {
             if let Some(edges) = &mut self.child[dependent].edges {
                 edges.after.retain(|&other| other != child_index);
                 edges.followed.retain(|&other| other != child_index);
+                edges.indirect_after.remove(&child_index);
             }
         }
         // These neighbours may have been waiting only for `child_index`, to stop or to start.
-        for other in edges.after.into_iter().chain(edges.dependents) {
+        for other in dependencies.into_iter().chain(dependents) {
             self.nodes[node_index].notice(other);
         }
         self.wake(node_index);

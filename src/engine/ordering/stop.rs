@@ -8,7 +8,7 @@
 
 use crate::effect::{Effect, TreeEnd};
 use crate::fact::What;
-use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Edges, Stop};
 use crate::records::node::{FOREST_NODE, NodeIndex, StopDeadline, WaitKind};
 use crate::records::timers::Alarm;
 use crate::spec::Shutdown;
@@ -262,8 +262,7 @@ impl Engine {
     fn compute_chain_times(&self, child_index: ChildIndex, chains: &mut HashMap<ChildIndex, Duration>) {
         let mut stack = vec![child_index];
         while let Some(&other) = stack.last() {
-            let after =
-                self.child[other].edges.as_ref().map(|edges| edges.after.as_slice()).unwrap_or_default();
+            let after = self.child[other].edges.as_deref().map(Edges::stop_later).unwrap_or_default();
             let open = stack.len();
             stack.extend(after.iter().filter(|dependency| !chains.contains_key(dependency)));
             if stack.len() == open {

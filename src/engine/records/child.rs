@@ -32,6 +32,7 @@ use crate::spec::{Ends, Restart, Shutdown, Worker};
 use crate::time::Time;
 use crate::trial::Trial;
 use crate::{Effect, Engine, Reason, Reply};
+use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,6 +133,22 @@ pub(crate) struct Edges {
     pub followed: Vec<ChildIndex>,
     /// The part of `dependents` that names the child in `restart_with`.
     pub followers: Vec<ChildIndex>,
+    /// The children that this child depended on through a removed sibling. They only affect the stop order.
+    pub indirect_after: BTreeSet<ChildIndex>,
+    /// The reverse of `indirect_after`.
+    pub indirect_dependents: BTreeSet<ChildIndex>,
+}
+
+impl Edges {
+    /// Returns the neighbours that stop after this child.
+    pub fn stop_later(&self) -> Vec<ChildIndex> {
+        self.after.iter().chain(&self.indirect_after).copied().collect()
+    }
+
+    /// Returns the neighbours that stop before this child.
+    pub fn stop_earlier(&self) -> Vec<ChildIndex> {
+        self.dependents.iter().chain(&self.indirect_dependents).copied().collect()
+    }
 }
 
 /// The state of one child of a running supervisor.
@@ -450,6 +467,7 @@ impl Engine {
         self.set_state(child_index, ChildStatus::Down);
         self.cancel_timer(child_index);
         let followers = self.followers_of(child_index).to_vec();
+        self.keep_stop_order(child_index);
         self.unlink_edges(child_index);
         followers.into_iter().for_each(|follower| self.review_follower(follower));
         let Child { node: node_index, prev, next, path, history, .. } = self.child[child_index];

@@ -61,12 +61,8 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
         shape.node(path).short_shutdown && one != other
     };
     let unsure: Vec<&str> = workers.iter().copied().filter(unsure).collect();
-    // woodward removes a temporary child that has exited, and with it the order that only this child gave.
-    let is_unlinked = |a: &str, b: &str| {
-        workers.iter().any(|path| !woodward.before.contains_key(*path) && shape.is_temporary_link(path, a, b))
-    };
     for (n, a) in workers.iter().enumerate() {
-        for b in workers[n..].iter().filter(|b| *b == a || shape.in_order(a, b) && !is_unlinked(a, b)) {
+        for b in workers[n..].iter().filter(|b| *b == a || shape.in_order(a, b)) {
             let (one, other) = (native.events_of(&[a, b], &unsure), woodward.events_of(&[a, b], &unsure));
             // Skip a pair if one of the two already has a difference of its own.
             let known = found.iter().any(|d| d.paths.iter().all(|path| path == a || path == b));

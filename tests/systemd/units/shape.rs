@@ -111,20 +111,6 @@ impl Shape {
         }
     }
 
-    /// Returns whether `path` is a temporary child that depends on one of two children and is a dependency of
-    /// the other.
-    pub fn is_temporary_link(&self, path: &str, a: &str, b: &str) -> bool {
-        let Some((parent, id)) = path.rsplit_once('/') else { return false };
-        let [Some(a), Some(b)] =
-            [a, b].map(|other| other.strip_prefix(parent)?.strip_prefix('/')?.split('/').next())
-        else {
-            return false;
-        };
-        let links = |upper, lower| self.depends_on(parent, upper, id) && self.depends_on(parent, id, lower);
-
-        self.node(path).restart == Restart::Temporary && (links(a, b) || links(b, a))
-    }
-
     /// Returns whether a worker must not start after a failed start of `failed`, until that has succeeded.
     pub fn waits_for(&self, path: &str, failed: &str) -> bool {
         let Some((parent, id)) = failed.rsplit_once('/') else { return false };

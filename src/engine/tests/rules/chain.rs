@@ -89,6 +89,44 @@ fn a_worker_waits_for_a_stopped_indirect_dependency_even_across_daemons() {
 }
 
 #[test]
+fn a_worker_stops_before_an_indirect_dependency_even_across_daemons() {
+    for shape in shapes() {
+        for daemon_dies in [false, true] {
+            let mut stage = shape.after("at 1000");
+            if daemon_dies {
+                stage = stage.succeed(&shape.tree);
+            }
+
+            shape.check(&mut stage, "t: stop_tree", "ask WORKER 5000");
+        }
+    }
+}
+
+#[test]
+fn the_stop_order_outlasts_several_removed_children() {
+    let tree = format!(
+        "{ROOT}
+         worker t/db
+         worker t/m oneshot restart=temporary after=db
+         worker t/n oneshot restart=temporary after=m
+         worker t/w after=n"
+    );
+    for daemon_dies in [false, true] {
+        let mut stage = ScriptRunner::new(&tree);
+        ["boot", "m exit 0", "n exit 0"].iter().for_each(|step| stage.input(step));
+        if daemon_dies {
+            stage = stage.succeed(&tree);
+        }
+        stage.take_output();
+
+        stage.input("t: stop_tree");
+        assert_eq!(stage.take_output(), "ask w 5000");
+        stage.input("w exit 0");
+        assert_eq!(stage.take_output(), "ask db 5000");
+    }
+}
+
+#[test]
 fn an_unhealthy_worker_is_stopped_and_waits() {
     for shape in shapes() {
         let mut stage = shape.after("DB: stop, DB exit 0");
