@@ -540,14 +540,16 @@ fn assert_usable(mut bed: Bed, base: &str, user: Option<u32>) {
         None => bed.run(&[file]),
     }
     bed.wait_until_up();
-    bed.client_ok(&["restart", "a"]);
 
-    let ends = |bed: &Bed| {
+    let has_runs = |bed: &Bed, runs: usize| {
         let files = fs::read_dir(base.join("log/new")).into_iter().flatten().flatten();
         let text: String = files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
-        text.matches("private-text MARKER=private-text").count() == 2 && !bed.output().contains("cannot")
+        text.matches("private-text MARKER=private-text").count() == runs && !bed.output().contains("cannot")
     };
-    bed.wait("the output of both runs", ends);
+    // The service is ready as soon as its socket exists, which is before it has printed anything.
+    bed.wait("the output of the first run", |bed| has_runs(bed, 1));
+    bed.client_ok(&["restart", "a"]);
+    bed.wait("the output of both runs", |bed| has_runs(bed, 2));
     assert!(base.join("log/new/a.log.2").exists());
     assert_eq!(printed(&bed, &["logs", "a", "--grep", "^999$"]).matches("999").count(), 2);
 
