@@ -51,6 +51,8 @@ pub use syntax::files;
 #[cfg(feature = "full")]
 pub(crate) use syntax::foreign::Foreign;
 pub(crate) use syntax::layers::describe_io_error;
+#[cfg(feature = "full")]
+pub(crate) use syntax::written_keys::UnprovedKey;
 pub use syntax::written_keys::WrittenKey;
 /// The name of [`WrittenKey`] in version 0.1.
 #[doc(hidden)]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use woodward_engine::spec::{Kind, Supervisor};
+use woodward_engine::spec::{Child, Kind, Strategy, Supervisor};
 
 use super::{Deviation, Options, Rendering};
 use crate::plan::{Plan, WorkerPlan};
@@ -15,7 +15,7 @@ use crate::plan::{Plan, WorkerPlan};
 pub(crate) enum AnyDeviation {
     /// A deviation that is found while the units are rendered.
     Rendered(Deviation),
-    /// systemd does not charge a failure to a dependency.
+    /// The units cannot charge a failure to every kind of dependency.
     DependentsCount,
     /// systemd does not put a manual start on trial.
     ManualStartCounts,
@@ -27,10 +27,13 @@ pub(crate) enum AnyDeviation {
     FewerAlerts,
     /// systemd ignores the stop of a unit that is inactive.
     StopWhileWaiting,
+    /// The children of an anchor start after it, so its start cannot wait for them.
+    StartDoesNotWait,
 }
 
 use AnyDeviation::{
-    DependentsCount, FewerAlerts, LeftoversKilled, ManualStartCounts, NoBusy, Rendered, StopWhileWaiting,
+    DependentsCount, FewerAlerts, LeftoversKilled, ManualStartCounts, NoBusy, Rendered, StartDoesNotWait,
+    StopWhileWaiting,
 };
 
 impl AnyDeviation {
@@ -43,6 +46,7 @@ impl AnyDeviation {
             LeftoversKilled,
             FewerAlerts,
             StopWhileWaiting,
+            StartDoesNotWait,
         ])
     }
 
@@ -56,6 +60,7 @@ impl AnyDeviation {
             FewerAlerts => "fewer-alerts",
             StopWhileWaiting => "stop-while-waiting",
             LeftoversKilled => "leftovers-killed",
+            StartDoesNotWait => "start-does-not-wait",
         }
     }
 
@@ -63,7 +68,7 @@ impl AnyDeviation {
         match self {
             Rendered(deviation) => deviation.means(),
             DependentsCount => {
-                "a child that exits while one of its dependencies is down counts toward the restart limit"
+                "an exit for lack of a dependency counts toward the restart limit under `one_for_all`, and if the dependency is an instance of `each` that the child does not name in `after`"
             }
             ManualStartCounts => {
                 "a service that fails after systemctl start or restart is not parked, and its restarts count toward the restart limit"
@@ -73,6 +78,9 @@ impl AnyDeviation {
             }
             StopWhileWaiting => {
                 "a child that was stopped with a dependency in its `restart_with` returns with it, even after systemctl stop"
+            }
+            StartDoesNotWait => {
+                "systemctl start of a supervisor returns before its children are up; to wait, start the tree's target"
             }
             NoBusy => {
                 "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`"
@@ -93,7 +101,8 @@ impl AnyDeviation {
         match self {
             Rendered(deviation) => deviation.is_heavy(),
             NoBusy => true,
-            DependentsCount | ManualStartCounts | LeftoversKilled | FewerAlerts | StopWhileWaiting => false,
+            DependentsCount | ManualStartCounts | LeftoversKilled | FewerAlerts | StopWhileWaiting
+            | StartDoesNotWait => false,
         }
     }
 }
@@ -121,7 +130,7 @@ impl Occurrence<'_> {
                     | Deviation::FailedAfterStop
                     | Deviation::WaitsForParked
             ),
-            other => matches!(other, ManualStartCounts | LeftoversKilled | FewerAlerts),
+            other => matches!(other, ManualStartCounts | LeftoversKilled | FewerAlerts | StartDoesNotWait),
         }
     }
 
@@ -144,7 +153,9 @@ pub(crate) fn find<'a>(
     planned.extend(
         supervisors_of(plan, WorkerPlan::signals_leftovers).map(|path| Occurrence::at(path, LeftoversKilled)),
     );
+    planned.extend(counted_dependents(plan).iter().map(|path| Occurrence::at(path, DependentsCount)));
     planned.push(Occurrence::at(&plan.tree.id, FewerAlerts));
+    planned.push(Occurrence::at(&plan.tree.id, StartDoesNotWait));
     planned.retain(|found| is_native(&found.path));
 
     let rendered = rendering.deviations.iter().map(|found| Occurrence {
@@ -153,6 +164,47 @@ pub(crate) fn find<'a>(
         text: &found.text,
     });
     rendered.chain(planned).collect()
+}
+
+/// Returns the supervisors whose children have a dependency that `native::waits::suspects` leaves out.
+pub(super) fn counted_dependents(plan: &Plan) -> Vec<String> {
+    fn has_pool(child: &Child) -> bool {
+        match &child.kind {
+            Kind::Worker(worker) => worker.pool != 0,
+            Kind::Supervisor(below) => below.list().iter().any(has_pool),
+        }
+    }
+
+    fn find(supervisor: &Supervisor, path: &str, into: &mut Vec<String>) {
+        let children = supervisor.list();
+        let named = |child: &Child| -> Vec<&Child> {
+            child.after.iter().filter_map(|id| children.iter().find(|other| other.id == *id)).collect()
+        };
+        let is_supervisor = |child: &Child| matches!(child.kind, Kind::Supervisor(_));
+        let is_indirect = |child: &Child, other: &Child| {
+            let is_unnamed_pool = |further: &&Child| has_pool(further) && !child.after.contains(&further.id);
+            has_pool(other) && (is_supervisor(other) || is_supervisor(child))
+                || named(other).iter().any(is_unnamed_pool)
+        };
+        let counts = |child: &Child| {
+            named(child)
+                .into_iter()
+                .any(|other| supervisor.strategy == Strategy::OneForAll || is_indirect(child, other))
+        };
+
+        if supervisor.contains_failures && children.iter().any(counts) {
+            into.push(path.to_owned());
+        }
+        for child in children {
+            if let Kind::Supervisor(below) = &child.kind {
+                find(below, &format!("{path}/{}", child.id), into);
+            }
+        }
+    }
+
+    let mut found = Vec::new();
+    find(&plan.tree.root, &plan.tree.id, &mut found);
+    found
 }
 
 /// Returns the paths of the supervisors that have a matching worker.
@@ -173,10 +225,6 @@ fn find_in_supervisor(
     if supervisor.contains_failures && !is_inherited {
         into.push(Occurrence::at(path, ManualStartCounts));
     }
-    if supervisor.contains_failures && supervisor.list().iter().any(|child| !child.after.is_empty()) {
-        into.push(Occurrence::at(path, DependentsCount));
-    }
-
     if supervisor.list().iter().any(|child| !child.restart_with().is_empty()) {
         into.push(Occurrence::at(path, StopWhileWaiting));
     }

@@ -1,8 +1,9 @@
-//! Auto mode: renders each subtree as native units where they preserve its behaviour, and as a supervised
-//! unit otherwise.
+//! Auto mode: renders each subtree as native units where they are proved to preserve its behaviour, and as a
+//! supervised unit otherwise.
 //!
 //! A supervisor is supervised if its native units would have a major deviation
-//! ([`super::Deviation::is_heavy`]) that was not accepted. A single unit that runs
+//! ([`super::Deviation::is_heavy`]) that was not accepted, or a key without a [proof](super::proof). A single
+//! unit that runs
 //! `woodward run TREE --at PATH` then replaces its anchor. Its parent treats that unit like any worker: start
 //! order, group restarts, restart type and restart budget all apply. A worker that native units cannot
 //! express makes its supervisor supervised.
@@ -35,16 +36,22 @@ const KEYS_SET_BY_PARENT: &[&str] = &[
 
 /// Renders a tree in auto mode.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
-    render_keeping(plan, options, Reasons::new())
+    render_keeping(plan, options, Reasons::new(), &Reasons::new())
 }
 
 /// Like [`render`], but the subtrees in `kept` are supervised in any case, if the tree still has them.
-pub(super) fn render_keeping(plan: &Plan, options: &Options, mut kept: Reasons) -> Result<Rendering, Error> {
+/// So are those in `unproved`.
+pub(super) fn render_keeping(
+    plan: &Plan,
+    options: &Options,
+    mut kept: Reasons,
+    unproved: &Reasons,
+) -> Result<Rendering, Error> {
     kept.retain(|path, _| {
         plan.supervisors.iter().any(|supervisor| supervisor.path == *path)
             && (*path == *plan.tree.id || !has_essential(plan, path))
     });
-    choose_modes(plan, options, kept, &|plan, options| {
+    choose_modes(plan, options, kept, unproved, &|plan, options| {
         let rendering = native::render(plan, options)?;
         refuse(&rendering).map(|()| rendering)
     })
@@ -71,6 +78,7 @@ fn choose_modes(
     plan: &Plan,
     options: &Options,
     mut reasons: Reasons,
+    unproved: &Reasons,
     native: &dyn Fn(&Plan, &Options) -> Result<Rendering, Error>,
 ) -> Result<Rendering, Error> {
     loop {
@@ -81,7 +89,12 @@ fn choose_modes(
         let shown = with_stand_ins(plan, &reasons, options);
         let more = match native(&shown, options) {
             Ok(rendering) => {
-                let more = needing_supervision(&shown, &rendering, options);
+                let mut more = needing_supervision(&shown, &rendering, options);
+                for path in shown.supervisors.iter().map(|supervisor| &supervisor.path) {
+                    if let Some(reason) = unproved.get(path) {
+                        more.entry(path.clone()).or_insert_with(|| reason.clone());
+                    }
+                }
                 if more.is_empty() {
                     return Ok(finish(plan, &shown, &reasons, rendering, options));
                 }
@@ -151,7 +164,7 @@ fn format_reason(all: &[Occurrence<'_>]) -> String {
 }
 
 /// Returns the supervisor to supervise on behalf of `path`: the path itself, or a worker's parent.
-fn enclosing_supervisor(shown: &Plan, path: &str) -> String {
+pub(super) fn enclosing_supervisor(shown: &Plan, path: &str) -> String {
     let is_supervisor = shown.supervisors.iter().any(|supervisor| supervisor.path == path);
     match path.rsplit_once('/') {
         Some((above, _)) if !is_supervisor => above.to_owned(),
@@ -362,7 +375,8 @@ mod tests {
 
     /// Checks which paths are supervised and which have a unit, given deviations at `at`.
     fn check(at: &[&str], supervised: &[&str], units: &[&str]) {
-        let rendering = choose_modes(&plan(false), &options(), Reasons::new(), &deviating(at)).unwrap();
+        let rendering =
+            choose_modes(&plan(false), &options(), Reasons::new(), &Reasons::new(), &deviating(at)).unwrap();
         let chosen: Vec<&str> = rendering
             .choices
             .iter()
@@ -415,7 +429,9 @@ mod tests {
 
     #[test]
     fn an_essential_worker_makes_the_whole_tree_supervised() {
-        let rendering = choose_modes(&plan(true), &options(), Reasons::new(), &deviating(&["t/v"])).unwrap();
+        let rendering =
+            choose_modes(&plan(true), &options(), Reasons::new(), &Reasons::new(), &deviating(&["t/v"]))
+                .unwrap();
         assert_eq!(rendering.units.len(), 1);
         assert!(rendering.choices[0].reason.contains("essential"), "{:?}", rendering.choices);
     }
@@ -423,7 +439,9 @@ mod tests {
     #[test]
     fn an_accepted_deviation_stays_native_and_is_reported() {
         let options = Options { accepted: vec![Deviation::LogRotation], ..options() };
-        let rendering = choose_modes(&plan(false), &options, Reasons::new(), &deviating(&["t/v/d"])).unwrap();
+        let rendering =
+            choose_modes(&plan(false), &options, Reasons::new(), &Reasons::new(), &deviating(&["t/v/d"]))
+                .unwrap();
         assert!(rendering.choices.iter().all(|choice| choice.mode == Mode::Native));
         let v = rendering.choices.iter().find(|choice| choice.path == "t/v").unwrap();
         assert!(v.reason.contains("log-rotation"), "{}", v.reason);
@@ -432,7 +450,8 @@ mod tests {
     #[test]
     fn a_supervised_subtree_keeps_its_dependencies_and_supervisor_exit_statuses() {
         let rendering =
-            choose_modes(&plan(false), &options(), Reasons::new(), &deviating(&["t/s/b"])).unwrap();
+            choose_modes(&plan(false), &options(), Reasons::new(), &Reasons::new(), &deviating(&["t/s/b"]))
+                .unwrap();
         let unit = rendering.units.iter().find(|unit| unit.path == "t/s").unwrap();
         let value = |section, key| unit.values(section, key).collect::<Vec<_>>().join("|");
         assert_eq!(value(Section::Unit, "PartOf"), "t.service");

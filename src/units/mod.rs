@@ -26,6 +26,7 @@ pub mod model;
 pub mod names;
 pub mod native;
 mod probe_options;
+pub(crate) mod proof;
 pub mod read;
 pub mod readiness;
 mod refuse;
@@ -56,7 +57,7 @@ pub enum Mode {
     Native,
     /// One unit whose main process is `woodward run`.
     Supervised,
-    /// Native for each subtree whose behaviour plain units preserve, and supervised for the others.
+    /// Native for each subtree whose behaviour plain units are proved to preserve, and supervised for the others.
     #[default]
     Auto,
 }
@@ -118,17 +119,19 @@ pub enum Error {
     },
 }
 
-/// Renders a tree as units in the requested mode.
+/// Renders a tree as units in the requested mode. A plan does not say which keys its file has set, so `auto` only
+/// avoids the major deviations here.
 pub fn generate(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
-    generate_keeping(plan, options, BTreeMap::new())
+    generate_keeping(plan, options, BTreeMap::new(), &BTreeMap::new())
 }
 
-/// Like [`generate`], but in auto mode the subtrees in `supervised` stay supervised. Each is given by its
-/// path, with the reason.
+/// Like [`generate`], but in auto mode the subtrees in `supervised` stay supervised, and those in
+/// `unproved` become so. Each is given by its path, with the reason.
 pub(crate) fn generate_keeping(
     plan: &Plan,
     options: &Options,
     supervised: BTreeMap<String, String>,
+    unproved: &BTreeMap<String, String>,
 ) -> Result<Rendering, Error> {
     let plan = &*with_program_path(plan, options);
     let impossible = |text| Err(Error::Impossible { path: plan.tree.id.to_string(), text });
@@ -141,7 +144,7 @@ pub(crate) fn generate_keeping(
         (Mode::Native, None) => native::render(plan, options),
         (Mode::Native, Some(why)) => impossible(format!("{why}; use --mode auto or --mode supervised")),
         (Mode::Supervised, _) => supervised::render(plan, options),
-        (Mode::Auto, None) => auto::render_keeping(plan, options, supervised),
+        (Mode::Auto, None) => auto::render_keeping(plan, options, supervised, unproved),
         (Mode::Auto, Some(why)) => Ok(supervised::render_whole_tree(plan, options, &why)),
     }?;
     refuse::refuse(&rendering)?;

@@ -274,6 +274,16 @@ pub fn read_tree(file: &Path, options: &Options) -> Result<(tree::Reading, Plan)
     plan_or_errors(file, tree::read(file, options), false)
 }
 
+/// Like [`read_tree`], but returns the keys unformatted.
+pub(crate) fn read_tree_with_keys(
+    file: &Path,
+    options: &Options,
+) -> Result<(tree::Reading, Plan, tree::TreeKeys), Failure> {
+    let (reading, keys) = tree::read_for_apply(file, options);
+
+    plan_or_errors(file, reading, false).map(|(reading, plan)| (reading, plan, keys))
+}
+
 /// Like [`read_tree`], for a command that only describes the tree, which may therefore have tasks. With
 /// `json`, errors go to standard error, so that standard output has only JSON.
 pub fn read_tree_with_format(

@@ -97,7 +97,9 @@ pub fn run(args: &Args) -> ExitCode {
             environment: Vec::new(),
             vars: Vec::new(),
         };
-        let made = catch_unwind(AssertUnwindSafe(|| generate_tree(&file, &options, &args.normal, &taken)));
+        let last = saved.get(&file).map_or(&[][..], Vec::as_slice);
+        let made =
+            catch_unwind(AssertUnwindSafe(|| generate_tree(&file, &options, &args.normal, &taken, last)));
         let units =
             made.unwrap_or_else(|_| Err("internal error in woodward".to_owned())).unwrap_or_else(|why| {
                 let last =
@@ -136,18 +138,23 @@ fn generate_tree(
     options: &Options,
     dir: &Path,
     taken: &BTreeSet<String>,
+    last: &[GeneratedUnit],
 ) -> Result<Vec<GeneratedUnit>, String> {
     let here = tree::Options::of_this_process();
     let reading = tree::Options { host: here.host, ..tree::Options::default() };
-    let (plan, _) = tree::load(tree, &reading).map_err(|wrong| {
-        let errors = wrong.iter().filter(|wrong| wrong.severity == Severity::Error);
+    let (reading, keys) = tree::read_for_apply(tree, &reading);
+    let plan = reading.plan.ok_or_else(|| {
+        let errors = reading.diagnostics.iter().filter(|wrong| wrong.severity == Severity::Error);
         errors
             .map(|error| error.to_string().lines().next().unwrap_or_default().to_owned())
             .collect::<Vec<_>>()
             .join("; ")
     })?;
 
-    let rendering = units::generate(&plan, options).map_err(|error| error.to_string())?;
+    let mut unproved = units::proof::missing(&plan, &keys, &[]);
+    units::proof::keep_native(&mut unproved, last.iter().map(|unit| unit.text.as_str()));
+    let rendering = units::generate_keeping(&plan, options, BTreeMap::new(), &unproved)
+        .map_err(|error| error.to_string())?;
     let files = manifest::files(&plan, options, &rendering);
 
     let names = files.iter().map(|file| file.name.as_str());

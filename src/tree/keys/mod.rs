@@ -6,6 +6,7 @@
 mod failover;
 mod meaning;
 mod probes;
+mod proof;
 #[cfg(test)]
 pub mod samples;
 mod service;
@@ -17,6 +18,7 @@ pub use meaning::{
     Apply, Container, Meaning, PathUse, ServiceKey, Unit, column, find_of_service, of_service,
 };
 pub use probes::{Role, is_probe, repeatable_probes, role};
+pub use proof::Proof;
 pub use service::{CHILD, WORKER};
 pub use supervisor::SUPERVISOR;
 
@@ -38,6 +40,8 @@ pub struct Key {
     pub meaning: Option<Meaning>,
     /// The key's part in a probe.
     pub role: Role,
+    /// What is known about the key in native systemd units.
+    pub proof: Proof,
     /// A use of the key for the tests. Every key of a service needs it, unless its value is always a table.
     #[cfg(test)]
     pub sample: samples::Sample,
@@ -150,6 +154,7 @@ const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'sta
         about,
         meaning: None,
         role: Role::Setting,
+        proof: Proof::None,
         #[cfg(test)]
         sample: samples::Sample::NONE,
         #[cfg(test)]

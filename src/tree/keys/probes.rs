@@ -21,6 +21,7 @@ pub enum Role {
 const USE_NOTIFY: &str = "use ready = { notify = true }, or another probe";
 
 const STATUS: Key = key("status", Kind::Integer(100, 599), "", "With http: the required status code.")
+    .proved()
     .role(Role::OptionOf("http"))
     .sample("204")
     .beside("http = 'http://127.0.0.1:7/'");
@@ -31,6 +32,7 @@ const HEADERS: Key = key(
     "With http: request headers, as names and values. Host also sets the name that the certificate must \
      have.",
 )
+.proved()
 .role(Role::OptionOf("http"))
 .sample("{ Accept = 'x' }")
 .beside("http = 'https://127.0.0.1:7/'");
@@ -57,6 +59,7 @@ const OPERATION: Key = key(
     "With corbaloc: an operation without arguments that is called on the object, such as _get_state or ping. \
      An exception is a failure.",
 )
+.proved()
 .role(Role::OptionOf("corbaloc"))
 .sample("'ping'")
 .beside("corbaloc = 'corbaloc::127.0.0.1:7/X'");
@@ -64,6 +67,7 @@ const OPERATION: Key = key(
 /// Keys of `ready`.
 pub const READY: &[Key] = &[
     key("notify", Kind::OnlyTrue, "", "Ready when the service sends READY=1 to NOTIFY_SOCKET.")
+        .proved()
         .role(Role::NeedsProcess)
         .sample("true"),
     key("fd", Kind::Integer(3, 1023), "", "Ready when the service writes a newline to this file descriptor.")
@@ -71,9 +75,11 @@ pub const READY: &[Key] = &[
         .means(Apply::NextStart, Unit::NoDescriptors, Container::Refused(USE_NOTIFY))
         .sample("3"),
     key("tcp", Kind::TcpAddress, "", "Ready when host:port accepts a connection.")
+        .proved()
         .role(Role::Repeatable)
         .sample("'127.0.0.1:7'"),
     key("unix", Kind::Path, "", "Ready when this Unix socket accepts a connection.")
+        .proved()
         .path(PathUse::Guarded)
         .role(Role::Repeatable)
         .sample("'/x'"),
@@ -83,6 +89,7 @@ pub const READY: &[Key] = &[
         "",
         "Ready when a GET request returns 2xx or 3xx, or the code given in status.",
     )
+    .proved()
     .role(Role::Repeatable)
     .sample("'http://127.0.0.1:7/'"),
     STATUS,
@@ -90,22 +97,27 @@ pub const READY: &[Key] = &[
     CA_FILE,
     INSECURE_SKIP_VERIFY,
     key("exec", Kind::Command, "", "Ready when this command exits with 0.")
+        .proved()
         .role(Role::Repeatable)
         .means(Apply::NextStart, Unit::Allowed, Container::Inside)
         .sample("'true'"),
     key("log", Kind::Text, "", "Ready when a line of output contains this text.")
+        .proved()
         .role(Role::NeedsProcess)
         .means(Apply::NextStart, Unit::NoDescriptors, Container::OnHost)
         .sample("'words'"),
     key("file", Kind::Path, "", "Ready when this file is written after the start.")
+        .proved()
         .path(PathUse::Guarded)
         .role(Role::Probe)
         .sample("'/x'"),
     key("contains", Kind::Text, "", "With file: text that the file must contain.")
+        .proved()
         .role(Role::OptionOf("file"))
         .sample("'words'")
         .beside("file = '/x'"),
     key("corbaloc", Kind::Corbaloc, "", "Ready when this CORBA object exists.")
+        .proved()
         .role(Role::Repeatable)
         .sample("'corbaloc::127.0.0.1:7/X'"),
     OPERATION,
@@ -139,6 +151,7 @@ pub const READY: &[Key] = &[
         "1m",
         "Start timeout: the start fails if the service is not ready within this time.",
     )
+    .proved()
     .sample("'7s'"),
     key(
         "settle",
@@ -147,15 +160,18 @@ pub const READY: &[Key] = &[
         "How long the probe must keep succeeding before the service is ready. Without a probe, how long the \
          service must run.",
     )
+    .proved()
     .sample("'7s'"),
 ];
 
 /// Keys of `health`.
 pub const HEALTH: &[Key] = &[
     key("tcp", Kind::TcpAddress, "", "Healthy if host:port accepts a connection.")
+        .proved()
         .role(Role::Repeatable)
         .sample("'127.0.0.1:7'"),
     key("unix", Kind::Path, "", "Healthy if this Unix socket accepts a connection.")
+        .proved()
         .path(PathUse::Guarded)
         .role(Role::Repeatable)
         .sample("'/x'"),
@@ -165,6 +181,7 @@ pub const HEALTH: &[Key] = &[
         "",
         "Healthy if a GET request returns 2xx or 3xx, or the code given in status.",
     )
+    .proved()
     .role(Role::Repeatable)
     .sample("'http://127.0.0.1:7/'"),
     STATUS,
@@ -172,10 +189,12 @@ pub const HEALTH: &[Key] = &[
     CA_FILE,
     INSECURE_SKIP_VERIFY,
     key("exec", Kind::Command, "", "Healthy if this command exits with 0.")
+        .proved()
         .role(Role::Repeatable)
         .means(Apply::Now, Unit::Allowed, Container::Inside)
         .sample("'true'"),
     key("corbaloc", Kind::Corbaloc, "", "Healthy if this CORBA object exists.")
+        .proved()
         .role(Role::Repeatable)
         .sample("'corbaloc::127.0.0.1:7/X'"),
     OPERATION,
@@ -213,6 +232,7 @@ pub const HEALTH: &[Key] = &[
         "restart",
         "What happens to an unhealthy service. With report, it is shown as degraded and keeps running.",
     )
+    .proved()
     .sample("'report'")
     .beside("exec = 'true'"),
     key(
@@ -222,9 +242,11 @@ pub const HEALTH: &[Key] = &[
         "A preset for the check interval (`every`): critical is 20s, not_so_critical is 40s and \
          not_critical is 60s.",
     )
+    .proved()
     .sample("'critical'")
     .beside("exec = 'true'"),
     key("every", Kind::Duration, "10s", "The interval between checks.")
+        .proved()
         .sample("'7s'")
         .beside("exec = 'true'"),
     key(
@@ -233,18 +255,24 @@ pub const HEALTH: &[Key] = &[
         "",
         "A shorter interval between checks that applies after a failed check. Default: the same as every.",
     )
+    .proved()
     .sample("'7s'")
     .beside("exec = 'true'"),
-    key("timeout", Kind::Duration, "3s", "The timeout for one check.").sample("'7s'").beside("exec = 'true'"),
+    key("timeout", Kind::Duration, "3s", "The timeout for one check.")
+        .proved()
+        .sample("'7s'")
+        .beside("exec = 'true'"),
     key(
         "misses",
         Kind::Integer(1, 1000),
         "3",
         "The number of consecutive failed checks that make the service unhealthy.",
     )
+    .proved()
     .sample("7")
     .beside("exec = 'true'"),
     key("start_after", Kind::Duration, "0ms", "The delay before the first check.")
+        .proved()
         .sample("'7s'")
         .beside("exec = 'true'"),
     key(
@@ -253,6 +281,7 @@ pub const HEALTH: &[Key] = &[
         "",
         "The stop timeout for an unhealthy service. Default: the service's `shutdown` timeout.",
     )
+    .proved()
     .sample("'7s'")
     .beside("exec = 'true'"),
 ];

@@ -4,7 +4,7 @@ use super::probes::{BUSY, HEALTH, READY};
 use super::tables::{
     BACKOFF, BEFORE_KILL, CONTAINER, LIMIT, LIMITS, LISTEN, OUTPUT, RATE, RELOAD, SCHEDULE, STOP,
 };
-use super::{Apply, Container, Key, Kind, PathUse, Unit, key};
+use super::{Apply, Container, Key, Kind, PathUse, Proof, Unit, key};
 
 const RESTART: &[&str] = &["permanent", "transient", "temporary"];
 const USE_CPUSET: &str = "use an option of the runtime in `container`: options = [\"--cpuset-cpus=2-3\"]";
@@ -13,6 +13,7 @@ const USE_MOUNTS: &str = "use mounts = [\"/srv/data:/data:ro\"], or read_only = 
 
 const RESTART_TYPE: Key =
     key("restart", Kind::Choice(RESTART), "permanent", "Restart type: which exits cause a restart.")
+        .proved()
         .means(Apply::Now, Unit::Allowed, Container::OnHost)
         .sample("'transient'");
 const SIGNIFICANT: Key = key(
@@ -21,6 +22,7 @@ const SIGNIFICANT: Key = key(
     "false",
     "Whether a normal exit of this child can shut down its supervisor; see auto_shutdown.",
 )
+.proved()
 .means(Apply::Now, Unit::Allowed, Container::OnHost)
 .sample("true")
 .needs("restart = 'transient'");
@@ -36,6 +38,7 @@ pub const CHILD: &[Key] = &[
         "Siblings that must be ready before this child starts. Applies when the supervisor has order = \
          \"dependencies\".",
     )
+    .proved()
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("['first']")
     .was("[]"),
@@ -46,22 +49,27 @@ pub const CHILD: &[Key] = &[
         "Siblings from `after` with which this child stops and restarts. It stops before a planned stop of \
          such a sibling, and restarts when the sibling is back after a crash.",
     )
+    .proved()
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("['first']")
     .was("[]")
     .needs("after = ['first']"),
     key("each", Kind::Each, "", "Repeat this child: create one copy for each item in a list or range.")
+        .proof(Proof::Unneeded)
         .means(Apply::Children, Unit::Allowed, Container::OnHost)
         .sample("{ n = 2 }")
         .was("{ n = 1 }")
         .needs("id = 'w${n}'"),
     key("only", Kind::Only, "", "Include this child only if these variables have these values.")
+        .proof(Proof::Unneeded)
         .means(Apply::Children, Unit::Allowed, Container::OnHost)
         .sample("{ host = 'elsewhere' }"),
     key("enabled", Kind::Boolean, "true", "If false, the child is left out of the tree.")
+        .proof(Proof::Unneeded)
         .means(Apply::Children, Unit::Allowed, Container::OnHost)
         .sample("false"),
     key("autostart", Kind::Boolean, "true", "If false, the child stays down until an operator starts it.")
+        .proved()
         .means(Apply::Now, Unit::Allowed, Container::OnHost)
         .sample("false"),
 ];
@@ -73,13 +81,13 @@ pub const WORKER: &[Key] = &[
         Kind::Id,
         "",
         "The name used in paths such as shop/backend/api. May contain letters, digits and _ . : @ -",
-    )
+    ).proof(Proof::Unneeded)
     .means(Apply::Children, Unit::Allowed, Container::OnHost)
     .sample("'other'"),
-    key("description", Kind::Text, "", "A description in free text.")
+    key("description", Kind::Text, "", "A description in free text.").proof(Proof::Unneeded)
         .means(Apply::Now, Unit::Allowed, Container::OnHost)
         .sample("'words'"),
-    key("runbook", Kind::Text, "", "The http or https URL of the instructions for operators. Alerts, status and the web console show it.")
+    key("runbook", Kind::Text, "", "The http or https URL of the instructions for operators. Alerts, status and the web console show it.").proof(Proof::Unneeded)
         .means(Apply::Now, Unit::Allowed, Container::OnHost)
         .sample("'https://wiki.example.org/web'"),
     key(
@@ -88,7 +96,7 @@ pub const WORKER: &[Key] = &[
         "service",
         "A service keeps running, a one-shot does a job and exits, a task runs inside the program that \
          embeds the tree, and an external child runs elsewhere and is only waited for and watched.",
-    )
+    ).proof(Proof::EqualFor(&["service", "oneshot", "external"]))
     .means(Apply::Restart, Unit::Allowed, Container::OnHost)
     .sample("'oneshot'"),
     key(
@@ -107,7 +115,7 @@ pub const WORKER: &[Key] = &[
         "",
         "The program and its arguments: a list, or a string that is split into words with shell quoting. No \
          shell is run. { split = \"...\" } splits the string after its variables are substituted.",
-    )
+    ).proved()
     .means(Apply::Restart, Unit::Conflicts, Container::Inside)
     .sample("'sleep 2000'"),
     key(
@@ -115,7 +123,7 @@ pub const WORKER: &[Key] = &[
         Kind::Boolean,
         "",
         "Run this one-shot before an apply stops anything. A failure cancels the apply.",
-    )
+    ).proof(Proof::Differs("no-apply-first"))
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("true")
     .needs("kind = 'oneshot'"),
@@ -124,7 +132,7 @@ pub const WORKER: &[Key] = &[
         Kind::Command,
         "",
         "The command to use for restarts. Only the first start since the tree was started uses `command`.",
-    )
+    ).proved()
     .means(Apply::NextStart, Unit::InFile, Container::Inside)
     .sample("'sleep 2000'"),
     key(
@@ -135,10 +143,10 @@ pub const WORKER: &[Key] = &[
     )
     .means(Apply::Restart, Unit::Allowed, Container::Conflicts)
     .sample("'woodward-test-absent.service'"),
-    key("environment", Kind::Environment, "", "Environment variables of the service.")
+    key("environment", Kind::Environment, "", "Environment variables of the service.").proved()
         .means(Apply::Restart, Unit::InFile, Container::Inside)
         .sample("{ A = 'b' }"),
-    key("console", Kind::Boolean, "false", "Run the service on a pseudo-terminal, for woodward attach.")
+    key("console", Kind::Boolean, "false", "Run the service on a pseudo-terminal, for woodward attach.").proof(Proof::Differs("no-console"))
         .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
         .sample("true"),
     key(
@@ -146,7 +154,7 @@ pub const WORKER: &[Key] = &[
         Kind::TextOrTable(&[SCHEDULE]),
         "",
         "Run this one-shot on a schedule: a cron or systemd calendar expression, or a table.",
-    )
+    ).proved()
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .needs("kind = 'oneshot'"),
     key(
@@ -176,6 +184,7 @@ pub const INHERITED: &[Key] = &[
         "The files and directories that the service is made of, relative to the tree file. An apply restarts \
          the service if they have changed. A leading - marks a path as optional.",
     )
+    .proved()
     .path(PathUse::Guarded)
     .means(Apply::Restart, Unit::Allowed, Container::OnHost)
     .sample("['env']"),
@@ -186,10 +195,12 @@ pub const INHERITED: &[Key] = &[
         "5s",
         "Stop timeout: how long to wait after the stop signal before killing the service.",
     )
+    .proved()
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("'7s'"),
     SIGNIFICANT,
     key("runtime_max", Kind::Duration, "", "The longest time a one-shot may run.")
+        .proved()
         .means(Apply::NextStart, Unit::Allowed, Container::OnHost)
         .sample("'7h'")
         .needs("kind = 'oneshot'"),
@@ -211,6 +222,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Exit codes and signals that count as a normal exit, in addition to 0.",
     )
+    .proved()
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("[7]"),
     key(
@@ -219,6 +231,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Exit codes and signals that park the service immediately: it stays down and is not restarted.",
     )
+    .proved()
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("[7]"),
     key(
@@ -227,6 +240,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Exit codes and signals that cause a restart regardless of the restart type.",
     )
+    .proved()
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("[7]"),
     key(
@@ -236,21 +250,27 @@ pub const INHERITED: &[Key] = &[
         "When this service exits and will not be restarted, the tree stops and woodward exits with the \
          service's exit status.",
     )
+    .proof(Proof::Differs("no-exit-status"))
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("true"),
     key("user", Kind::Account, "", "The user to run as.")
+        .proved()
         .means(Apply::Restart, Unit::InFile, Container::Inside)
         .sample("'nobody'"),
     key("group", Kind::Account, "", "The group to run as. Default: the user's primary group.")
+        .proved()
         .means(Apply::Restart, Unit::InFile, Container::Inside)
         .sample("'daemon'"),
     key("supplementary_groups", Kind::Strings, "", "Additional groups.")
+        .proved()
         .means(Apply::Restart, Unit::InFile, Container::Inside)
         .sample("['adm']"),
     key("umask", Kind::Octal, "", "File mode creation mask.")
+        .proved()
         .means(Apply::Restart, Unit::InFile, Container::NotDocker)
         .sample("'0027'"),
     key("nice", Kind::Integer(-20, 19), "", "Scheduling priority.")
+        .proved()
         .means(Apply::Restart, Unit::InFile, Container::NotDocker)
         .sample("7"),
     key("cpu_affinity", Kind::Cpus, "", "The CPUs on which the service may run, such as \"2-3,6\".")
@@ -304,6 +324,7 @@ pub const INHERITED: &[Key] = &[
         "OOM score adjustment: a higher value makes the kernel more likely to kill the service when memory \
          runs out.",
     )
+    .proved()
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("7"),
     key("limits", Kind::Table(&[LIMITS]), "", "Per-process resource limits, as in setrlimit(2).").means(
@@ -317,6 +338,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "The working directory of the service. Default: woodward's working directory.",
     )
+    .proved()
     .path(PathUse::AsService)
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("'/usr'"),
@@ -326,6 +348,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Directories to create before each start, owned by the service's user.",
     )
+    .proved()
     .path(PathUse::Guarded)
     .means(Apply::NextStart, Unit::InFile, Container::OnHost)
     .sample("['${dir}/made']"),
@@ -344,6 +367,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Files of environment variables. A leading - marks a file as optional.",
     )
+    .proved()
     .path(PathUse::Guarded)
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("'${dir}/env'"),
@@ -353,12 +377,15 @@ pub const INHERITED: &[Key] = &[
         "true",
         "Whether to pass woodward's own environment to the service, or a list of the variables to pass.",
     )
+    .proved()
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("['PATH']"),
     key("before_start", Kind::Commands, "", "Commands to run before the service starts. Each must succeed.")
+        .proved()
         .means(Apply::NextStart, Unit::Allowed, Container::OnHost)
         .sample("'true'"),
     key("after_ready", Kind::Commands, "", "Commands to run after the service is ready. Each must succeed.")
+        .proved()
         .means(Apply::NextStart, Unit::Allowed, Container::OnHost)
         .sample("'true'"),
     key(
@@ -367,6 +394,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "A command that collects evidence from a hung service before it is stopped or killed.",
     )
+    .proof(Proof::Differs("no-before-kill"))
     .means(Apply::Now, Unit::InFile, Container::Inside),
     key(
         "after_stop",
@@ -374,6 +402,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Commands to run after the service has stopped. Failures are reported.",
     )
+    .proved()
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("'true'"),
     key(
@@ -382,6 +411,7 @@ pub const INHERITED: &[Key] = &[
         "auto",
         "Where the service's output goes.",
     )
+    .proof(Proof::EqualFor(&["auto", "journal", "null"]))
     .means(Apply::Restart, Unit::InFile, Container::OnHost)
     .sample("'null'"),
     key(
@@ -402,6 +432,7 @@ pub const INHERITED: &[Key] = &[
     .means(Apply::Restart, Unit::InFile, Container::OnHost)
     .sample("'wait'"),
     key("log_rate_limit", Kind::Table(&[RATE]), "", "Output lines beyond this rate are dropped and counted.")
+        .proof(Proof::Differs("log-rate"))
         .means(Apply::Restart, Unit::InFile, Container::OnHost),
     key(
         "ready",
@@ -423,6 +454,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "A probe that makes planned restarts, stops, applies and moves wait while it succeeds.",
     )
+    .proof(Proof::Differs("no-busy"))
     .means(Apply::Now, Unit::Allowed, Container::OnHost),
     key("stop", Kind::Table(&[STOP]), "", "How to stop the service.").means(
         Apply::Now,
@@ -482,6 +514,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Prevent the service from gaining privileges by executing a program.",
     )
+    .proved()
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("true"),
     key(
@@ -490,9 +523,11 @@ pub const INHERITED: &[Key] = &[
         "",
         "The only capabilities the service has, such as \"CAP_NET_BIND_SERVICE\". [] means none.",
     )
+    .proved()
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("['CAP_CHOWN']"),
     key("private_tmp", Kind::Boolean, "", "Give the service its own /tmp and /var/tmp, empty at each start.")
+        .proved()
         .means(Apply::Restart, Unit::InFile, Container::Inside)
         .sample("true"),
     key("read_only_paths", Kind::Strings, "", "Paths below which the service cannot write.")
@@ -506,6 +541,7 @@ pub const INHERITED: &[Key] = &[
         "A sandbox preset that includes a read-only system and few devices. See \
          docs/reference/tree-files.md.",
     )
+    .proved()
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("'strict'"),
 ];

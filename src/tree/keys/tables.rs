@@ -1,7 +1,7 @@
 //! The keys inside the tables of a service, apart from `ready` and `health`. A key without [`Key::means`] has
 //! the meaning of its table.
 
-use super::{Apply, Container, Key, Keys, Kind, PathUse, Unit, key};
+use super::{Apply, Container, Key, Keys, Kind, PathUse, Proof, Unit, key};
 
 /// Keys of `container`.
 pub const CONTAINER: &[Key] = &[
@@ -83,9 +83,11 @@ pub const CONTAINER: &[Key] = &[
 /// Keys of `schedule`.
 pub const SCHEDULE: &[Key] = &[
     key("at", Kind::Paths, "", "A cron or systemd calendar expression, or a list of them.")
+        .proved()
         .sample("'2191-01-01'")
         .was("'2190-01-01'"),
     key("every", Kind::Duration, "", "A fixed interval between runs, used instead of `at`.")
+        .proof(Proof::Differs("timer-rules"))
         .sample("'901d'")
         .was("'900d'"),
     key(
@@ -94,9 +96,11 @@ pub const SCHEDULE: &[Key] = &[
         "",
         "The time zone for `at`, such as \"America/Santiago\". Default: the host's time zone.",
     )
+    .proof(Proof::Differs("timer-rules"))
     .sample("'UTC'")
     .beside("at = '2190-01-01'"),
     key("late", Kind::DurationOrInfinity, "1m", "How late a run may still start after its scheduled time.")
+        .proof(Proof::Differs("timer-rules"))
         .sample("'7h'")
         .beside("at = '2190-01-01'"),
     key(
@@ -105,6 +109,7 @@ pub const SCHEDULE: &[Key] = &[
         "skip",
         "What happens when the job is due while its previous run is still going.",
     )
+    .proof(Proof::Differs("timer-cannot-replace"))
     .sample("'replace'")
     .beside("at = '2190-01-01'"),
     key(
@@ -114,6 +119,7 @@ pub const SCHEDULE: &[Key] = &[
         "Spread runs across hosts: each host delays every run by its own fixed offset, which is less than \
          this duration.",
     )
+    .proof(Proof::Differs("timer-rules"))
     .sample("'7m'")
     .beside("at = '2190-01-01'"),
 ];
@@ -126,17 +132,20 @@ pub const BACKOFF: &[Key] = &[
         "1",
         "The number of immediate restarts before the backoff delay applies.",
     )
+    .proved()
     .sample("7"),
-    key("first", Kind::Duration, "2s", "The first delay.").sample("'7s'"),
+    key("first", Kind::Duration, "2s", "The first delay.").proved().sample("'7s'"),
     key(
         "factor",
         Kind::Number(1.0, 1000.0),
         "2",
         "The factor by which each delay is longer than the previous one.",
     )
+    .proved()
     .sample("7"),
-    key("max", Kind::Duration, "30s", "The longest delay.").sample("'7s'"),
+    key("max", Kind::Duration, "30s", "The longest delay.").proved().sample("'7s'"),
     key("jitter", Kind::Share, "10%", "The random variation of each delay, in either direction.")
+        .proved()
         .sample("'7%'"),
     key(
         "reset_after",
@@ -144,15 +153,18 @@ pub const BACKOFF: &[Key] = &[
         "",
         "Reset the backoff once the service has been ready for this long. Default: max.",
     )
+    .proved()
     .sample("'7s'"),
 ];
 
 /// Keys of `limit`.
 pub const LIMIT: &[Key] = &[
     key("intensity", Kind::Integer(0, 1_000_000), "5", "The most restarts allowed within period.")
+        .proved()
         .sample("7")
         .was("5"),
     key("period", Kind::Seconds, "10m", "The time window in which restarts are counted, in whole seconds.")
+        .proved()
         .sample("'7s'")
         .beside("intensity = 5"),
     key(
@@ -161,9 +173,11 @@ pub const LIMIT: &[Key] = &[
         "park",
         "What happens when the service exceeds this limit.",
     )
+    .proved()
     .sample("'escalate'")
     .beside("intensity = 5"),
     key("retry_after", Kind::Duration, "", "How long to wait before retrying the parked service.")
+        .proved()
         .sample("'7s'")
         .beside("intensity = 5"),
     key(
@@ -180,21 +194,27 @@ pub const LIMIT: &[Key] = &[
 /// The keys of one element of `listen`.
 pub const LISTEN: Keys = &[&[
     key("name", Kind::Text, "", "The socket's name in LISTEN_FDNAMES. Default: the service's id.")
+        .proved()
         .sample("'words'")
         .beside("unix = '${dir}/socket'"),
     key("stream", Kind::Text, "", "A TCP socket, as \"host:port\". The host is an address, localhost or *.")
+        .proved()
         .sample("'127.0.0.1:7'"),
     key("datagram", Kind::Text, "", "A UDP socket, as \"host:port\".").sample("'127.0.0.1:7'"),
     key("unix", Kind::Path, "", "The path of a Unix stream socket.")
+        .proved()
         .path(PathUse::Guarded)
         .sample("'${dir}/socket'"),
     key("mode", Kind::Octal, "0666", "With unix: the mode of the socket file.")
+        .proved()
         .sample("'0600'")
         .beside("unix = '${dir}/socket'"),
     key("user", Kind::Account, "", "With unix: the owner of the socket file. Default: woodward's user.")
+        .proved()
         .sample("'nobody'")
         .beside("unix = '${dir}/socket'"),
     key("group", Kind::Account, "", "With unix: the group of the socket file.")
+        .proved()
         .sample("'adm'")
         .beside("unix = '${dir}/socket'"),
     key(
@@ -203,9 +223,11 @@ pub const LISTEN: Keys = &[&[
         "4096",
         "The maximum number of connections waiting to be accepted.",
     )
+    .proved()
     .sample("7")
     .beside("unix = '${dir}/socket'"),
     key("lazy", Kind::Boolean, "false", "Start the process on the first connection.")
+        .proved()
         .sample("true")
         .beside("unix = '${dir}/socket'"),
 ]];
@@ -217,30 +239,35 @@ const fn rlimit(name: &'static str, about: &'static str) -> Key {
 /// Keys of `limits`.
 pub const LIMITS: &[Key] = &[
     rlimit("as", "Address space, bytes."),
-    rlimit("core", "Core files, bytes."),
+    rlimit("core", "Core files, bytes.").proved(),
     rlimit("cpu", "CPU time, seconds."),
     rlimit("data", "Data segment, bytes."),
     rlimit("fsize", "Files written, bytes."),
     rlimit("locks", "File locks."),
-    rlimit("memlock", "Locked memory, bytes."),
+    rlimit("memlock", "Locked memory, bytes.").proved(),
     rlimit("msgqueue", "Message queues, bytes."),
     rlimit("nice", "The lowest nice value allowed, written as 20 minus that value."),
-    rlimit("nofile", "Open files."),
-    rlimit("nproc", "Processes of the user."),
+    rlimit("nofile", "Open files.").proved(),
+    rlimit("nproc", "Processes of the user.").proved(),
     rlimit("rss", "Resident memory, bytes."),
     rlimit("rtprio", "Real-time priority."),
     rlimit("rttime", "Real-time CPU time, microseconds."),
     rlimit("sigpending", "Queued signals."),
-    rlimit("stack", "Stack, bytes."),
+    rlimit("stack", "Stack, bytes.").proved(),
 ];
 
 /// Keys of `output` as a table.
 pub const OUTPUT: &[Key] = &[
-    key("file", Kind::Path, "", "The path of the log file.").path(PathUse::Guarded).sample("'${dir}/log'"),
+    key("file", Kind::Path, "", "The path of the log file.")
+        .proved()
+        .path(PathUse::Guarded)
+        .sample("'${dir}/log'"),
     key("max_size", Kind::Size, "", "Rotate the file when it exceeds this size. Default: no rotation.")
+        .proof(Proof::Differs("log-rotation"))
         .sample("'7M'")
         .beside("file = '${dir}/log'"),
     key("keep", Kind::Integer(0, 1000), "5", "The number of rotated files to keep.")
+        .proof(Proof::Differs("log-rotation"))
         .sample("7")
         .beside("file = '${dir}/log', max_size = '7M'"),
     key("user", Kind::Account, "", "The owner of the file. Default: woodward's user.")
@@ -259,6 +286,7 @@ pub const OUTPUT: &[Key] = &[
         "none",
         "Prefix each line with the time, the name of the stream, both or nothing.",
     )
+    .proof(Proof::Differs("log-file"))
     .sample("'time'")
     .beside("file = '${dir}/log'"),
 ];
@@ -278,6 +306,7 @@ pub const STOP: &[Key] = &[
         "",
         "A command that stops the service. Processes that remain when it returns receive the signal.",
     )
+    .proved()
     .sample("'true'"),
     key(
         "wait",
@@ -286,6 +315,7 @@ pub const STOP: &[Key] = &[
         "For an asynchronous stop command: how long to wait for the service's exit after the command has \
          succeeded, before the signal is sent.",
     )
+    .proved()
     .means(Apply::Now, Unit::InFile, Container::OnHost)
     .sample("'2s'")
     .beside("command = 'true'"),
@@ -296,16 +326,18 @@ pub const STOP: &[Key] = &[
         "Text to type into the console to stop the service. The stop signal is sent after half of the \
          `shutdown` timeout.",
     )
+    .proof(Proof::Differs("no-console"))
     .means(Apply::Now, Unit::InFile, Container::Conflicts)
     .sample("'exit'")
     .needs("console = true"),
-    key("signal", Kind::Signal, "SIGTERM", "The stop signal.").sample("'SIGUSR1'"),
+    key("signal", Kind::Signal, "SIGTERM", "The stop signal.").proved().sample("'SIGUSR1'"),
     key(
         "kill",
         Kind::Choice(&["mixed", "group", "process"]),
         "mixed",
         "Which processes receive the signal, and which are waited for.",
     )
+    .proved()
     .means(Apply::Restart, Unit::InFile, Container::Conflicts)
     .sample("'group'"),
 ];
@@ -327,8 +359,9 @@ pub const BEFORE_KILL: &[Key] = &[
 
 /// Keys of `reload`.
 pub const RELOAD: &[Key] = &[
-    key("signal", Kind::Signal, "", "A signal to send to the main process.").sample("'SIGHUP'"),
+    key("signal", Kind::Signal, "", "A signal to send to the main process.").proved().sample("'SIGHUP'"),
     key("command", Kind::Command, "", "A command to run, with MAINPID set. It must exit with 0.")
+        .proved()
         .means(Apply::Now, Unit::Allowed, Container::Inside)
         .sample("'true'"),
 ];

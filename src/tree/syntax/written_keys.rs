@@ -23,6 +23,16 @@ pub struct WrittenKey {
     pub place: Option<Place>,
 }
 
+/// A key of a child that is not known to work in native units.
+#[cfg(feature = "full")]
+pub(crate) struct UnprovedKey {
+    pub path: String,
+    /// The name of the key, with its value if other values are known to work.
+    pub key: String,
+    /// The name of the deviation, if the key is known to work differently.
+    pub deviation: Option<&'static str>,
+}
+
 /// The tables whose defaults apply even if the table is not written.
 const IMPLICIT_TABLES: &[&str] = &["backoff", "ready", "stop"];
 
@@ -40,6 +50,12 @@ impl TreeKeys {
     /// Returns the keys of each service and supervisor, by path.
     pub(crate) fn by_path(&self) -> HashMap<&str, &ChildKeys> {
         self.children.iter().map(|child| (child.path.as_str(), child)).collect()
+    }
+
+    /// Returns the keys that are not known to work in native units.
+    #[cfg(feature = "full")]
+    pub(crate) fn unproved(&self) -> Vec<UnprovedKey> {
+        self.children.iter().flat_map(ChildKeys::unproved).collect()
     }
 
     /// Returns whether equal values look the same in both trees.
@@ -84,6 +100,47 @@ impl ChildKeys {
             EnvSource::File(span) => Some((name.to_owned(), None, span)),
         });
         ChildKeys { environment: environment.collect(), ..self }
+    }
+
+    /// Returns the keys that are set and are not known to work in native units.
+    #[cfg(feature = "full")]
+    fn unproved(&self) -> Vec<UnprovedKey> {
+        let mut found = Vec::new();
+        self.push_unproved(&mut found, &self.settings, self.allowed, "");
+        found
+    }
+
+    #[cfg(feature = "full")]
+    fn push_unproved(&self, into: &mut Vec<UnprovedKey>, table: &DecodedTable, at: Keys, prefix: &str) {
+        use keys::Proof;
+
+        for entry in &table.entries {
+            let Some(key) = keys::find(at, entry.key) else { continue };
+            let name = format!("{prefix}{}", key.name);
+            let tables = match &entry.typed {
+                TypedValue::Table(table) => Some(std::slice::from_ref(table)),
+                TypedValue::Tables(tables) => Some(tables.as_slice()),
+                _ => None,
+            };
+            let is_default = entry.typed.to_string() == default_text(key, self.otp);
+
+            let (name, deviation) = match (key.proof, &entry.typed, tables) {
+                (_, TypedValue::Off, _) | (Proof::Unneeded, ..) => continue,
+                _ if is_default => continue,
+                (Proof::Differs(deviation), ..) => (name, Some(deviation)),
+                (_, _, Some(tables)) => {
+                    for table in tables {
+                        self.push_unproved(into, table, key.kind.inner_keys(), &format!("{name}."));
+                    }
+                    continue;
+                }
+                (Proof::Equal, ..) => continue,
+                (Proof::EqualFor(words), TypedValue::Word(word), _) if words.contains(word) => continue,
+                (Proof::EqualFor(_), value, _) => (format!("{name} = {value}"), None),
+                (Proof::None, ..) => (name, None),
+            };
+            into.push(UnprovedKey { path: self.path.clone(), key: name, deviation });
+        }
     }
 
     /// Returns whether both have the same keys and values, wherever those are written.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::options::Dropped;
-use crate::cli::develop::check::read_tree;
+use crate::cli::develop::check::read_tree_with_keys;
 use crate::daemon::trees::variable;
 use crate::plan::files::add_digest_variable;
 use crate::tools::systemd::systemctl::{self, Manager};
@@ -29,8 +29,8 @@ pub struct RenderArgs {
     /// Kind of units: native, supervised or auto
     ///
     /// native generates plain units that need no woodward daemon. supervised generates one unit that
-    /// runs `woodward run`. auto uses native for each subtree whose behavior plain units preserve, and
-    /// supervised for the others.
+    /// runs `woodward run`. auto uses native for each subtree whose keys are all proved to work in
+    /// plain units, and supervised for the others.
     ///
     /// The default is auto. Installed units keep their mode unless this option is given.
     #[arg(long, value_name = "MODE", value_parser = mode)]
@@ -144,20 +144,22 @@ impl RenderArgs {
         if self.host.is_none() && self.dir.is_none() {
             how.files = how.files.hashing(Hashing::Lenient);
         }
-        let (reading, mut plan) = read_tree(&self.tree, &how)?;
+        let (reading, mut plan, keys) = read_tree_with_keys(&self.tree, &how)?;
         plan.workers.iter_mut().for_each(add_digest_variable);
         packaged.mark(&mut plan.workers);
 
         let mut options = self.render_options(how);
         let mut supervised = BTreeMap::new();
+        let mut unproved = units::proof::missing(&plan, &keys, &self.accept);
         if let Some((place, owned)) =
             installed.and_then(|place| Some((place, place.manifest().trees.get(&*plan.tree.id)?)))
         {
             options.mode = mode(&owned.mode).unwrap_or_default();
-            supervised
-                .extend(owned.files.keys().filter_map(|file| supervised_subtree(&place.read_text(file))));
+            let texts: Vec<String> = owned.files.keys().map(|file| place.read_text(file)).collect();
+            supervised.extend(texts.iter().filter_map(|text| supervised_subtree(text)));
+            units::proof::keep_native(&mut unproved, texts.iter().map(String::as_str));
         }
-        let rendering = units::generate_keeping(&plan, &options, supervised)
+        let rendering = units::generate_keeping(&plan, &options, supervised, &unproved)
             .map_err(|error| Failure::new(Code::Config, error.to_string()))?;
         let mut warnings = reading.diagnostics;
         if self.host.is_some() || self.dir.is_some() {

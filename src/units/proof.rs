@@ -1,0 +1,65 @@
+//! Finds the supervisors for which native units are not proved, so that `auto` gives them a supervised unit.
+//!
+//! The proof is the column [`Proof`](crate::tree::keys::Proof) in the table of keys.
+
+use std::collections::BTreeMap;
+
+use super::Mode;
+use super::all_deviations::{self, AnyDeviation};
+use super::auto::enclosing_supervisor;
+use crate::plan::Plan;
+use crate::tree::{TreeKeys, UnprovedKey};
+
+/// Maps the path of each such supervisor to the reason. `accepted` has the names of the accepted deviations.
+pub(crate) fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTreeMap<String, String> {
+    let mut found = keys.unproved();
+    found.extend(all_deviations::counted_dependents(plan).into_iter().map(|path| UnprovedKey {
+        path,
+        key: "after".to_owned(),
+        deviation: Some(AnyDeviation::DependentsCount.name()),
+    }));
+    found.retain(|key| key.deviation.is_none_or(|name| !accepted.iter().any(|it| it == name)));
+
+    let mut by_supervisor: BTreeMap<String, Vec<&UnprovedKey>> = BTreeMap::new();
+    for key in &found {
+        by_supervisor.entry(enclosing_supervisor(plan, &key.path)).or_default().push(key);
+    }
+
+    let mut reasons = BTreeMap::new();
+    for (path, keys) in by_supervisor {
+        reasons.insert(path, format_reason(&keys));
+    }
+    reasons
+}
+
+/// Removes the supervisors that are native in the `installed` unit files, because an installed tree keeps its mode.
+pub(crate) fn keep_native<'t>(
+    unproved: &mut BTreeMap<String, String>,
+    installed: impl Iterator<Item = &'t str>,
+) {
+    let supervised = format!("Mode={}", Mode::Supervised.name());
+
+    for text in installed.filter(|text| text.lines().all(|line| line != supervised)) {
+        if let Some(path) = text.lines().rev().find_map(|line| line.strip_prefix("Path=")) {
+            unproved.remove(path);
+        }
+    }
+}
+
+/// Formats a reason: the first key in full, and the others by name.
+fn format_reason(keys: &[&UnprovedKey]) -> String {
+    let Some(UnprovedKey { path, key, deviation }) = keys.first() else { return String::new() };
+    let first = match deviation {
+        Some(name) => format!("with plain units, `{key}` of {path} would have the deviation {name}"),
+        None => format!("`{key}` of {path} is not proved to work in plain units"),
+    };
+
+    let mut others: Vec<&str> = Vec::new();
+    for other in keys.iter().filter(|other| other.key != *key) {
+        if !others.contains(&&*other.key) {
+            others.push(&other.key);
+        }
+    }
+
+    if others.is_empty() { first } else { format!("{first}; further keys: {}", others.join(", ")) }
+}
