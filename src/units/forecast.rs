@@ -309,7 +309,7 @@ pub fn differing(old: &Loaded, new: &Loaded) -> Vec<(String, String)> {
 pub fn takes_restart(section: &str, key: &str) -> bool {
     match section {
         "Service" => !WITHOUT_RESTART.contains(&key),
-        "Socket" => true,
+        "Socket" => key != "ExecStartPre",
         _ => false,
     }
 }

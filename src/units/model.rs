@@ -107,6 +107,17 @@ impl Unit {
     }
 }
 
+impl Line {
+    /// Returns whether the line would puzzle a reader of the unit without its rule.
+    fn needs_comment(&self) -> bool {
+        match self.key {
+            "OnSuccess" => true,
+            "ExecStart" => self.why.key.is_empty() && self.value == super::native::PLACEHOLDER,
+            _ => false,
+        }
+    }
+}
+
 impl Display for Section {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -131,6 +142,9 @@ impl Display for Unit {
                 let gap = if section.is_some() { "\n" } else { "" };
                 writeln!(text, "{gap}[{}]", line.section)?;
                 section = Some(line.section);
+            }
+            if line.needs_comment() {
+                writeln!(text, "# {}.", line.why.rule)?;
             }
             writeln!(text, "{}", super::wrapping::wrap(line.key, &line.value))?;
         }

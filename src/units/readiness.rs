@@ -153,12 +153,13 @@ pub(super) const EXTERNAL: &str = "--external";
 /// The option of `woodward ready` that is followed by the path of a device.
 pub(super) const DEVICE: &str = "--device=";
 
-/// Adds the space-separated `units` that a worker relies on, if it has a polling health check. The check is
-/// paused while one of them is not up.
+/// Adds the space-separated `units` that a worker relies on, if it has a polling health check. One of them
+/// that is down can excuse a failed check.
 pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
     if polled_health_check(plan).is_some() && !units.is_empty() {
         let value = escape::word(&format!("{RELIES_ON}={units}"));
-        let rule = "health checks are paused while one of these units is down or failing its own checks";
+        let rule =
+            "one of these units that is down, or failing its own checks, can excuse a failed health check";
         unit.set(Section::Service, "Environment", value, "health", rule);
     }
 }

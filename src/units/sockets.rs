@@ -109,6 +109,9 @@ fn socket_unit(
         "The socket stays open across restarts and closes when the tree stops.",
     );
 
+    let rule = "The service's restart limit applies to a socket that cannot be opened.";
+    unit.set(Section::Unit, "StartLimitIntervalSec", "0", "listen", rule);
+
     let mut set = |key, value: String, tree_key, rule| unit.set(Section::Socket, key, value, tree_key, rule);
     match &listen.address {
         Address::Stream(text) => {
@@ -135,6 +138,12 @@ fn socket_unit(
             );
         }
         Address::Unix(file) => {
+            if super::service::overlaps_directories(&plan.directories, file.parent().unwrap_or(file)) {
+                let rule =
+                    "Creates the service's directories first, because systemd would give them to root.";
+                set("ExecStartPre", super::service::directories_command(plan, options), "directories", rule);
+            }
+
             let file = escape::specifiers(&file.display().to_string());
             set(
                 "ListenStream",

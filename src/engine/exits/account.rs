@@ -12,6 +12,7 @@ use std::fmt::{self, Display};
 use std::str::FromStr;
 use std::time::Duration;
 
+use super::blame::{GRACE, INDEPENDENCE, LATE_NOTICE};
 use super::restart::{self, RestartWindow};
 use crate::spec::{Backoff, Exhausted, Limit, Restart};
 use crate::time::Time;
@@ -95,6 +96,44 @@ pub struct Look {
     pub down: Time,
 }
 
+/// The state of a unit to which the failures of a child can be charged.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Dependency {
+    /// When the unit went down, if it is down and expected back.
+    pub missing_since: Option<Time>,
+    /// When its running process became ready.
+    pub ready: Time,
+}
+
+/// Why systemd starts a child again.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// The child has crashed.
+    Crash,
+    /// Another member of its restart group has crashed.
+    Group,
+    /// An operator, a client or a helper has asked for the start.
+    Request,
+}
+
+impl Look {
+    /// Returns the time until which the exit of a dependency can still turn out to be the cause of the last crash.
+    #[doc(hidden)]
+    pub fn blame_deadline(&self) -> Time {
+        self.down + GRACE
+    }
+
+    /// Returns whether the last run has lasted so long without a missing dependency that it may not need it.
+    #[doc(hidden)]
+    pub fn is_independent_of(&self, dependency: Dependency, started_at: Time) -> bool {
+        let has_lasted = |since: Time| self.left.since(since.max(self.ready)) >= INDEPENDENCE;
+
+        self.ready >= started_at && dependency.missing_since.is_some_and(has_lasted)
+    }
+}
+
 /// The decision about a requested start.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
@@ -133,15 +172,22 @@ impl Account {
     ///
     /// Returns the transient children that had exited normally and must now restart with a crashed sibling.
     pub fn notice(&mut self, asked: &str, looks: &BTreeMap<String, Look>, now: Time) -> Vec<String> {
+        self.notice_excusing(asked, looks, &[], now)
+    }
+
+    /// Like [`Account::notice`], but the restarts of the children in `excused` count toward no limit or backoff.
+    #[doc(hidden)]
+    pub fn notice_excusing(
+        &mut self,
+        asked: &str,
+        looks: &BTreeMap<String, Look>,
+        excused: &[String],
+        now: Time,
+    ) -> Vec<String> {
         let mut crashed = Vec::new();
         for (name, member) in &mut self.members {
             let Some(look) = looks.get(name) else { continue };
-            let mut new = look.restarts.checked_sub(member.counted).unwrap_or(look.restarts);
-            // The counter may have been reset in between. If it is not zero when the child asks to start,
-            // this start is an automatic restart.
-            if name == asked && new == 0 && look.restarts > 0 && member.last_crash <= member.crashes_seen {
-                new = 1;
-            }
+            let new = member.new_restarts(look, name == asked);
             member.counted = look.restarts;
             if new == 0 {
                 continue;
@@ -149,7 +195,11 @@ impl Account {
 
             self.crashes += 1;
             crashed.push(name.clone());
-            self.over |= member.record_crash(name, new, look, &mut self.restarts, now);
+            if excused.contains(name) {
+                (member.crashed_at, member.backoff_until) = (look.left.max(member.started_at), now);
+            } else {
+                self.over |= member.record_crash(name, new, look, &mut self.restarts, now);
+            }
             member.last_crash = self.crashes;
         }
 
@@ -166,6 +216,73 @@ impl Account {
                 && look.with.iter().any(|with| crashed.contains(with))
         };
         self.members.keys().filter(goes_along).cloned().collect()
+    }
+
+    /// Returns the children whose restarts the next [`Account::notice`] would record.
+    #[doc(hidden)]
+    pub fn unnoticed(&self, asked: &str, looks: &BTreeMap<String, Look>) -> Vec<String> {
+        let has_crashed = |(name, member): &(&String, &ChildRecord)| {
+            looks.get(*name).is_some_and(|look| member.new_restarts(look, *name == asked) > 0)
+        };
+        self.members.iter().filter(has_crashed).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns whether [`Account::notice_excusing`] would park a child or make the supervisor give up.
+    #[doc(hidden)]
+    pub fn would_exceed(
+        &self,
+        asked: &str,
+        looks: &BTreeMap<String, Look>,
+        excused: &[String],
+        now: Time,
+    ) -> bool {
+        let parked = |account: &Account| account.members.values().filter(|member| member.parked).count();
+        let mut next = self.clone();
+        next.notice_excusing(asked, looks, excused, now);
+
+        next.over != self.over || parked(&next) > parked(self)
+    }
+
+    /// Returns whether the crash of a child is charged to a dependency that is down, or has restarted under it.
+    #[doc(hidden)]
+    pub fn is_blameless(
+        &self,
+        name: &str,
+        dependencies: &[Dependency],
+        is_at_limit: bool,
+        now: Time,
+    ) -> bool {
+        let Some(member) = self.members.get(name) else { return false };
+
+        dependencies.iter().any(|dependency| {
+            let is_recent = is_at_limit || now.since(dependency.ready) < LATE_NOTICE;
+            dependency.missing_since.is_some() || dependency.ready > member.started_at && is_recent
+        })
+    }
+
+    /// Returns why a child asks to start. Call this before [`Account::answer`].
+    #[doc(hidden)]
+    pub fn origin(&self, name: &str, looks: &BTreeMap<String, Look>) -> Origin {
+        let (Some(member), Some(look)) = (self.members.get(name), looks.get(name)) else {
+            return Origin::Request;
+        };
+        let is_new = |other: &ChildRecord| other.last_crash > member.crashes_seen;
+
+        if is_new(member) || member.new_restarts(look, true) > 0 {
+            Origin::Crash
+        } else if look.with.iter().filter_map(|with| self.members.get(with)).any(is_new) {
+            Origin::Group
+        } else {
+            Origin::Request
+        }
+    }
+
+    /// Records that a child which had to wait for its dependencies starts now.
+    #[doc(hidden)]
+    pub fn note_start(&mut self, name: &str, now: Time) {
+        if let Some(member) = self.members.get_mut(name) {
+            member.started_at = now;
+        }
     }
 
     /// Decides whether a child may start. For a manual start, also returns the siblings that were stopped
@@ -251,6 +368,15 @@ impl Account {
 }
 
 impl ChildRecord {
+    /// Returns the number of automatic restarts that have not been recorded yet.
+    fn new_restarts(&self, look: &Look, is_asking: bool) -> u32 {
+        let new = look.restarts.checked_sub(self.counted).unwrap_or(look.restarts);
+
+        // The counter may have been reset in between. If it is not zero when the child asks to start, this
+        // start is an automatic restart.
+        new.max(u32::from(is_asking && look.restarts > 0 && self.last_crash <= self.crashes_seen))
+    }
+
     /// Counts `new` restarts and updates the backoff. Returns whether the supervisor must give up.
     fn record_crash(
         &mut self,
@@ -526,6 +652,28 @@ mod tests {
             account.notice("a", &looks, Time(3000));
             assert_eq!(account.answer("a", &looks, Time(3000)).0, answer);
         }
+    }
+
+    #[test]
+    fn a_crash_that_a_dependency_explains_is_restarted_at_once_and_not_counted() {
+        let mut account = account(&["a"], "intensity=0/10s backoff=0,500ms,2,9000ms,0,60000ms");
+        let looks = unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 1999, 2000)))]);
+        let up = |ready| [Dependency { missing_since: None, ready: Time(ready) }];
+        let down = [Dependency { missing_since: Some(Time(1500)), ready: Time(900) }];
+
+        assert!(!account.is_blameless("a", &up(900), true, Time(2001)));
+        assert!(account.is_blameless("a", &down, false, Time(2001)));
+        assert!(account.is_blameless("a", &up(1500), false, Time(2001)));
+        assert!(!account.is_blameless("a", &up(1500), false, Time(700_000)));
+        assert!(account.is_blameless("a", &up(1500), true, Time(700_000)));
+
+        let excused = account.unnoticed("a", &looks);
+        assert!(account.would_exceed("a", &looks, &[], Time(2001)));
+        assert!(!account.would_exceed("a", &looks, &excused, Time(2001)));
+
+        account.notice_excusing("a", &looks, &excused, Time(2001));
+        assert_eq!(account.origin("a", &looks), Origin::Crash);
+        assert_eq!(account.answer("a", &looks, Time(2001)).0, Answer::Start(Time(2001)));
     }
 
     #[test]

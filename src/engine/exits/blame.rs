@@ -28,15 +28,15 @@ use std::time::Duration;
 
 /// How much later than a child's exit the exit of its dependency may be reported. A dying server closes its
 /// connections before it can be reaped.
-const GRACE: Duration = Duration::from_secs(1);
+pub(super) const GRACE: Duration = Duration::from_secs(1);
 /// How long after the restart of a dependency any failure is charged to it.
 const AFTERMATH: Duration = Duration::from_secs(5);
 /// How long an idle child may take to notice the restart of a dependency. An even later failure is charged to
 /// the dependency only if it would otherwise exceed a limit.
-const LATE_NOTICE: Duration = Duration::from_secs(600);
+pub(super) const LATE_NOTICE: Duration = Duration::from_secs(600);
 /// A child that has run for this long without an indirect dependency may not need it, and does not wait for
 /// it.
-const INDEPENDENCE: Duration = Duration::from_secs(60);
+pub(super) const INDEPENDENCE: Duration = Duration::from_secs(60);
 /// SIGABRT and SIGPIPE, which are the signals that a lost connection can lead to.
 const OWN_SIGNALS: [i32; 2] = [6, 13];
 

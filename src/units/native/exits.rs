@@ -10,7 +10,7 @@ use woodward_engine::spec::{AutoShutdown, Ends, Restart, Status};
 
 use super::gate;
 use super::layout::{Layout, Node, NodeIndex, NodeKind};
-use super::worker::{CLEAN_SIGNALS, format_status};
+use super::worker::{CLEAN_SIGNALS, format_status, stop_status};
 use crate::units::{Options, Section, Unit, escape};
 
 /// The argument of `units ended` that marks the line of an essential service.
@@ -60,8 +60,33 @@ pub fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
     }
 
     let command = gate::verb("parked", &layout.nodes[parent], &words, options);
-    let rule = "sends the configured alerts if the service has failed and is not restarted";
+    let rule = "records and announces that the service has failed and is not restarted";
     unit.set(Section::Service, "ExecStopPost", format!("-{command}"), "restart", rule);
+}
+
+/// Adds the line that closes a service's sockets after a final exit, so that no client starts it again.
+pub fn add_socket_closing(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+    let node = &layout.nodes[at];
+    let (Some(parent), Some(_)) = (node.parent, unit.values(Section::Service, "Sockets").next()) else {
+        return;
+    };
+
+    let mut patterns = final_exit_patterns(node);
+    if node.lazy {
+        // After a normal exit, a lazy service waits for its next client.
+        patterns.retain(|pattern| pattern != "final=success:*");
+        if patterns.is_empty() {
+            patterns = vec!["lives=success:*".to_owned(), "final=*".to_owned()];
+        }
+    }
+    if !patterns.is_empty() && patterns.iter().all(|pattern| pattern.starts_with("lives=")) {
+        return;
+    }
+
+    let words = format!("%n {}", escape::words(patterns.iter().map(String::as_str)));
+    let command = gate::verb("unlisten", &layout.nodes[parent], &words, options);
+    let rule = "the sockets close when the service exits and is not restarted";
+    unit.set(Section::Service, "ExecStopPost", format!("-{command}"), "listen", rule);
 }
 
 /// Returns the patterns that classify a child's exits: `final=` for those without a restart, and `lives=` for
@@ -90,6 +115,9 @@ fn final_exit_patterns(place: &Node<'_>) -> Vec<String> {
                 !ends.success.contains(status) && !matches!(place.kind, NodeKind::Supervisor(_))
             });
             words.extend(crashes.map(|status| format!("lives={}", pattern(&status))));
+            if let (Some(child), NodeKind::Worker(worker)) = (place.child, place.kind) {
+                words.extend(stop_status(child, worker).map(|status| format!("lives={}", pattern(&status))));
+            }
             words.push("final=success:*".into());
         }
         Some(Restart::Permanent) | None => {}

@@ -28,6 +28,11 @@ pub const GAVE_UP: &str = "SIGUSR1";
 /// The exit status with which the admission command skips a start, unless `--skip-status` gives another.
 const SKIP: u8 = 1;
 
+/// The flag of a child whose restart can take long, and needs no ordering by systemd.
+const BACKGROUND: &str = "--restart-in-background";
+/// The flag of a service that starts on demand.
+const LAZY: &str = "--lazy";
+
 /// The arguments of the admission command that follow the unit's name.
 pub(crate) struct Admission {
     pub terms: Terms,
@@ -35,6 +40,8 @@ pub(crate) struct Admission {
     /// The exit status that skips the start. systemd would start the service after any status that is in
     /// its `SuccessExitStatus=`.
     pub skip: u8,
+    pub restarts_in_background: bool,
+    pub is_lazy: bool,
 }
 
 impl Admission {
@@ -42,7 +49,10 @@ impl Admission {
         let mut terms = Vec::new();
         let mut waits = Vec::new();
         let mut skip = SKIP;
-        for word in words.filter(|word| *word != followers::FLAG) {
+        let (flags, words): (Vec<&str>, Vec<&str>) =
+            words.partition(|word| [followers::FLAG, BACKGROUND, LAZY].contains(word));
+
+        for word in words {
             let status = word.strip_prefix("--skip-status=").or_else(|| word.strip_prefix("skip="));
             match (Wait::parse(word), status.and_then(|status| status.parse().ok())) {
                 (Some(wait), _) => waits.push(wait),
@@ -50,7 +60,14 @@ impl Admission {
                 (None, None) => terms.push(word),
             }
         }
-        Ok(Admission { terms: restart_options::parse(&terms)?, waits, skip })
+
+        Ok(Admission {
+            terms: restart_options::parse(&terms)?,
+            waits,
+            skip,
+            restarts_in_background: flags.contains(&BACKGROUND),
+            is_lazy: flags.contains(&LAZY),
+        })
     }
 }
 
@@ -62,7 +79,10 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
     unit.set(Section::Unit, "Requisite", above.unit.clone(), "", rule);
     let mut words = vec!["%n".to_owned()];
     words.extend(restart_options::format(&terms(layout, at, supervisor)));
-    words.extend(waits::of_child(layout, at).iter().map(|wait| escape::word(&wait.to_string())));
+    let waits = [waits::of_child(layout, at), waits::suspects(layout, at)].concat();
+    words.extend(waits.iter().map(|wait| escape::word(&wait.to_string())));
+    words.extend(restarts_in_background(layout, at).then(|| BACKGROUND.to_owned()));
+    words.extend(layout.nodes[at].lazy.then(|| LAZY.to_owned()));
     words.extend((!followers::followed(layout, at).is_empty()).then(|| followers::FLAG.to_owned()));
     if let NodeKind::Worker(worker) | NodeKind::Template(worker) = layout.nodes[at].kind {
         words.extend(skip_option(worker));
@@ -76,6 +96,16 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
         let rule = "lets the ExecCondition= command tell systemd how long the start is delayed";
         unit.set(Section::Service, "NotifyAccess", "exec", "", rule);
     }
+}
+
+/// Returns whether a restart of the child must not hold up the units that are ordered after it. An external
+/// child can be down for ever, and a service outside any restart group can be slow to become ready.
+fn restarts_in_background(layout: &Layout<'_>, at: NodeIndex) -> bool {
+    let NodeKind::Worker(worker) = layout.nodes[at].kind else { return false };
+    let is_alone = layout.also_restarts(at).is_empty() && layout.restarted_by(at).is_empty();
+    let is_restarted = !layout.nodes[at].has_restart_type(Restart::Temporary);
+
+    is_restarted && (worker.is_external() || is_alone && (worker.ready.probe || worker.oneshot))
 }
 
 /// Returns the option that selects another status for a skipped start, if the usual one counts as a success.

@@ -12,6 +12,7 @@
 //! first_start ExecStopPost=      initial_start
 //! supervisor  the anchor         one run of a supervisor
 //! worker      Restart=           restart types and exit statuses
+//! guards      ExecStop=          stop commands and hooks without a process
 //! external    ready --external   a child that runs elsewhere
 //! log_files   ….log.service      output.file, credentials
 //! retry       ….retry@.service   failures before any command is executed
@@ -30,6 +31,7 @@ mod external;
 mod first_start;
 pub(crate) mod followers;
 pub mod gate;
+pub(crate) mod guards;
 mod layout;
 mod log_files;
 mod order;
@@ -47,6 +49,7 @@ mod worker;
 
 pub(crate) use exits::ESSENTIAL;
 pub use first_start::UP;
+pub(super) use supervisor::PLACEHOLDER;
 
 use super::{Error, Options, Rendering, Unit, sockets, template};
 use crate::plan::Plan;
@@ -76,7 +79,9 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     }
     let mut rendering = Rendering::default();
     for at in 0..layout.nodes.len() {
+        let first = rendering.units.len();
         render_node(plan, options, &layout, at, &mut rendering);
+        rendering.units[first..].iter_mut().for_each(|unit| guards::add(&layout, at, unit));
     }
     retry::add(&layout, options, &mut rendering.units);
     rendering.units.iter_mut().for_each(common::sort_lines);
@@ -143,6 +148,7 @@ fn render_node(
     strategy::add_lines(layout, at, &mut unit);
     let for_following = followers::units(layout, at, options, &mut unit);
     first_start::add_lines(layout, at, options, &mut unit);
+    exits::add_socket_closing(layout, at, options, &mut unit);
     exits::add_alert(layout, at, options, &mut unit);
     // These come last, because the commands above would take the stop of the tree for an operator's.
     exits::add_lines(layout, at, options, &mut unit);

@@ -69,7 +69,7 @@ fn may_have_reserved(plan: &WorkerPlan) -> bool {
         || is_confined && !plan.environment_files.is_empty()
 }
 
-fn split_prefix(value: &str) -> (&str, &str) {
+pub(super) fn split_prefix(value: &str) -> (&str, &str) {
     value.split_at(value.len() - value.trim_start_matches(COMMAND_PREFIXES).len())
 }
 

@@ -1,5 +1,6 @@
 //! Renders the template that retries a service whose processes systemd cannot set up, for example because its
-//! user or working directory is missing. `tools/systemd/admission/launch.rs` explains how it works.
+//! user or working directory is missing, or the address of its socket is in use.
+//! `tools/systemd/admission/launch.rs` explains how it works.
 
 use super::layout::Layout;
 use super::{common, gate};
@@ -29,11 +30,17 @@ const FALLIBLE_KEYS: &[&str] = &[
 pub(super) fn add(layout: &Layout<'_>, options: &Options, units: &mut Vec<Unit>) {
     let root = &layout.nodes[0];
     let name = format!("{}{SUFFIX}", root.stem);
-    let rule = "systemd would not retry a start that fails before any command of the service is executed";
+    let rule =
+        "systemd calls a start skipped if it cannot set up the process, so this unit retries that failure";
 
     let mut is_needed = false;
     for unit in units.iter_mut() {
         if let Some(key) = trigger_key(unit) {
+            let rule = if key == "OnSuccess" {
+                rule
+            } else {
+                "systemd would not retry the service after this failure"
+            };
             unit.set(Section::Unit, key, name.replace("@.", "@%N."), "", rule);
             is_needed = true;
         }
@@ -80,6 +87,10 @@ fn manager_slice(options: &Options) -> &'static str {
 
 /// Returns the dependency that notices such a failure of a unit, if it can have one.
 fn trigger_key(unit: &Unit) -> Option<&'static str> {
+    if unit.name.ends_with(".socket") {
+        return Some("OnFailure");
+    }
+
     let mut lines = unit.lines.iter().filter(|line| line.section == Section::Service);
     if unit.values(Section::Service, "ExecCondition").next().is_none() {
         return lines.any(|line| line.why.key == "output.file").then_some("OnFailure");

@@ -7,7 +7,8 @@
 use woodward_engine::spec::Exhausted;
 
 use super::gate::Admission;
-use super::{UP, reserved_variables};
+use super::worker::STOP_STATUS;
+use super::{UP, guards, reserved_variables};
 use crate::units::{escape, manifest, wrapping};
 
 /// The key in `[X-Woodward]` that marks a file as edited since it was generated.
@@ -28,8 +29,15 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     };
 
     let mut lines = Vec::new();
+    let stop_status = text.lines().find_map(|line| line.strip_prefix(STOP_STATUS)?.strip_prefix('='));
+    let is_stop_status = |line: &str| match line.split_once('=') {
+        Some(("SuccessExitStatus" | "RestartForceExitStatus", status)) => Some(status) == stop_status,
+        _ => false,
+    };
+
     for line in wrapping::join(text).lines() {
-        let line = &*reserved_variables::restore_line(line);
+        let line = if is_stop_status(line) { "" } else { line };
+        let line = &*reserved_variables::restore_line(&guards::restore_line(line));
         let Some((verb, state, words)) = parse_units_call(line) else {
             lines.push(rewrite_plain_line(line));
             continue;

@@ -52,7 +52,7 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
         "ExecStart",
         PLACEHOLDER,
         "",
-        "a placeholder process that represents the supervisor",
+        "This process does nothing. It represents the supervisor, whose children stop and restart with it",
     );
     unit.set(Section::Service, "Slice", slices::name(&place.path, options), "", "the supervisor's cgroup");
     unit.set(

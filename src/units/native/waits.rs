@@ -23,6 +23,9 @@ pub(crate) enum Rule {
     /// Like `After`, but the sibling is passed over if it stays down. This applies while the child returns
     /// with a dependency in its `restart_with`.
     UnlessDown,
+    /// The unit is a direct or indirect dependency to which the child's failures are charged. After such a
+    /// failure, the child waits while the unit is down and expected back.
+    Blame,
 }
 
 /// A sibling's unit and the condition that it must meet.
@@ -38,6 +41,7 @@ impl Rule {
             Rule::After | Rule::UnlessDown => "after",
             Rule::Behind => "behind",
             Rule::First => "first",
+            Rule::Blame => "blame",
         }
     }
 }
@@ -46,7 +50,9 @@ impl Wait {
     /// Parses an argument of the admission command. Returns `None` for any other kind of argument.
     pub fn parse(word: &str) -> Option<Wait> {
         let (name, unit) = word.trim_start_matches('-').split_once('=')?;
-        let rule = [Rule::After, Rule::Behind, Rule::First].into_iter().find(|rule| rule.name() == name)?;
+        let rule = [Rule::After, Rule::Behind, Rule::First, Rule::Blame]
+            .into_iter()
+            .find(|rule| rule.name() == name)?;
         Some(Wait { rule, unit: unit.to_owned() })
     }
 }
@@ -94,4 +100,48 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
 
     waits.reverse();
     waits
+}
+
+/// Returns the dependencies to which a node's failures are charged, by the rule of the engine's `suspects`.
+///
+/// The units cannot tell cause from effect under `one_for_all`, where the failure also stops the dependencies.
+/// Nor do they know when one instance of `each` does the work of another. Both are left out.
+pub fn suspects(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
+    let node = &layout.nodes[at];
+    let is_external = matches!(node.kind, NodeKind::Worker(worker) if worker.is_external());
+
+    let mut found = Vec::new();
+    for &step in std::iter::once(&at).chain(node.ancestors.iter().rev()).filter(|_| !is_external) {
+        let Some((_, above)) = layout.supervisor_of(step).filter(|(_, above)| above.contains_failures) else {
+            break;
+        };
+        if above.order == Order::Dependencies && (step != at || above.strategy != Strategy::OneForAll) {
+            layout.predecessors(step).into_iter().for_each(|other| add_suspect(layout, other, &mut found));
+        }
+    }
+
+    let named = node.child.map_or(&[][..], |child| &child.after);
+    found.retain(|&other| match (&layout.nodes[other], layout.nodes[other].kind) {
+        (other, NodeKind::Worker(worker)) if worker.pool != 0 => {
+            other.parent == node.parent && other.child.is_some_and(|child| named.contains(&child.id))
+        }
+        _ => true,
+    });
+    found.into_iter().map(|at| Wait { rule: Rule::Blame, unit: layout.nodes[at].unit.clone() }).collect()
+}
+
+/// Adds a dependency, and the services in it that are meant to run for as long as it does.
+fn add_suspect(layout: &Layout<'_>, at: NodeIndex, into: &mut Vec<NodeIndex>) {
+    let node = &layout.nodes[at];
+    if node.lazy || node.is_job() || layout.is_template(at) {
+        return;
+    }
+    into.push(at);
+
+    for &below in &node.children {
+        let is_oneshot = matches!(layout.nodes[below].kind, NodeKind::Worker(worker) if worker.oneshot);
+        if !is_oneshot && !layout.nodes[below].is_manual() {
+            add_suspect(layout, below, into);
+        }
+    }
 }

@@ -6,7 +6,8 @@
 //! * systemd treats SIGTERM, SIGHUP, SIGINT and SIGPIPE as clean, so a transient child gets a forced restart
 //!   after them.
 //! * The stop signal must not leave the unit failed, but is a crash if another process sends it. It is
-//!   therefore listed both as a success and as forcing a restart.
+//!   therefore listed both as a success and as forcing a restart. So is the status 128 plus its number, with
+//!   which Java programs and shells report that signal.
 
 use woodward_engine::spec::{Child, Restart, Shutdown, Status, Worker};
 
@@ -16,6 +17,9 @@ use crate::util::values::quantities;
 /// The signals that systemd treats as a clean exit: SIGHUP, SIGINT, SIGPIPE and SIGTERM.
 pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
 const SIGKILL: i32 = 9;
+
+/// The key in `[X-Woodward]` that tells the importer which status the tree file has not listed.
+pub(super) const STOP_STATUS: &str = "StopStatus";
 
 /// Adds the lines that decide when a worker restarts.
 pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
@@ -74,6 +78,27 @@ pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
             unit.set(Section::Service, key, value.join(" "), tree_key, rule);
         }
     }
+
+    if let Some(status) = stop_status(child, worker).map(format_status) {
+        let rule =
+            "a program that reports the stop signal with this status has not failed when it is stopped";
+        unit.set(Section::Service, "SuccessExitStatus", &status, "stop.signal", rule);
+        unit.set(Section::Woodward, STOP_STATUS, &status, "stop.signal", rule);
+        if child.restart == Restart::Transient {
+            let rule = "this status is a crash unless systemd has stopped the service";
+            unit.set(Section::Service, "RestartForceExitStatus", status, "restart", rule);
+        }
+    }
+}
+
+/// Returns the exit status that stands for the stop signal, unless the tree gives it a meaning of its own.
+pub(super) fn stop_status(child: &Child, worker: &Worker) -> Option<Status> {
+    let ends = &worker.ends;
+    let status = Status::Code(128 + ends.stop_signal);
+    let is_listed = [&ends.success, &ends.prevent, &ends.force].iter().any(|list| list.contains(&status));
+    let can_handle = child.shutdown != Shutdown::BrutalKill && ![0, SIGKILL].contains(&ends.stop_signal);
+
+    (can_handle && !is_listed && !worker.oneshot && !worker.is_external()).then_some(status)
 }
 
 /// Adds the lines for a restart type. `RestartSec=` is 0 so that siblings stop at once; the admission command

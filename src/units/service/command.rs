@@ -26,7 +26,7 @@ use super::without_pipe;
 use crate::plan::ChildPath;
 use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Probe, Reload, Stdin, WorkerPlan, background};
-use crate::units::{Deviation, Scope, escape, names, readiness};
+use crate::units::{Deviation, Options, Scope, escape, names, readiness};
 use crate::util::values::quantities::{SIGRTMIN, signal_name};
 
 /// The `PATH` for woodward's own scripts, which must work regardless of the service's `PATH`.
@@ -318,25 +318,13 @@ impl Writer<'_> {
         Some((steps.join("; "), key))
     }
 
-    /// Adds the command that creates `directories` before each start. The `+` prefix runs it with full
-    /// privileges, outside the sandbox.
+    /// Adds the command that creates `directories` before each start.
     fn add_directories(&mut self) {
         let plan = self.plan;
         if plan.directories.is_empty() {
             return;
         }
-        let program = self.options.program.display().to_string();
-        let mut words = vec![program, "units".to_owned(), "directories".to_owned()];
-        let of = |what: &str, name: &Option<String>| {
-            let name = name.as_ref().filter(|_| self.options.scope == Scope::System)?;
-            Some(format!("--{what}={name}"))
-        };
-        words.extend(of("user", &plan.identity.user));
-        words.extend(of("group", &plan.identity.group));
-        words.push("--".to_owned());
-        words.extend(plan.directories.iter().map(|directory| directory.display().to_string()));
-        let prefix = if self.options.scope == Scope::User { "" } else { "+" };
-        let line = prefix.to_owned() + &self.escape_command(&words);
+        let line = directories_command(plan, self.options);
         self.set(
             "ExecStartPre",
             line,
@@ -391,6 +379,23 @@ impl Writer<'_> {
     }
 }
 
+/// Returns the command line that creates `directories`. The `+` prefix runs it with full privileges, outside
+/// the sandbox.
+pub(in crate::units) fn directories_command(plan: &WorkerPlan, options: &Options) -> String {
+    let is_system = options.scope == Scope::System;
+    let of = |what: &str, name: &Option<String>| {
+        Some(format!("--{what}={}", name.as_ref().filter(|_| is_system)?))
+    };
+
+    let mut words = vec![options.program.display().to_string(), "units".to_owned(), "directories".to_owned()];
+    words.extend(of("user", &plan.identity.user));
+    words.extend(of("group", &plan.identity.group));
+    words.push("--".to_owned());
+    words.extend(plan.directories.iter().map(|directory| directory.display().to_string()));
+
+    escape::command(if is_system { "+" } else { "" }, &words)
+}
+
 /// Returns the `exec` statement with which a shell replaces itself by the command.
 pub(in crate::units) fn exec_statement(plan: &WorkerPlan, command: &[String]) -> String {
     let odd = variables_needing_env(plan);
@@ -407,7 +412,7 @@ pub(in crate::units) fn exec_statement(plan: &WorkerPlan, command: &[String]) ->
 }
 
 /// Returns whether `path` is inside, or above, one of the directories that are created before each start.
-pub(super) fn overlaps_directories(directories: &[std::path::PathBuf], path: &Path) -> bool {
+pub(in crate::units) fn overlaps_directories(directories: &[std::path::PathBuf], path: &Path) -> bool {
     directories.iter().any(|made| path.starts_with(made) || made.starts_with(path))
 }
 

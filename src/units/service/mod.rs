@@ -35,7 +35,7 @@ use woodward_engine::spec;
 
 use super::{Deviates, Deviation, Options, Scope, Section, Unit, escape, slices};
 use crate::plan::WorkerPlan;
-pub(super) use command::exec_statement;
+pub(super) use command::{directories_command, exec_statement, overlaps_directories};
 pub(super) use environment::with_variables_in_probes;
 pub(super) use reopening::{with_pipes, without_pipe};
 pub(super) use stop_wait::{split_stop_wait, waiting_stop_command};

@@ -101,6 +101,9 @@ enum UnitsCommand {
     /// Retry a service whose process systemd cannot set up
     #[command(hide = true)]
     Retry(admission::Args),
+    /// Close the sockets of a service that is not restarted
+    #[command(hide = true)]
+    Unlisten(admission::Args),
     /// Report a failed service that is not restarted
     #[command(hide = true)]
     Parked(admission::Args),
@@ -112,7 +115,7 @@ impl UnitsCommand {
     /// Returns whether a service's unit runs this command with the prefix `+`.
     fn runs_as_root_beside_service(&self) -> bool {
         use UnitsCommand::{
-            Admit, Close, Directories, Ended, Environment, Failed, Needs, Parked, Started, Up,
+            Admit, Close, Directories, Ended, Environment, Failed, Needs, Parked, Started, Unlisten, Up,
         };
 
         matches!(
@@ -126,6 +129,7 @@ impl UnitsCommand {
                 | Needs(_)
                 | Parked(_)
                 | Started(_)
+                | Unlisten(_)
                 | Up(_)
         )
     }
@@ -167,6 +171,7 @@ pub fn run(args: Args) -> ExitCode {
         UnitsCommand::Unlink(args) => return admission::following::unlink(&args),
         UnitsCommand::Follow(args) => return admission::following::follow(&args),
         UnitsCommand::Retry(args) => return admission::launch::retry(&args),
+        UnitsCommand::Unlisten(args) => return admission::sockets::unlisten(&args),
         UnitsCommand::Parked(args) => return admission::alerts::parked(&args),
         UnitsCommand::Alert(args) => admission::alerts::run(&args),
     })

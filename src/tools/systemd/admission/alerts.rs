@@ -48,7 +48,7 @@ pub(crate) fn parked(args: &Args) -> ExitCode {
     let status = env_var("EXIT_STATUS");
     let listed = options.iter().find_map(|option| option.strip_prefix("--after-status="));
     let is_listed = |list: &str| list.split(',').any(|item| item.trim_start_matches("SIG") == status);
-    if !has_run_failed() || !listed.is_none_or(is_listed) || load_channels().is_none() {
+    if !has_run_failed() || !listed.is_none_or(is_listed) {
         return ExitCode::SUCCESS;
     }
 
@@ -56,7 +56,9 @@ pub(crate) fn parked(args: &Args) -> ExitCode {
     let supervisor = Supervisor::from_state_dir(&args.state);
     if !supervisor.is_being_stopped(unit) {
         let result = format!("{} {status}", env_var("SERVICE_RESULT"));
-        supervisor.alert(unit, &format!("it is not restarted after this failure ({})", result.trim()));
+        let why = format!("it is not restarted after this failure ({})", result.trim());
+        supervisor.note_parked(unit, &why);
+        supervisor.alert(unit, &why);
     }
 
     ExitCode::SUCCESS
@@ -202,7 +204,7 @@ impl Supervisor {
             _ if is_supervisor_down => Condition::Stopped,
             "active" | "reloading" => Condition::Healthy,
             "failed" => Condition::Failed,
-            "inactive" if self.has_failed_launch(unit) => Condition::Failed,
+            "inactive" if self.has_failed_launch(unit) || self.is_parked(unit) => Condition::Failed,
             "inactive" => Condition::Stopped,
             _ => Condition::Starting,
         }

@@ -227,7 +227,8 @@ impl Supervisor {
     pub(super) fn relax_waits(&self, unit: &str, waits: &mut [Wait]) {
         let Some((_, followed)) = self.read_outdated(unit) else { return };
 
-        for wait in waits.iter_mut().filter(|wait| !followed.contains(&wait.unit)) {
+        for wait in waits.iter_mut().filter(|wait| wait.rule != Rule::Blame && !followed.contains(&wait.unit))
+        {
             wait.rule = Rule::UnlessDown;
         }
     }

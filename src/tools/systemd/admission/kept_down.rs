@@ -76,6 +76,7 @@ impl Supervisor {
 
             match run.get("ActiveState") {
                 _ if is_new || run.has_job() || self.is_waiting(unit) || self.has_failed_launch(unit) => {}
+                _ if self.is_parked(unit) => {}
                 "active" => self.of_anchor(unit).write_notes(&note(into, unit), lost)?,
                 "inactive" if has_finished(&self.state_dir, unit) => fs::write(note(into, unit), FINISHED)?,
                 "inactive" if run.has_finished() && (exited >= lost || is_needed(unit)) => {}

@@ -6,6 +6,8 @@
 //! That instance counts the failure, waits for the backoff and starts the service again. It fails in the
 //! service's place, so that `systemctl --failed` lists it.
 //!
+//! A socket that cannot be opened triggers the same unit with `OnFailure=`.
+//!
 //! Until the service is admitted again, the file `SUPERVISOR/UNIT.unlaunched` has the reason.
 
 use std::fs;
@@ -26,11 +28,19 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(200);
 /// The longest time between two queries while a start is queued.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-const PROPERTIES: &[&str] =
-    &["SubState", "StatusText", "Job", "Restart", "RequiredBy", "ExecCondition", "ExecStopPost"];
+const PROPERTIES: &[&str] = &[
+    "SubState",
+    "StatusText",
+    "Job",
+    "Restart",
+    "RequiredBy",
+    "TriggeredBy",
+    "ExecCondition",
+    "ExecStopPost",
+];
 
 /// Runs `units retry`. Its arguments are the state directory of the tree's root, and the unit that has become
-/// inactive or the unit that could not create its log files.
+/// inactive, could not create its log files, or is named like a socket that has failed.
 pub(crate) fn retry(args: &Args) -> ExitCode {
     let root = Supervisor::from_state_dir(&args.state);
     let Some(trigger) = args.words.first() else { return ExitCode::FAILURE };
@@ -39,6 +49,9 @@ pub(crate) fn retry(args: &Args) -> ExitCode {
     let mut state = wait_for_launch(&root, &unit);
     if state.get("ExecCondition").is_empty() {
         state.get("RequiredBy").clone_into(&mut unit);
+        if unit.is_empty() {
+            unit = root.property_of(&format!("{}.socket", trigger.trim_end_matches(".service")), "Triggers");
+        }
         state = wait_for_launch(&root, &unit);
     }
 
@@ -78,8 +91,16 @@ fn wait_for_launch(root: &Supervisor, unit: &str) -> UnitProperties {
 
 /// Returns why the last start of a unit has not reached its admission, if it has not.
 fn failure_of(root: &Supervisor, state: &UnitProperties, log_unit: Option<&str>) -> Option<String> {
+    if !["dead", "failed"].contains(&state.get("SubState")) {
+        return None;
+    }
+
+    let mut sockets = state.get("TriggeredBy").split_whitespace().filter(|name| name.ends_with(".socket"));
+    if let Some(socket) = sockets.find(|name| root.property_of(name, "ActiveState") == "failed") {
+        return Some(format!("systemd cannot open {socket}"));
+    }
+
     match log_unit {
-        _ if !["dead", "failed"].contains(&state.get("SubState")) => None,
         Some(other) => (root.property_of(other, "ActiveState") == "failed")
             .then(|| format!("{other} cannot create its log files")),
         None => state.all("ExecCondition").find_map(setup_failure),
@@ -173,6 +194,10 @@ impl Supervisor {
         if fs::remove_file(launch_file(&self.state_dir, unit)).is_ok() {
             let stem = unit.trim_end_matches(".service");
             let patterns = [format!("*.retry@{unit}"), format!("*.retry@{stem}.log.service")];
+            let sockets = self.property_of(unit, "TriggeredBy");
+            let of_sockets = sockets.split_whitespace().filter_map(|name| name.strip_suffix(".socket"));
+            let patterns: Vec<String> =
+                of_sockets.map(|stem| format!("*.retry@{stem}.service")).chain(patterns).collect();
             self.systemctl(&["reset-failed"], &patterns);
         }
     }

@@ -6,6 +6,7 @@
 //! | `ExecCondition=` of a job | `needs` | Skips a run while another unit is down. |
 //! | `OnSuccess=` | `retry` | Takes the place of an `admit` that systemd could not execute ([`launch`]). |
 //! | `ExecStopPost=` | `parked` | Sends [`alerts`] after a failure that causes no restart. |
+//! | `ExecStopPost=` | `unlisten` | Closes the [`sockets`] after a final exit. |
 //! | `ExecStartPost=` | `up` | Records that the unit became ready. |
 //! | `ExecStopPost=` | `failed` | Makes the supervisor give up if a first start failed. |
 //! | `ExecStopPost=` | `ended` | Stops the supervisor or the tree after a final exit. |
@@ -21,10 +22,15 @@
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
 pub(crate) mod alerts;
+mod blame;
 mod essential;
 pub(crate) mod following;
+mod job;
 pub(crate) mod kept_down;
 pub(crate) mod launch;
+pub(crate) mod parking;
+pub(crate) mod sockets;
+mod start;
 pub(crate) mod trial;
 mod waiting;
 
@@ -43,17 +49,17 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use woodward_engine::Time;
-use woodward_engine::account::{Account, Answer, Look, Terms};
+use woodward_engine::account::{Account, Look, Terms};
 use woodward_engine::spec::Restart;
 
 use crate::os::clock;
 use crate::os::sidecar::Manager;
+use crate::tools::systemd::systemctl::UnitProperties;
 use crate::units::native::gate::{Admission, GAVE_UP};
-use crate::units::native::waits::Rule;
 use crate::units::service::COPIES_PREFIX;
 use crate::util::report::{print_stderr, print_stderr_raw};
 use crate::util::sort::{CollectMap, StableSort};
-use waiting::Outcome;
+pub use start::admit;
 
 /// Tools are called by their absolute paths, because `PATH` here is the service's.
 const SYSTEMCTL: &str = "/usr/bin/systemctl";
@@ -77,127 +83,6 @@ pub struct Args {
     /// The unit, followed by its settings from the tree
     #[arg(value_name = "WORD", allow_hyphen_values = true)]
     words: Vec<String>,
-}
-
-/// Runs `units admit`: decides whether a unit may start, and waits for its backoff.
-pub fn admit(args: &Args) -> ExitCode {
-    let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
-    let supervisor = Supervisor::from_state_dir(&args.state);
-
-    let status = decide(&supervisor, unit, words);
-    if status == ExitCode::SUCCESS {
-        supervisor.hand_down_notes(unit);
-        supervisor.resume_following(unit, words);
-    }
-    status
-}
-
-fn decide(supervisor: &Supervisor, unit: &str, words: &[String]) -> ExitCode {
-    let signals = block_signals();
-    let Admission { terms, mut waits, skip } = match Admission::parse(words.iter().map(String::as_str)) {
-        Ok(admission) => admission,
-        Err(why) => {
-            print_stderr(format_args!("cannot admit {unit}: {why}"));
-            return ExitCode::from(FAILED);
-        }
-    };
-
-    let skipped = ExitCode::from(skip);
-    if supervisor.take_kept_down(unit) {
-        return skipped;
-    }
-    supervisor.relax_waits(unit, &mut waits);
-    supervisor.forget_waiting(unit);
-    supervisor.forget_failed_launch(unit);
-    supervisor.start_waiters(unit);
-
-    let Some(mut book) = supervisor.lock_budget() else {
-        print_stderr(format_args!("{unit} does not start: {} is down", supervisor.unit));
-        return skipped;
-    };
-    if supervisor.take_from_skip_list(unit) {
-        return skipped;
-    }
-
-    if book.account.started_at(unit).is_none() || supervisor.is_trial_due(unit) {
-        // A unit that has only waited must stay unknown to the budget, so that its next start is its first.
-        drop(book);
-        match supervisor.wait_for_siblings(unit, &waits, signals.as_ref()) {
-            Outcome::Start => {}
-            Outcome::Skip => return skipped,
-            Outcome::Stopped => return ExitCode::SUCCESS,
-        }
-
-        let Some(mut book) = supervisor.lock_budget() else { return skipped };
-        let now = clock::now();
-        let answer = book.account.admit(unit, terms.clone(), now);
-        supervisor.begin_trial(unit, &terms);
-        let noted = book.save();
-        drop(book);
-        if answer == Answer::Skip {
-            return skipped;
-        }
-
-        // While the budget cannot be saved (/run is full), every start looks like the first, so use systemd's
-        // restart count.
-        let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
-        let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
-        wait_for_backoff(until, restarts, signals.as_ref());
-        return ExitCode::SUCCESS;
-    }
-
-    let now = clock::now();
-    let retry = terms.limit.as_ref().and_then(|limit| limit.retry_after);
-    let many = describe_limit(&terms);
-    book.account.agree(unit, terms);
-
-    let looks = supervisor.query_states(book.account.names());
-    supervisor.review_trials(&mut book.account, &looks, now);
-    let mut with = book.account.notice(unit, &looks, now);
-    let (answer, stopped) = book.account.answer(unit, &looks, now);
-    with.extend(stopped);
-    let tries = book.account.tries(unit);
-    book.save();
-    // Release the lock, because the units started below need it too.
-    drop(book);
-
-    // Wait for the units that are ordered before this one. The others will wait for this one.
-    let after = looks.get(unit).map(|look| &*look.after).unwrap_or_default();
-    let (before, behind): (Vec<&String>, Vec<&String>) = with.iter().partition(|other| after.contains(other));
-    supervisor.systemctl(&["start", "--no-block"], &behind);
-    if matches!(answer, Answer::Start(_)) {
-        supervisor.systemctl(&["start"], &before);
-    } else {
-        supervisor.systemctl(&["start", "--no-block"], &before);
-    }
-
-    match answer {
-        Answer::Start(at) => {
-            wait_for_backoff(at, tries, signals.as_ref());
-            waits.retain(|wait| wait.rule != Rule::First);
-            // A failed release must not keep down a sibling that the apply has left alone.
-            if !supervisor.is_on_trial(unit) {
-                waits.retain(|wait| wait.rule != Rule::Behind || !supervisor.is_on_trial(&wait.unit));
-            }
-            let is_over = || supervisor.lock_budget().is_none_or(|book| book.account.over);
-            match supervisor.wait_for_siblings(unit, &waits, signals.as_ref()) {
-                Outcome::Start if !waits.is_empty() && is_over() => skipped,
-                Outcome::Start | Outcome::Stopped => ExitCode::SUCCESS,
-                Outcome::Skip => skipped,
-            }
-        }
-        Answer::Skip => skipped,
-        Answer::Park => {
-            let why = if supervisor.is_on_trial(unit) { "it failed after an apply" } else { &many };
-            supervisor.park(unit, why, retry);
-            supervisor.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &[unit]);
-            fail_when_stopped(signals.as_ref())
-        }
-        Answer::GiveUp => {
-            supervisor.give_up(&format!("{many}, most recently of {unit}"));
-            fail_when_stopped(signals.as_ref())
-        }
-    }
 }
 
 /// Describes the restart limit of a child as exceeded.
@@ -348,9 +233,19 @@ pub fn close(args: &Args) -> ExitCode {
     let wanted = supervisor.property_of(&supervisor.unit, "Wants");
     let below: BTreeSet<String> =
         started.into_iter().chain(wanted.split_whitespace().map(str::to_owned)).collect();
+    let is_restarted = supervisor.is_always_restarted();
+    if !is_restarted {
+        let services = supervisor.descendants(&supervisor.unit);
+        supervisor.close_sockets(&services.iter().map(String::as_str).collect::<Vec<_>>());
+    }
     supervisor.systemctl(&["stop"], &supervisor.in_stop_order(&below));
 
     if let Some(why) = &why {
+        if let Some(parent) =
+            supervisor.parent().filter(|_| env_var("SERVICE_RESULT") != "success" && !is_restarted)
+        {
+            parent.note_parked(&supervisor.unit, why);
+        }
         supervisor.alert_if_left_down(why, says("reboot"));
         let retry = args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
         let retry = retry.and_then(|time| time.parse().ok()).map(Duration::from_millis);
@@ -396,6 +291,13 @@ impl Supervisor {
     fn of_anchor(&self, unit: &str) -> Supervisor {
         let stem = unit.strip_suffix(".service").unwrap_or(unit);
         Supervisor::from_state_dir(&self.state_dir.with_file_name(stem.replace('\\', "+")))
+    }
+
+    /// Returns whether systemd restarts the anchor after any exit.
+    fn is_always_restarted(&self) -> bool {
+        let state = UnitProperties(self.show(&[&self.unit], &["Restart", "RestartPreventExitStatus"]));
+
+        state.get("Restart") == "always" && state.get("RestartPreventExitStatus").is_empty()
     }
 
     /// Locks and reads the restart budget. Returns `None` if the supervisor is down or the file cannot be
@@ -451,14 +353,6 @@ impl Supervisor {
         let calm = self.property_of(&self.unit, "Restart") == "on-failure";
         let signal = format!("--signal={}", if calm { "SIGTERM" } else { GAVE_UP });
         self.systemctl(&["kill", "--kill-whom=main", &signal], &[&self.unit]);
-    }
-
-    /// Reports that a child stays down, and schedules its next start if it has one.
-    fn park(&self, unit: &str, why: &str, retry_after: Option<Duration>) {
-        print_stderr(format_args!("{unit} stays down: {why}"));
-        self.schedule_retry(unit, retry_after);
-        self.alert(unit, why);
-        self.stop_tree_if_essential(unit);
     }
 
     /// Starts `unit` after the delay with a transient timer. Stopping the unit's supervisor cancels the
@@ -518,12 +412,7 @@ impl Supervisor {
 
     /// Returns whether systemd was asked to stop or restart a unit.
     fn is_being_stopped(&self, unit: &str) -> bool {
-        let jobs = self.run(Command::new(SYSTEMCTL).args(self.scope_flag()).args(["list-jobs", "--full"]));
-
-        jobs.lines().any(|job| {
-            let mut columns = job.split_whitespace().skip(1);
-            columns.next() == Some(unit) && matches!(columns.next(), Some("stop" | "restart"))
-        })
+        self.jobs().iter().any(|job| job.unit == unit && ["stop", "restart"].contains(&&*job.kind))
     }
 
     fn skip_list_path(&self) -> PathBuf {
@@ -561,8 +450,8 @@ impl Supervisor {
     }
 
     fn show(&self, units: &[&str], properties: &[&str]) -> String {
-        let mut command = Command::new(SYSTEMCTL);
-        command.args(self.scope_flag()).arg("show");
+        let mut command = self.command();
+        command.arg("show");
         command.args(properties.iter().map(|property| format!("--property={property}")));
         self.run(command.arg("--").args(units))
     }
@@ -571,8 +460,15 @@ impl Supervisor {
         let all = words.first() == Some(&"reboot");
         if !units.is_empty() || all {
             let units = units.iter().map(AsRef::as_ref);
-            self.run(Command::new(SYSTEMCTL).args(self.scope_flag()).args(words).arg("--").args(units));
+            self.run(self.command().args(words).arg("--").args(units));
         }
+    }
+
+    /// Returns a `systemctl` command for this supervisor's manager.
+    fn command(&self) -> Command {
+        let mut command = Command::new(SYSTEMCTL);
+        command.args(self.scope_flag());
+        command
     }
 
     /// Runs a command and returns its standard output. A failure is only logged, because no caller could

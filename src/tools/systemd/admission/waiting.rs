@@ -4,10 +4,15 @@
 //! start is skipped, so that no job is left that would hang a boot or a `systemctl start`. The unit then
 //! leaves a note, and the sibling's next admission starts it again.
 //!
+//! Two kinds of unit *linger* instead: they stay activating without a [job](super::job). One has a waiting client,
+//! for which systemd would repeat a skipped start at once. The other waits for a child of another supervisor, whose
+//! admission would not find the note.
+//!
 //! | file | meaning |
 //! |---|---|
 //! | `SUPERVISOR/UNIT.waiting` | The unit's start was skipped. The file disappears when the supervisor stops. |
 //! | `SUPERVISOR/SIBLING.waiters/UNIT` | The unit waits for this sibling. |
+//! | `SUPERVISOR/UNIT.lingering` | The unit lingers, so it counts as down. |
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,8 +22,10 @@ use std::time::Duration;
 use nix::sys::signalfd::SignalFd;
 use woodward_engine::Time;
 
-use super::{Supervisor, TIMEOUT_MARGIN, extend_start_timeout, kept_down, sleep_until_signal};
+use super::job::StartJob;
+use super::{Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, sleep_until_signal};
 use crate::os::clock;
+use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
 use crate::units::native::waits::{Rule, Wait};
 use crate::util::report::print_stderr;
 use crate::util::sort::CollectMap;
@@ -29,8 +36,7 @@ pub(super) const LONGEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait for a skipped start to finish. It normally takes milliseconds.
 const SKIP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const PROPERTIES: &[&str] =
-    &["Id", "ActiveState", "Job", "Restart", "Wants", "ActiveEnterTimestampMonotonic", "ExecCondition"];
+const PROPERTIES: &[&str] = &["Id,Job,Restart,Wants,ExecCondition", RUN_PROPERTIES];
 
 /// The result of waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,12 +58,11 @@ pub(super) enum Sibling {
 }
 
 /// The properties of one unit.
-#[derive(Default)]
-struct UnitState(BTreeMap<String, String>);
+struct UnitState(UnitProperties);
 
 impl UnitState {
-    fn get(&self, property: &str) -> &str {
-        self.0.get(property).map_or("", String::as_str)
+    fn get<'s>(&'s self, property: &'s str) -> &'s str {
+        self.0.get(property)
     }
 
     fn is(&self, state: &str) -> bool {
@@ -82,18 +87,31 @@ impl Supervisor {
         &self,
         unit: &str,
         waits: &[Wait],
+        job: &mut StartJob<'_>,
+        has_client: bool,
         signals: Option<&SignalFd>,
     ) -> Outcome {
+        let is_sibling = |other: &str| {
+            waits.iter().any(|wait| wait.unit == other && wait.rule != Rule::Blame)
+                || self.lock_budget().is_some_and(|book| book.account.started_at(other).is_some())
+        };
+
         let mut interval = FIRST_INTERVAL;
         loop {
-            let Some((sibling, state)) = self.first_unready(waits) else {
+            let unready = self.first_unready(waits);
+            let lingers =
+                unready.is_some_and(|(it, state)| state == Sibling::Down && (has_client || !is_sibling(it)));
+            self.set_lingering(unit, lingers);
+            job.is_automatic |= lingers;
+
+            let Some((sibling, state)) = unready else {
                 if interval > FIRST_INTERVAL {
                     extend_start_timeout(TIMEOUT_MARGIN, "");
                 }
                 return Outcome::Start;
             };
 
-            if state == Sibling::Down {
+            if state == Sibling::Down && !lingers {
                 self.note_waiting(unit, sibling);
                 // The sibling may have been admitted before the note was there.
                 if self.first_unready(waits) == Some((sibling, Sibling::Down)) {
@@ -104,6 +122,7 @@ impl Supervisor {
                 continue;
             }
 
+            job.cancel();
             extend_start_timeout(TIMEOUT_MARGIN, &format!("waiting for {sibling}"));
             if sleep_until_signal(interval, signals) {
                 // Any other signal must not let the service start early.
@@ -114,6 +133,24 @@ impl Supervisor {
             }
             interval = (2 * interval).min(LONGEST_INTERVAL);
         }
+    }
+
+    /// Records whether a unit lingers. When that ends, its own waiters start.
+    fn set_lingering(&self, unit: &str, lingers: bool) {
+        if lingers {
+            // Without the file, the waiters only keep waiting in their admission.
+            let _ = fs::write(self.lingering_file(unit), "");
+        } else if fs::remove_file(self.lingering_file(unit)).is_ok() {
+            self.start_waiters(unit);
+        }
+    }
+
+    fn is_lingering(&self, unit: &str, state: &UnitState) -> bool {
+        state.is("activating") && self.lingering_file(unit).exists()
+    }
+
+    fn lingering_file(&self, unit: &str) -> PathBuf {
+        self.state_dir.join(format!("{unit}.lingering"))
     }
 
     /// Starts the units that were skipped because `unit` was down. They are ordered after it.
@@ -167,7 +204,7 @@ impl Supervisor {
     /// Returns the first sibling that is not ready, with its state.
     pub(super) fn first_unready<'w>(&self, waits: &'w [Wait]) -> Option<(&'w str, Sibling)> {
         let states = self.unit_states(&waits.iter().map(|wait| wait.unit.as_str()).collect::<Vec<_>>());
-        let unknown = UnitState::default();
+        let unknown = UnitState(UnitProperties(String::new()));
         waits.iter().find_map(|wait| match self.judge(wait, states.get(&wait.unit).unwrap_or(&unknown)) {
             Sibling::Ready => None,
             Sibling::Down if wait.rule == Rule::UnlessDown => None,
@@ -178,11 +215,15 @@ impl Supervisor {
     fn judge(&self, wait: &Wait, state: &UnitState) -> Sibling {
         let last_start = || self.lock_budget().and_then(|book| book.account.started_at(&wait.unit));
         let ready = Time(state.active_since() / 1000);
-        let has_failed_to_start = || state.is("failed") && last_start().is_none_or(|start| ready < start);
+        let has_failed = state.is("failed") || self.is_parked(&wait.unit);
+        let has_failed_to_start = || has_failed && last_start().is_none_or(|start| ready < start);
         match wait.rule {
             // If systemd does not respond, the sibling may be in any state.
-            _ if state.0.is_empty() => Sibling::Starting,
+            _ if state.get("Id").is_empty() => Sibling::Starting,
+            rule if rule != Rule::First && self.is_lingering(&wait.unit, state) => Sibling::Down,
             rule if rule != Rule::First && state.is_changing() => Sibling::Starting,
+            Rule::Blame if blame::dependency(&state.0).missing_since.is_some() => Sibling::Down,
+            Rule::Blame => Sibling::Ready,
             _ if state.is("active") || state.is("reloading") => {
                 if self.is_starting_below(&wait.unit, state) {
                     Sibling::Starting
@@ -214,7 +255,9 @@ impl Supervisor {
                 if child.is("active") {
                     self.is_starting_below(name, child)
                 } else {
-                    child.is_changing() && child.active_since() < state.active_since()
+                    child.is_changing()
+                        && child.active_since() < state.active_since()
+                        && !below.is_lingering(name, child)
                 }
             })
     }
@@ -224,8 +267,7 @@ impl Supervisor {
             return BTreeMap::new();
         }
         let parse = |text: &str| {
-            let pairs = text.lines().filter_map(|line| line.split_once('='));
-            let state = UnitState(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect_map());
+            let state = UnitState(UnitProperties(text.to_owned()));
             (state.get("Id").to_owned(), state)
         };
         self.show(units, PROPERTIES).split("\n\n").map(parse).collect_map()

@@ -9,7 +9,7 @@ use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent, rfc3339};
 use crate::record::state::{Cause, ChildState, JobState, LastRun, Moment, Wanted};
 use crate::record::view::{Kind, State, blank};
-use crate::tools::systemd::admission::{kept_down, launch};
+use crate::tools::systemd::admission::{kept_down, launch, parking};
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::util::report::{Code, Failure};
 
@@ -58,6 +58,13 @@ impl Installed {
             if child.state == State::Stopped && kept_down::has_finished(&directory, &node.unit) {
                 child.wanted = Wanted::Completed;
                 child.set_cause(Some(Cause::Ended { detail: "it has exited normally".to_owned() }));
+            }
+
+            let parked = parking::reason(&directory, &node.unit).filter(|_| child.state == State::Stopped);
+            if let Some(detail) = parked {
+                (child.row.state, child.row.manual) = (State::Parked, false);
+                child.wanted = Wanted::Running;
+                child.set_cause(Some(Cause::Ended { detail }));
             }
 
             let above = parent(&node.path).filter(|_| child.state == State::Stopped);

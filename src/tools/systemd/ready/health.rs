@@ -8,8 +8,8 @@
 //! when unhealthy     WATCHDOG=trigger  systemd kills the service, and Restart= decides what follows
 //! ```
 //!
-//! * When the service does not respond, its dependencies (`$WOODWARD_RELIES_ON`) are queried. Checks are
-//!   paused while one of them is not up. The verdict is postponed while the status text of one shows that it
+//! * When the service does not respond, its dependencies (`$WOODWARD_RELIES_ON`) are queried, and
+//!   [`DependencyOutage`] decides how far one that is down excuses it. The verdict is postponed while the status text of one shows that it
 //!   is failing its own checks.
 //! * systemd skips `ExecStop=` after a watchdog failure, so this process runs the stop command
 //!   (`$WOODWARD_STOP_SCRIPT`).
@@ -24,6 +24,8 @@ use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::time::Duration;
 
+use woodward_engine::Time;
+
 use super::probe::{Prober, probe_once};
 use crate::os::{clock, pressure, sidecar};
 use crate::plan::probe_options::ProbeOptions;
@@ -32,6 +34,7 @@ use crate::runtime::health::outage::DependencyOutage;
 use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
 use crate::runtime::health::{LATE_AFTER, describe_failure};
 use crate::runtime::readiness::{LastObservation, NotReady, still_fresh};
+use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
 use crate::units::readiness::{RELIES_ON, STOP_SCRIPT};
 use crate::util::report::print_stderr;
 use crate::util::secrets::hide;
@@ -152,7 +155,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                 WatchAction::Suspended => {
                     suspended = true;
                     why.clear();
-                    prober.notify("STATUS=health checks are paused while a dependency is not up");
+                    prober.notify("STATUS=failed health checks cause no restart while a dependency is down");
                 }
                 WatchAction::Resumed => {
                     suspended = false;
@@ -227,8 +230,7 @@ fn current_context(late: bool, others: DependencyState) -> StepContext<'static> 
     let DependencyState { down, doubt } = others;
     StepContext {
         now: clock::now(),
-        // Nothing is known about a dependency while the checks succeed, so it excuses every later failure.
-        dependency_down: down.then(|| DependencyOutage { since: clock::now(), blocks_start: true }),
+        dependency_down: down,
         dependency_failing: doubt,
         late,
         pressure: &pressure::around,
@@ -238,8 +240,8 @@ fn current_context(late: bool, others: DependencyState) -> StepContext<'static> 
 /// The state of a service's dependencies.
 #[derive(Clone, Copy, Default)]
 struct DependencyState {
-    /// Whether any dependency is not up.
-    down: bool,
+    /// The dependencies that are not up, if there are any.
+    down: Option<DependencyOutage>,
     /// Whether any dependency is failing its health checks.
     doubt: bool,
 }
@@ -258,14 +260,32 @@ impl Dependencies {
         if self.0.is_empty() {
             return DependencyState::default();
         }
-        let output =
-            systemctl_show(prober, &["ActiveState", "StatusText"], &self.0).await.unwrap_or_default();
-        let states = output.lines().filter_map(|line| line.strip_prefix("ActiveState="));
-        let mut texts = output.lines().filter_map(|line| line.strip_prefix("StatusText="));
-        DependencyState {
-            down: states.into_iter().any(|state| state != "active"),
-            doubt: texts.any(|text| text.starts_with(FAILING_PREFIX)),
-        }
+        let properties = [RUN_PROPERTIES, "StatusText", "Job", "Requisite"];
+        let output = systemctl_show(prober, &properties, &self.0).await.unwrap_or_default();
+        let units: Vec<UnitProperties> =
+            output.split_terminator("\n\n").map(|unit| UnitProperties(unit.to_owned())).collect();
+        let doubt = units.iter().any(|unit| unit.get("StatusText").starts_with(FAILING_PREFIX));
+
+        let was_started =
+            |unit: &UnitProperties| unit.has_job() || unit.number("InactiveExitTimestampMonotonic") > 0;
+        let down: Vec<&UnitProperties> =
+            units.iter().filter(|unit| !unit.is_active() && was_started(unit)).collect();
+        let Some(since) = down.iter().map(|unit| unit.number("ActiveExitTimestampMonotonic")).max() else {
+            return DependencyState { down: None, doubt };
+        };
+
+        // A start waits for the siblings of the service and of its supervisors, but not for their children.
+        let own: Vec<String> = sidecar::own_unit().into_iter().collect();
+        let above = systemctl_show(prober, &["PartOf"], &own).await.filter(|_| !own.is_empty());
+        let is_sibling = |unit: &&UnitProperties| {
+            above
+                .as_ref()
+                .is_none_or(|above| above.split(['=', ' ', '\n']).any(|it| it == unit.get("Requisite")))
+        };
+
+        let outage =
+            DependencyOutage { since: Time(since / 1000), blocks_start: down.iter().any(is_sibling) };
+        DependencyState { down: Some(outage), doubt }
     }
 }
 

@@ -90,7 +90,11 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>
     let loaded = &graph.units[socket].loaded;
     let mut listen: Vec<Listen> = Vec::new();
     match super::generated::path(graph, socket) {
-        Some(_) => ledger.take_derived("Unit", "Description"),
+        Some(_) => {
+            ledger.take_derived("Unit", "Description");
+            ledger.take_derived("Unit", "StartLimitIntervalSec");
+            ledger.take_derived("Socket", "ExecStartPre");
+        }
         None => ledger.note_descriptions(),
     }
 

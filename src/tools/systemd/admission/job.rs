@@ -1,0 +1,105 @@
+//! Keeps a restart that has to wait from holding up unrelated units.
+//!
+//! systemd queues a start behind the start *job* of every unit in its `After=`, and that includes all earlier
+//! siblings. So a restart that waits cancels its own job. Its unit stays *activating*, and the units that do
+//! depend on it [wait](super::waiting) in their own admission.
+
+use super::Supervisor;
+use crate::tools::systemd::systemctl::UnitProperties;
+
+/// The job of the start that is being admitted.
+pub(super) struct StartJob<'a> {
+    supervisor: &'a Supervisor,
+    unit: &'a str,
+    /// Whether systemd has queued the start by itself. Otherwise a `systemctl` command may wait for the job.
+    pub is_automatic: bool,
+    pub is_cancelled: bool,
+}
+
+impl<'a> StartJob<'a> {
+    pub(super) fn new(supervisor: &'a Supervisor, unit: &'a str, is_automatic: bool) -> StartJob<'a> {
+        StartJob { supervisor, unit, is_automatic, is_cancelled: false }
+    }
+
+    /// Cancels the job of an automatic start, and those of a supervisor's descendants.
+    pub(super) fn cancel(&mut self) {
+        if !self.is_automatic || std::mem::replace(&mut self.is_cancelled, true) {
+            return;
+        }
+        let supervisor = self.supervisor;
+
+        // A job would fail if that of its supervisor were cancelled first.
+        let mut units = if self.is_of_anchor() { supervisor.descendants(self.unit) } else { Vec::new() };
+        units.reverse();
+        units.push(self.unit.to_owned());
+
+        let jobs = supervisor.jobs();
+        let id_of = |unit: &String| jobs.iter().find(|job| job.unit == *unit && job.kind == "start");
+        let ids: Vec<&str> = units.iter().filter_map(id_of).map(|job| &*job.id).collect();
+        supervisor.systemctl(&["cancel"], &ids);
+
+        // A restart that has arrived in the meantime keeps the job's number, and must not get lost.
+        let own = UnitProperties(supervisor.show(&[self.unit], &["ActiveState", "Job"]));
+        if own.get("ActiveState") == "deactivating" && !own.has_job() {
+            self.enqueue();
+        }
+    }
+
+    /// Queues the starts of a supervisor's children again, when the wait is over.
+    pub(super) fn resume(&self) {
+        if self.is_cancelled && self.is_of_anchor() {
+            self.enqueue();
+        }
+    }
+
+    /// Queues a start of the unit, unless that would replace a stop.
+    fn enqueue(&self) {
+        self.supervisor.systemctl(&["start", "--no-block", "--job-mode=fail"], &[self.unit]);
+    }
+
+    fn is_of_anchor(&self) -> bool {
+        self.supervisor.of_anchor(self.unit).state_dir.exists()
+    }
+}
+
+/// A line of `systemctl list-jobs`.
+pub(super) struct Job {
+    id: String,
+    pub unit: String,
+    pub kind: String,
+}
+
+impl Supervisor {
+    pub(super) fn jobs(&self) -> Vec<Job> {
+        let text = self.run(self.command().args(["list-jobs", "--full", "--no-legend"]));
+        let parse = |line: &str| {
+            let mut columns = line.split_whitespace().map(str::to_owned);
+            Some(Job { id: columns.next()?, unit: columns.next()?, kind: columns.next()? })
+        };
+
+        text.lines().filter_map(parse).collect()
+    }
+
+    /// Returns the services and targets below an anchor, each supervisor before its children.
+    pub(super) fn descendants(&self, anchor: &str) -> Vec<String> {
+        let mut found: Vec<String> = Vec::new();
+        let mut level = vec![anchor.to_owned()];
+
+        while !level.is_empty() {
+            let names: Vec<&str> = level.iter().map(String::as_str).collect();
+            let shown = UnitProperties(self.show(&names, &["RequisiteOf", "Wants"]));
+            let targets =
+                shown.all("Wants").flat_map(str::split_whitespace).filter(|it| it.ends_with(".target"));
+            found.extend(targets.map(str::to_owned));
+
+            level = shown.all("RequisiteOf").flat_map(str::split_whitespace).map(str::to_owned).collect();
+            level.retain(|name| !found.contains(name));
+            found.extend(level.iter().cloned());
+        }
+
+        // A drop-in can name any unit in `Requisite=` or `Wants=`.
+        let parts = self.property_of(anchor, "ConsistsOf");
+        found.retain(|name| parts.split_whitespace().any(|part| part == name));
+        found
+    }
+}

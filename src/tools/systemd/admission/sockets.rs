@@ -1,0 +1,54 @@
+//! Keeps the clients of a service's sockets from defeating its restart rules.
+//!
+//! systemd starts an inactive service for as long as a client waits at one of its sockets. So the sockets of a
+//! service that stays down are closed, as under `woodward run`. Its next start opens them again.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use super::{Args, Supervisor, env_var, is_final, outlast_stop_timeout};
+use crate::tools::systemd::systemctl::UnitProperties;
+
+/// A unit that starts this soon after it became inactive was started by a client that was already waiting.
+const AT_ONCE: Duration = Duration::from_millis(50);
+
+/// Runs `units unlisten`: closes the sockets of a service that has exited and will not be restarted.
+pub(crate) fn unlisten(args: &Args) -> ExitCode {
+    let Some((unit, patterns)) = args.words.split_first() else { return ExitCode::SUCCESS };
+    let [result, code, status] = ["SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"].map(env_var);
+    if result == "exec-condition" || !is_final(patterns, &format!("{result}:{code}:{status}")) {
+        return ExitCode::SUCCESS;
+    }
+
+    outlast_stop_timeout();
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    if !supervisor.is_being_stopped(unit) {
+        supervisor.close_sockets(&[unit]);
+    }
+    ExitCode::SUCCESS
+}
+
+impl Supervisor {
+    /// Closes the sockets of these services, without stopping the services.
+    pub(super) fn close_sockets(&self, services: &[&str]) {
+        if services.is_empty() {
+            return;
+        }
+
+        let shown = UnitProperties(self.show(services, &["TriggeredBy"]));
+        let triggers = shown.all("TriggeredBy").flat_map(str::split_whitespace);
+        let sockets: Vec<&str> = triggers.filter(|name| name.ends_with(".socket")).collect();
+        self.systemctl(&["stop", "--job-mode=ignore-dependencies"], &sockets);
+    }
+
+    /// Returns whether the start that is being admitted is for a client that the last start has left waiting.
+    pub(super) fn has_left_client_waiting(&self, unit: &str) -> bool {
+        let properties = "TriggeredBy,InactiveEnterTimestampMonotonic,InactiveExitTimestampMonotonic";
+        let run = UnitProperties(self.show(&[unit], &[properties]));
+        let [down, again] =
+            ["Enter", "Exit"].map(|edge| run.number(&format!("Inactive{edge}TimestampMonotonic")));
+
+        run.get("TriggeredBy").contains(".socket")
+            && Duration::from_micros(again.saturating_sub(down)) < AT_ONCE
+    }
+}

@@ -1,0 +1,249 @@
+//! Decides whether a unit may start, and waits until it may.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use nix::sys::signalfd::SignalFd;
+use woodward_engine::Time;
+use woodward_engine::account::{Account, Answer, Look, Origin};
+use woodward_engine::trial::MIN_UPTIME;
+
+use super::job::StartJob;
+use super::waiting::Outcome;
+use super::{Args, FAILED, LockedBudget, Supervisor};
+use super::{block_signals, describe_limit, fail_when_stopped, wait_for_backoff};
+use crate::os::clock;
+use crate::units::native::gate::Admission;
+use crate::units::native::waits::{Rule, Wait};
+use crate::util::report::print_stderr;
+
+/// Runs `units admit`.
+pub fn admit(args: &Args) -> ExitCode {
+    let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
+    let supervisor = &Supervisor::from_state_dir(&args.state);
+    let signals = block_signals();
+
+    let settings = match Admission::parse(words.iter().map(String::as_str)) {
+        Ok(settings) => settings,
+        Err(why) => {
+            print_stderr(format_args!("cannot admit {unit}: {why}"));
+            return ExitCode::from(FAILED);
+        }
+    };
+
+    let has_client = supervisor.is_waiting(unit) && supervisor.has_left_client_waiting(unit);
+    let status = Start { supervisor, unit, settings, signals, has_client }.decide();
+    if status == ExitCode::SUCCESS {
+        supervisor.hand_down_notes(unit);
+        supervisor.resume_following(unit, words);
+    }
+    status
+}
+
+/// A start that systemd asks about.
+struct Start<'a> {
+    supervisor: &'a Supervisor,
+    unit: &'a str,
+    settings: Admission,
+    signals: Option<SignalFd>,
+    /// Whether a client has caused this start, right after the last one was skipped for a sibling.
+    has_client: bool,
+}
+
+impl Start<'_> {
+    fn decide(mut self) -> ExitCode {
+        let (supervisor, unit) = (self.supervisor, self.unit);
+        if supervisor.take_kept_down(unit) {
+            return self.skipped();
+        }
+
+        supervisor.relax_waits(unit, &mut self.settings.waits);
+        supervisor.forget_waiting(unit);
+        supervisor.forget_parked(unit);
+        supervisor.forget_failed_launch(unit);
+        supervisor.start_waiters(unit);
+
+        let Some(book) = supervisor.lock_budget() else {
+            print_stderr(format_args!("{unit} does not start: {} is down", supervisor.unit));
+            return self.skipped();
+        };
+        if supervisor.take_from_skip_list(unit) {
+            return self.skipped();
+        }
+
+        if book.account.started_at(unit).is_some() && !supervisor.is_trial_due(unit) {
+            return self.again(book);
+        }
+        // A unit that has only waited must stay unknown to the budget, so that its next start is its first.
+        drop(book);
+        self.first()
+    }
+
+    /// Admits the first start in this run of the supervisor, or of a new release.
+    fn first(mut self) -> ExitCode {
+        let (supervisor, unit) = (self.supervisor, self.unit);
+        self.settings.waits.retain(|wait| wait.rule != Rule::Blame);
+        match self.wait_for_siblings(&mut StartJob::new(supervisor, unit, false)) {
+            Outcome::Start => {}
+            Outcome::Skip => return self.skipped(),
+            Outcome::Stopped => return ExitCode::SUCCESS,
+        }
+
+        let Some(mut book) = supervisor.lock_budget() else { return self.skipped() };
+        let (terms, now) = (&self.settings.terms, clock::now());
+        let answer = book.account.admit(unit, terms.clone(), now);
+        supervisor.begin_trial(unit, terms);
+        let noted = book.save();
+        drop(book);
+        if answer == Answer::Skip {
+            return self.skipped();
+        }
+
+        // While the budget cannot be saved (/run is full), every start looks like the first, so use systemd's
+        // restart count.
+        let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
+        let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
+        wait_for_backoff(until, restarts, self.signals.as_ref());
+        ExitCode::SUCCESS
+    }
+
+    /// Counts the crashes since the last admission, and carries out the budget's answer.
+    fn again(mut self, mut book: LockedBudget) -> ExitCode {
+        let (supervisor, unit) = (self.supervisor, self.unit);
+        let account = &mut book.account;
+        let last_start = account.started_at(unit).unwrap_or_default();
+        account.agree(unit, self.settings.terms.clone());
+
+        let mut looks = supervisor.query_states(account.names());
+        self.count_unserved_client(account, &mut looks);
+        supervisor.review_trials(account, &looks, clock::now());
+        let excused = supervisor.excused(account, (unit, &self.settings.waits), &looks);
+
+        let now = clock::now();
+        let mut with = account.notice_excusing(unit, &looks, &excused, now);
+        let origin = account.origin(unit, &looks);
+        let (answer, stopped) = account.answer(unit, &looks, now);
+        with.extend(stopped);
+        let (tries, is_over) = (account.tries(unit), account.over);
+        book.save();
+        // Release the lock, because the units started below need it too.
+        drop(book);
+
+        // Wait for the units that are ordered before this one. The others will wait for this one.
+        let after = looks.get(unit).map(|look| &*look.after).unwrap_or_default();
+        let (before, behind): (Vec<&String>, Vec<&String>) =
+            with.iter().partition(|other| after.contains(other));
+        supervisor.systemctl(&["start", "--no-block"], &behind);
+        if answer == Answer::Start(now) {
+            supervisor.systemctl(&["start"], &before);
+        } else {
+            supervisor.systemctl(&["start", "--no-block"], &before);
+        }
+
+        let limit = describe_limit(&self.settings.terms);
+        match answer {
+            Answer::Start(at) => {
+                self.select_waits(origin, &looks, last_start, at > now);
+                self.wait_for_restart(StartJob::new(supervisor, unit, origin != Origin::Request), at, tries)
+            }
+            Answer::Skip => {
+                if !is_over {
+                    supervisor.close_sockets(&[unit]);
+                }
+                self.skipped()
+            }
+            Answer::Park => {
+                let why = if supervisor.is_on_trial(unit) { "it failed after an apply" } else { &limit };
+                supervisor.park(
+                    unit,
+                    why,
+                    self.settings.terms.limit.as_ref().and_then(|own| own.retry_after),
+                );
+                supervisor.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &[unit]);
+                fail_when_stopped(self.signals.as_ref())
+            }
+            Answer::GiveUp => {
+                supervisor.note_parked(unit, &limit);
+                supervisor.give_up(&format!("{limit}, most recently of {unit}"));
+                fail_when_stopped(self.signals.as_ref())
+            }
+        }
+    }
+
+    /// Treats it as a crash if a lazy service has exited soon after its start, and left a client waiting.
+    fn count_unserved_client(&self, account: &Account, looks: &mut BTreeMap<String, Look>) {
+        if !self.settings.is_lazy || account.origin(self.unit, looks) != Origin::Request {
+            return;
+        }
+        let Some(look) = looks.get_mut(self.unit) else { return };
+
+        let has_run = account.started_at(self.unit).is_some_and(|start| look.ready >= start);
+        if has_run
+            && look.left.since(look.ready) < MIN_UPTIME
+            && self.supervisor.has_left_client_waiting(self.unit)
+        {
+            look.restarts = 1;
+        }
+    }
+
+    /// Keeps the waits that apply to a later start.
+    fn select_waits(
+        &mut self,
+        origin: Origin,
+        looks: &BTreeMap<String, Look>,
+        last_start: Time,
+        has_backoff: bool,
+    ) {
+        let (supervisor, waits) = (self.supervisor, &mut self.settings.waits);
+        waits
+            .retain(|wait| wait.rule != Rule::First && (wait.rule != Rule::Blame || origin == Origin::Crash));
+        // A failed release must not keep down a sibling that the apply has left alone.
+        if !supervisor.is_on_trial(self.unit) {
+            waits.retain(|wait| wait.rule != Rule::Behind || !supervisor.is_on_trial(&wait.unit));
+        }
+
+        let Some(look) = looks.get(self.unit) else { return };
+        supervisor.drop_unneeded(waits, look, last_start);
+
+        // Without their jobs, only the admissions order the members of a restart group.
+        if has_backoff && waits.iter().all(|wait| wait.rule != Rule::Behind) {
+            let earlier =
+                look.with.iter().filter(|other| look.after.contains(other) && looks.contains_key(*other));
+            waits.extend(earlier.map(|unit| Wait { rule: Rule::UnlessDown, unit: unit.clone() }));
+        }
+    }
+
+    /// Waits for the end of the backoff, and then for the siblings.
+    fn wait_for_restart(&self, mut job: StartJob<'_>, at: Time, tries: u32) -> ExitCode {
+        if at > clock::now() || self.settings.restarts_in_background {
+            job.cancel();
+        }
+        wait_for_backoff(at, tries, self.signals.as_ref());
+
+        match self.wait_for_siblings(&mut job) {
+            Outcome::Start => {}
+            Outcome::Skip => return self.skipped(),
+            Outcome::Stopped => return ExitCode::SUCCESS,
+        }
+
+        if job.is_cancelled || !self.settings.waits.is_empty() {
+            let Some(mut book) = self.supervisor.lock_budget().filter(|book| !book.account.over) else {
+                return self.skipped();
+            };
+            book.account.note_start(self.unit, clock::now());
+            book.save();
+        }
+        job.resume();
+        ExitCode::SUCCESS
+    }
+
+    fn wait_for_siblings(&self, job: &mut StartJob<'_>) -> Outcome {
+        let signals = self.signals.as_ref();
+
+        self.supervisor.wait_for_siblings(self.unit, &self.settings.waits, job, self.has_client, signals)
+    }
+
+    fn skipped(&self) -> ExitCode {
+        ExitCode::from(self.settings.skip)
+    }
+}
