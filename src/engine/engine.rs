@@ -22,6 +22,7 @@ use crate::records::forest::{Tree, forest_node};
 use crate::records::node::{NodeIndex, Nodes, SharedReply};
 use crate::records::paths::PathTable;
 use crate::records::timers::{Alarm, TimerId, Timers};
+use crate::requests::dynamic::Removal;
 use crate::trial::Trial;
 use crate::{Effect, Input, Output, Time};
 use std::collections::{HashMap, VecDeque};
@@ -46,6 +47,10 @@ pub struct Engine {
     pub(crate) outputs: Vec<Output>,
     /// Requests that several children answer together.
     pub(crate) shared_replies: HashMap<ReqId, SharedReply>,
+    /// The unanswered [`Input::RemoveChild`] requests.
+    pub(crate) removals: HashMap<ReqId, Removal>,
+    /// See [`Input::UseJointStops`].
+    pub(crate) uses_joint_stops: bool,
     /// Trial states to set once the next plan has created their paths.
     pub(crate) expected_trials: Vec<(String, Trial)>,
     /// The trees in which only the restart limits judge a failed start.
@@ -76,6 +81,8 @@ impl Default for Engine {
             current_incident: Incident::default(),
             outputs: Vec::new(),
             shared_replies: HashMap::new(),
+            removals: HashMap::new(),
+            uses_joint_stops: false,
             expected_trials: Vec::new(),
             trees_without_trials: Vec::new(),
             saved_stops: Default::default(),
@@ -110,6 +117,9 @@ impl Engine {
                 self.turn(now, outputs, |engine| engine.give_up_on_external(generation))
             }
             Input::ForgetTree(id) => self.turn(now, outputs, |engine| engine.drop_ended_tree(&id)),
+            Input::RemoveChild { id, supervisor, child } => {
+                self.turn(now, outputs, |engine| engine.begin_removal(id, supervisor, child))
+            }
 
             Input::GuardRoll { generation, is_guarded } => self.set_roll_guard(generation, is_guarded),
             Input::EnterQueue { generation, since } => self.pause_timeout(now, generation, since),
@@ -122,6 +132,7 @@ impl Engine {
             Input::RenewStopDeadlines { generation, from } => self.renew_stop_deadlines(generation, from),
             Input::ExpectTrials(trials) => self.expected_trials = trials,
             Input::UseTrials { tree, enabled } => self.enable_trials(&tree, enabled),
+            Input::UseJointStops(enabled) => self.uses_joint_stops = enabled,
             Input::SetSavedStops(paths) => self.replace_saved_stops(paths),
         }
     }

@@ -145,8 +145,8 @@ pub(crate) fn find<'a>(
     rendering: &'a Rendering,
     is_native: impl Fn(&str) -> bool,
 ) -> Vec<Occurrence<'a>> {
-    let mut planned = Vec::new();
-    find_in_supervisor(&plan.tree.root, &plan.tree.id, false, &mut planned);
+    let mut planned = vec![Occurrence::at(&plan.tree.id, ManualStartCounts)];
+    find_in_supervisor(&plan.tree.root, &plan.tree.id, &mut planned);
     planned.extend(
         supervisors_of(plan, |worker| worker.busy.is_some()).map(|path| Occurrence::at(path, NoBusy)),
     );
@@ -214,24 +214,15 @@ fn supervisors_of(plan: &Plan, matches: fn(&WorkerPlan) -> bool) -> impl Iterato
     paths.into_iter()
 }
 
-/// Adds the deviations that follow from the settings of supervisors. `is_inherited` is whether the supervisor
-/// above contains failures.
-fn find_in_supervisor(
-    supervisor: &Supervisor,
-    path: &str,
-    is_inherited: bool,
-    into: &mut Vec<Occurrence<'_>>,
-) {
-    if supervisor.contains_failures && !is_inherited {
-        into.push(Occurrence::at(path, ManualStartCounts));
-    }
+/// Adds the deviations that follow from the settings of supervisors.
+fn find_in_supervisor(supervisor: &Supervisor, path: &str, into: &mut Vec<Occurrence<'_>>) {
     if supervisor.list().iter().any(|child| !child.restart_with().is_empty()) {
         into.push(Occurrence::at(path, StopWhileWaiting));
     }
 
     for child in supervisor.list() {
         if let Kind::Supervisor(below) = &child.kind {
-            find_in_supervisor(below, &format!("{path}/{}", child.id), supervisor.contains_failures, into);
+            find_in_supervisor(below, &format!("{path}/{}", child.id), into);
         }
     }
 }

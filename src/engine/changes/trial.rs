@@ -1,8 +1,9 @@
 //! Children that an apply starts are on trial: their failure parks them and never ends their supervisor.
-//! Under [`crate::spec::Supervisor::contains_failures`], so are the children that an operator starts or
-//! restarts.
+//! So are the children that an operator starts or restarts. Without
+//! [`crate::spec::Supervisor::contains_failures`], their trial ends as soon as they are ready, because OTP's
+//! `restart_child` excuses only a failed start.
 //!
-//! OTP has no equivalent. A restart cannot repair a bad release or a typo in a service's own configuration,
+//! OTP has no equivalent of the rest. A restart cannot repair a bad release or a typo in a service's own configuration,
 //! and escalating the failure would stop the services that the change did not touch.
 //!
 //! ```text
@@ -159,11 +160,11 @@ impl Engine {
     /// Puts a child that an operator starts on trial, together with the members of `group` that restart with
     /// it.
     pub(crate) fn put_group_on_trial(&mut self, child_index: ChildIndex, group: &[ChildIndex]) {
-        let applies = self.node_of(child_index).sup.contains_failures;
-        self.put_on_operator_trial(self.child[child_index].path, applies);
+        let is_contained = self.node_of(child_index).sup.contains_failures;
+        self.put_on_operator_trial(self.child[child_index].path, is_contained);
         for &other in group.iter().filter(|&&other| other != child_index) {
             if !self.child[other].is_temporary() && !self.stays_down(self.child[other].path) {
-                self.put_on_operator_trial(self.child[other].path, applies);
+                self.put_on_operator_trial(self.child[other].path, is_contained);
             }
         }
     }
@@ -172,8 +173,8 @@ impl Engine {
         self.paths[id].is_held_itself() || self.paths[id].parked().is_some()
     }
 
-    /// `applies` is whether the supervisor above `id` contains failures.
-    fn put_on_operator_trial(&mut self, id: PathId, applies: bool) {
+    /// `is_contained` is whether the supervisor above `id` contains failures.
+    fn put_on_operator_trial(&mut self, id: PathId, is_contained: bool) {
         if let Some(sup) = self.spec_at(id).and_then(|item| item.supervisor().cloned()) {
             for below in self.paths.all_below(id) {
                 if !self.stays_down(below) {
@@ -182,6 +183,10 @@ impl Engine {
             }
             return;
         }
+
+        // A worker with a minimum uptime has its own rule for failed starts, as in supervisord.
+        let min_uptime = self.spec_at(id).and_then(|item| item.worker()?.limit.as_ref()?.min_uptime);
+        let applies = is_contained || min_uptime.is_none();
         let now = self.now;
         let trial = self.paths[id].child.map_or(self.trial(id), |child| self.child[child].trial_at(now));
         if applies && trial != Trial::AlreadyRun {
@@ -208,6 +213,14 @@ impl Engine {
             trial => trial,
         };
         skip
+    }
+
+    /// Ends the trial of a manual start under OTP's semantics, for a child that has just become ready.
+    pub(crate) fn end_trial_at_readiness(&mut self, child_index: ChildIndex) {
+        let is_manual = self.is_unproven(child_index) && self.child[child_index].history.trial_by_operator;
+        if is_manual && !self.node_of(child_index).sup.contains_failures {
+            self.child[child_index].history.trial = Trial::None;
+        }
     }
 
     /// Sets whether the starts in a tree are trials from now on. By default they are.

@@ -162,6 +162,7 @@ impl Engine {
         if let Some(extensions) = &mut self.child[child_index].extensions {
             extensions.given_up = Gen(0);
         }
+        self.end_trial_at_readiness(child_index);
         self.set_state(child_index, ChildStatus::Up { ready: true });
         self.record_fact(child_index, What::Ready);
         self.reply_to_waiters(child_index, |of| of != WaitKind::Stopped, Reply::Ok);

@@ -1,6 +1,6 @@
 //! Everything that can change the state of the engine.
 
-use crate::event::{Event, Gen};
+use crate::event::{Event, Gen, ReqId};
 use crate::time::Time;
 use crate::trial::Trial;
 use std::collections::BTreeSet;
@@ -29,6 +29,16 @@ pub enum Input {
     StopFollowers(Gen),
     /// Forgets this tree and everything that an operator has set on its paths, if the tree has ended.
     ForgetTree(Box<str>),
+    /// OTP's `terminate_child/2` and `delete_child/2` as one request, so that no other request comes between
+    /// them.
+    RemoveChild {
+        /// The ID to use in the reply.
+        id: ReqId,
+        /// The full path of the supervisor.
+        supervisor: Box<str>,
+        /// The id of the child.
+        child: Box<str>,
+    },
 
     /// Sets whether a rolling restart needs [`Input::ContinueRoll`] to stop a generation.
     GuardRoll {
@@ -82,6 +92,9 @@ pub enum Input {
         /// Whether its starts are trials.
         enabled: bool,
     },
+    /// *Beyond OTP.* Sets whether a stopping `one_for_one` supervisor stops its added children together, like
+    /// the instances of a template, unless they are permanent. By default it does not.
+    UseJointStops(bool),
     /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's
     /// children.
     SetSavedStops(BTreeSet<String>),

@@ -43,7 +43,7 @@ pub struct Supervisor {
     /// *Beyond OTP.* This supervisor does not start with its siblings, but only when an operator starts it.
     pub manual: bool,
     /// *Beyond OTP.* A child that fails because a direct or indirect dependency is down is not counted. A
-    /// worker that fails right after an operator has started it is parked. A child that hangs in its start or
+    /// worker that crashes right after an operator has started it is parked. A child that hangs in its start or
     /// stop does not delay its independent siblings.
     pub contains_failures: bool,
     /// *Beyond OTP.* See [`Child::restart_with`].

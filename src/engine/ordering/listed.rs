@@ -11,16 +11,17 @@
 //! * Unrelated work can pass an operation that is held up: see [`super::overlap`].
 //!
 //! A pool (`simple_one_for_one`) also uses listed order, but when it stops, all instances are asked to stop
-//! at once.
+//! at once. Added children can stop [together](Engine::stops_jointly) in the same way.
 
 use crate::changes::apply::{ApplyToken, PendingSwap};
 use crate::effect::ErrorKind;
 use crate::fact::{Incident, What};
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{Msg, NodeIndex, WaitKind};
-use crate::spec::Strategy;
+use crate::spec::{Restart, Strategy};
 use crate::trial::Trial;
 use crate::{Engine, Reason, Reply, Time};
+use std::collections::HashSet;
 
 /// A stack of children that needs no allocation for a single element.
 #[derive(Debug, Default)]
@@ -206,6 +207,9 @@ impl Engine {
 
     fn take_stop_step(&mut self, node_index: NodeIndex, at: usize, child_index: ChildIndex) -> bool {
         match self.child[child_index].state {
+            ChildStatus::Up { .. } | ChildStatus::Starting if self.stops_jointly(child_index) => {
+                self.request_joint_stop(node_index, at)
+            }
             ChildStatus::Up { .. } | ChildStatus::Starting => self.request_stop(child_index),
             ChildStatus::Stopping { .. } => return false,
             state => {
@@ -217,6 +221,38 @@ impl Engine {
             }
         }
         true
+    }
+
+    /// Returns whether a child of a stopping supervisor stops together with its neighbours of the same kind.
+    /// An added child that is not permanent may be gone at any time, so no sibling relies on its position.
+    pub(crate) fn stops_jointly(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        let node = self.node_of(child_index);
+
+        self.uses_joint_stops
+            && node.is_ending()
+            && !node.by_dependencies()
+            && node.sup.strategy == Strategy::OneForOne
+            && self.paths[child.path].is_undeclared
+            && child.summary.restart != Restart::Permanent
+    }
+
+    /// Asks the next children of an operation to stop, up to the first one that must wait for them.
+    fn request_joint_stop(&mut self, node_index: NodeIndex, at: usize) {
+        let mut needed: HashSet<&str> = HashSet::new();
+        let mut together = Vec::new();
+        for child_index in self.nodes[node_index].ops[at].stop.iter().rev() {
+            let child = &self.child[child_index];
+            if !self.stops_jointly(child_index) || needed.contains(&*child.item.id) {
+                break;
+            }
+            needed.extend(child.item.after.iter().map(|id| &**id));
+            if matches!(child.state, ChildStatus::Up { .. } | ChildStatus::Starting) {
+                together.push(child_index);
+            }
+        }
+
+        together.into_iter().for_each(|child_index| self.request_stop(child_index));
     }
 
     fn take_start_step(&mut self, node_index: NodeIndex, at: usize, child_index: ChildIndex) -> bool {

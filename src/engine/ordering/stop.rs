@@ -198,6 +198,7 @@ impl Engine {
         let own = own.unwrap_or(deadline.whole);
         let remaining = Duration::from_millis(deadline.end.0.saturating_sub(self.now.0));
         let chain = if node.sup.is_pool() { own } else { deadline.chain_time(child_index) };
+        let chain = if self.stops_jointly(child_index) { chain + own } else { chain };
         if chain <= remaining || chain.is_zero() {
             return Some(own.min(remaining));
         }
@@ -208,6 +209,8 @@ impl Engine {
     pub(crate) fn shutdown_time_in_chain(&self, child_index: ChildIndex) -> Duration {
         match (self.child[child_index].shutdown(), &self.node_of(child_index).deadline) {
             (Shutdown::BrutalKill, _) | (_, None) => Duration::ZERO,
+            // These times overlap, so they do not add up.
+            _ if self.stops_jointly(child_index) => Duration::ZERO,
             (Shutdown::Time(time), _) => time,
             (Shutdown::Infinity, Some(deadline)) => deadline.whole,
         }

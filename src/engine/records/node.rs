@@ -120,7 +120,7 @@ pub(crate) enum WaitKind {
     StartChild,
     /// The start requested by `restart_child`. On failure the child stays down.
     RestartChild,
-    /// A start requested by an operator. On failure the start is retried.
+    /// A start requested by an operator. On failure the child is [parked](crate::trial).
     OperatorStart,
     /// The result of the run of a job that has been started.
     JobResult,
@@ -408,7 +408,7 @@ impl Engine {
     }
 
     pub(crate) fn reply(&mut self, id: ReqId, reply: Reply) {
-        let mut reply = reply;
+        let Some(mut reply) = self.continue_removal(id, reply) else { return };
         if let Some(shared) = self.shared_replies.get_mut(&id) {
             shared.left -= 1;
             if matches!(reply, Reply::Error(_)) {

@@ -7,12 +7,50 @@
 use crate::effect::ErrorKind;
 use crate::event::{PathId, ReqId, Verb};
 use crate::records::child::ChildIndex;
-use crate::records::node::{Msg, NodeIndex};
+use crate::records::node::{Msg, NodeIndex, Request};
 use crate::records::paths::{PathHistory, StickyState};
 use crate::records::plan::ChildSpec;
 use crate::{Engine, Output, Reply};
 
+/// The step that an [`crate::Input::RemoveChild`] request has reached.
+#[derive(Debug)]
+pub(crate) enum Removal {
+    Terminating { supervisor: Box<str>, child: Box<str> },
+    Deleting,
+}
+
 impl Engine {
+    pub(crate) fn begin_removal(&mut self, id: ReqId, supervisor: Box<str>, child: Box<str>) {
+        let terminate = Verb::TerminateChild(child.clone());
+        self.removals.insert(id, Removal::Terminating { supervisor: supervisor.clone(), child });
+        self.handle_request(id, &supervisor, terminate);
+    }
+
+    /// Takes the next step if `reply` answers a step of a removal. Returns the reply to send, if any.
+    pub(crate) fn continue_removal(&mut self, id: ReqId, reply: Reply) -> Option<Reply> {
+        match (self.removals.remove(&id), reply) {
+            (Some(Removal::Terminating { supervisor, child }), Reply::Ok) => {
+                let to = self.paths.find(&supervisor);
+                let Some((to, node_index)) = to.and_then(|to| Some((to, self.node_at(to)?))) else {
+                    return Some(Reply::Ok);
+                };
+
+                // The deletion goes first, because a waiting request may start the child or reuse its id.
+                let verb = Verb::DeleteChild(child);
+                let request = Request { id, to, verb, incident: self.current_incident, instance: 0 };
+                self.nodes[node_index].mail.push_front(Msg::Request(Box::new(request)));
+                self.wake(node_index);
+                self.removals.insert(id, Removal::Deleting);
+                None
+            }
+            // A temporary child and an instance are deleted as soon as they are terminated.
+            (Some(Removal::Deleting), Reply::Error(ErrorKind::NotFound | ErrorKind::SimpleOneForOne)) => {
+                Some(Reply::Ok)
+            }
+            (_, reply) => Some(reply),
+        }
+    }
+
     /// Clears what earlier children have left at and below `place`, and creates the paths below `item`.
     pub(crate) fn renew_path(&mut self, place: PathId, item: &ChildSpec) {
         self.paths.stick(place, |sticky| *sticky = StickyState::default());

@@ -1,6 +1,6 @@
 //! Handles the requests of operators and of the embedder.
 
-mod dynamic;
+pub(super) mod dynamic;
 pub(super) mod hold;
 pub(super) mod impact;
 #[doc(hidden)]

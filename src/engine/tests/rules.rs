@@ -1,5 +1,7 @@
 //! Scripted tests for the supervision rules that go beyond OTP.
 
+#[path = "rules/added.rs"]
+mod added;
 #[path = "rules/chain.rs"]
 mod chain;
 #[path = "rules/contain.rs"]
@@ -12,6 +14,8 @@ mod extended;
 mod external;
 #[path = "rules/followers.rs"]
 mod followers;
+#[path = "rules/manual.rs"]
+mod manual;
 #[path = "rules/operator.rs"]
 mod operator;
 #[path = "common/play.rs"]
@@ -782,20 +786,6 @@ fn a_stopped_child_stays_down_until_it_is_started() {
          b: start => start b, reply ok
          a exit 1 => restart a 2, ask b 5000
          b exit 0 => start a, start b",
-    );
-}
-
-#[test]
-fn a_manual_start_is_not_counted_but_its_failure_is() {
-    check(
-        "supervisor t intensity=1
-         worker t/a key=1 restart=transient",
-        "boot => open t, start a
-         a started => ready t, reply ok
-         a exit 0 =>
-         a: start => start a
-         a failed => reply StartFailed, restart a 1, start a
-         a started =>",
     );
 }
 

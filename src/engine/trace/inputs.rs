@@ -3,7 +3,7 @@
 use super::read::parse_number;
 use super::{line_of, name_of, value_of};
 use crate::trial::Trial;
-use crate::{Gen, Input, Time};
+use crate::{Gen, Input, ReqId, Time};
 use std::fmt::{self, Display};
 use std::time::Duration;
 
@@ -28,6 +28,10 @@ impl Display for Input {
             Input::CancelRoll(generation) => write!(f, "cancel_roll {}", generation.0),
             Input::StopFollowers(generation) => write!(f, "stop_followers {}", generation.0),
             Input::ForgetTree(id) => write!(f, "forget_tree {id}"),
+            Input::RemoveChild { id, supervisor, child } => {
+                write!(f, "remove_child {} {supervisor} {child}", id.0)
+            }
+            Input::UseJointStops(enabled) => write!(f, "use_joint_stops {}", name_of(SWITCH, *enabled)),
             Input::GuardRoll { generation, is_guarded } => {
                 write!(f, "guard_roll {} {}", generation.0, name_of(SWITCH, *is_guarded))
             }
@@ -71,6 +75,12 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
         ["cancel_roll", number] => Input::CancelRoll(generation(number)?),
         ["stop_followers", number] => Input::StopFollowers(generation(number)?),
         ["forget_tree", id] => Input::ForgetTree(id.into()),
+        ["remove_child", id, supervisor, child] => Input::RemoveChild {
+            id: ReqId(parse_number(id)?),
+            supervisor: supervisor.into(),
+            child: child.into(),
+        },
+        ["use_joint_stops", switch] => Input::UseJointStops(value_of(SWITCH, switch)?),
         ["guard_roll", number, switch] => {
             Input::GuardRoll { generation: generation(number)?, is_guarded: value_of(SWITCH, switch)? }
         }

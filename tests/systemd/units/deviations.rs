@@ -97,7 +97,7 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
     assert_eq!(reported(&tree, "native"), [true; 3]);
     assert_eq!(reported(&tree, "auto"), [true; 3]);
     assert_eq!(reported(&tree, "supervised"), [false; 3]);
-    assert_eq!(reported(&format!("semantics = \"otp\"\n{tree}"), "native"), [false, false, true]);
+    assert_eq!(reported(&format!("semantics = \"otp\"\n{tree}"), "native"), [false, true, true]);
     bed.client_ok(&["units", "generate", "t.toml", "--accept", &WITHOUT_VARIANT.join(",")]);
 }
 

@@ -15,6 +15,9 @@
 //! | `a due` | a run of the job is due |
 //! | `a stays down` | the provider of an external child is being stopped, or stays down |
 //! | `a exit 1`, `a signal 9` | the child exits |
+//! | `remove a` | terminates and deletes a child of the root as one request |
+//! | `add a after=b` | adds a worker to the root |
+//! | `joint stops` | lets added children stop together |
 //! | `apply of NAME` | applies a named plan |
 //! | `at 500` | advances the clock to 500 ms and fires all timers on the way |
 //! | `a: stop`, `s: terminate_child a`, ... | a request |
@@ -144,6 +147,17 @@ impl ScriptRunner {
             ["boot"] => self.boot.take().expect("one boot"),
             ["found", found @ ..] => return self.adopt(found),
             ["apply", "of", plan] => self.apply(plan),
+            ["add", child, keys @ ..] => self.add(child, &keys.join(" ")),
+            ["remove", child] => {
+                self.requests += 1;
+                let id = ReqId(self.requests);
+                return self.feed_engine(Input::RemoveChild {
+                    id,
+                    supervisor: "t".into(),
+                    child: (*child).into(),
+                });
+            }
+            ["joint", "stops"] => return self.feed_engine(Input::UseJointStops(true)),
             ["at", ms] => return self.advance_to(Time(ms.parse().expect("milliseconds"))),
             [who, "due"] => return self.feed_engine(Input::RunJob(full_path(who).into())),
             [who, "stays", "down"] => return self.feed_engine(Input::StopFollowers(generation(who))),
@@ -229,6 +243,14 @@ impl ScriptRunner {
         next.record_effects(effects);
         next.drain_events();
         next
+    }
+
+    fn add(&mut self, child: &str, keys: &str) -> Event {
+        self.requests += 1;
+        let id = self.requests;
+        let text = format!("worker @{id}/{child} {keys}\nat 0 request {id} t start_child {child}");
+        let replay: Replay = text.parse().expect("a child");
+        replay.events.into_iter().next().expect("one event").1
     }
 
     fn request(&mut self, what: &str) -> Event {

@@ -357,6 +357,7 @@ impl World {
                 (above, Verb::StartChild(Box::new(child)))
             }
             1 | 2 => (path, Verb::StartInstance { key: None }),
+            3 if self.requests.is_multiple_of(2) => return self.remove_child(&above, id),
             3 => (above, Verb::TerminateChild(id)),
             4 => (above, Verb::RestartChild(id)),
             5 => (above, Verb::DeleteChild(id)),

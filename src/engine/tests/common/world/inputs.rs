@@ -5,7 +5,7 @@ use std::time::Duration;
 use woodward_engine::job::JobStatus;
 use woodward_engine::trace::Trace;
 use woodward_engine::trial::Trial;
-use woodward_engine::{Engine, Gen, Input, Verb};
+use woodward_engine::{Engine, Gen, Input, ReqId, Verb};
 
 impl World {
     pub(super) fn send_other_input(&mut self) {
@@ -39,6 +39,13 @@ impl World {
             _ => return self.save_stop(flag.then_some(path)),
         };
         self.feed_engine(input);
+    }
+
+    pub(super) fn remove_child(&mut self, supervisor: &str, child: Box<str>) {
+        self.requests += 1;
+        let id = ReqId(self.requests);
+        self.unanswered.insert(id);
+        self.feed_engine(Input::RemoveChild { id, supervisor: supervisor.into(), child });
     }
 
     /// Checks that a job runs if, and only if, it is idle.
