@@ -173,6 +173,14 @@ def test_events_and_logs_are_iterators(site: Tree) -> None:
         assert facts.dropped == 0
 
 
+def test_events_continue_after_a_known_event(site: Tree) -> None:
+    events = list(site.events("mount"))
+    for at, last in enumerate(events):
+        assert list(site.events("mount", since=last.at)) == events[at + 1 :]
+    with site.events("mount", since=events[0].at, follow=True) as followed:
+        assert next(followed) == events[1]
+
+
 IDLE = 'id = "site"\n[[child]]\nid = "a"\ncommand = "sleep 1000"\n'
 
 

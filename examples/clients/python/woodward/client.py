@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
 from types import TracebackType
@@ -15,7 +15,7 @@ from ._deadline import Deadline
 from ._http import Answer, Connect, Value, run
 from ._shutdown import ShutdownWatch
 from .errors import NOT_PERMITTED, TRY_AGAIN, WRONG_USE, Error, NoDaemon, Timeout, of_problem
-from .model import Daemon, Fact, Forecast, Line, Outcome, Problem, Revision, Row, Silence, Why, read
+from .model import Daemon, EventTime, Fact, Forecast, Line, Outcome, Problem, Revision, Row, Silence, Why, read
 
 T = TypeVar("T")
 
@@ -179,7 +179,10 @@ class Client:
         since: datetime | None = None,
         n: int | None = None,
     ) -> Stream[Fact]:
-        """Returns events, oldest first. `n` limits them to the latest `n`, and `follow` also waits for new ones."""
+        """Returns events, oldest first. `n` limits them to the latest `n`, and `follow` also waits for new ones.
+
+        If `since` is the `at` of an event, they begin after that event.
+        """
         return Stream(run(self._core.events(path, follow, since, n)))
 
     def logs(self, path: str | None = None, *, follow: bool = False, n: int = 10) -> Stream[Line]:
@@ -330,7 +333,10 @@ class AsyncClient:
         since: datetime | None = None,
         n: int | None = None,
     ) -> AsyncStream[Fact]:
-        """Returns events, oldest first. `n` limits them to the latest `n`, and `follow` also waits for new ones."""
+        """Returns events, oldest first. `n` limits them to the latest `n`, and `follow` also waits for new ones.
+
+        If `since` is the `at` of an event, they begin after that event.
+        """
         return AsyncStream(await self._core.events(path, follow, since, n))
 
     async def logs(self, path: str | None = None, *, follow: bool = False, n: int = 10) -> AsyncStream[Line]:
@@ -415,8 +421,15 @@ class _Source(Generic[T]):
         self._kind, self._ready, self._followed = kind, ready[::-1], followed
         self._watch = watch
         self.dropped = 0
+        self.is_known: Callable[[T], bool] = lambda _: False
+        """Selects the items that the caller already has."""
 
     async def next(self) -> T | None:
+        while (item := await self._next()) is not None and self.is_known(item):
+            pass
+        return item
+
+    async def _next(self) -> T | None:
         with suppress(IndexError):
             return self._ready.pop()
         # Another thread or task may close the stream at any time, which resets `_followed`.
@@ -706,7 +719,10 @@ class _Core:
 
     async def events(self, path: str | None, follow: bool, since: datetime | None, n: int | None) -> _Source[Fact]:
         moment = None if since is None else int(since.timestamp() * 1000)
-        return await self._items(Fact, "/v1/events", path, follow, {"since": moment, "n": n})
+        source = await self._items(Fact, "/v1/events", path, follow, {"since": moment, "n": n})
+        if isinstance(since, EventTime) and (seq := since.seq) is not None:
+            source.is_known = lambda event: event.at <= since and event.seq <= seq
+        return source
 
     async def logs(self, path: str | None, follow: bool, n: int) -> _Source[Line]:
         return await self._items(Line, "/v1/logs", path, follow, {"n": n})

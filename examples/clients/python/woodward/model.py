@@ -138,6 +138,12 @@ class Row:
         return self.state in ("up", "done") or self.manual
 
 
+class EventTime(datetime):
+    """The time of an event. It also identifies the event among those of the same millisecond."""
+
+    seq: Optional[int] = None
+
+
 @dataclass(frozen=True)
 class Fact:
     """An event."""
@@ -152,6 +158,11 @@ class Fact:
     generation: int = 0
     fields: dict[str, Any] = field(default_factory=dict)
     """The remaining fields of the event, by name."""
+
+    def __post_init__(self) -> None:
+        at = EventTime.combine(self.at.date(), self.at.timetz())
+        at.seq = self.seq
+        object.__setattr__(self, "at", at)
 
 
 @dataclass(frozen=True)
