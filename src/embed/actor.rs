@@ -8,11 +8,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, ActorRuntime, SpawnErr, SupervisionEvent};
+use ractor::{
+    Actor, ActorCell, ActorProcessingErr, ActorRef, ActorRuntime, ActorStatus, SpawnErr, SupervisionEvent,
+};
 use tokio::sync::mpsc;
 
 use super::child::{Child, Routine};
 use super::linked::{Links, Tracked};
+use super::mailbox::Mailbox;
 use super::{ActorHandle, Context, Outcome, Task};
 use crate::util::task::spawn;
 
@@ -37,8 +40,8 @@ impl Child<Routine> {
     /// | is killed with `ActorCell::kill` | It has crashed. |
     /// | stops because a linked actor has failed, as ractor's default handler does | It has crashed, and that failure is the cause. |
     /// | stops or drains on its own for another reason | It has exited normally. |
-    /// | is to be stopped | It finishes the current message and runs `post_stop`. The rest of its mailbox is dropped. |
-    /// | exceeds its [shutdown timeout](Child::shutdown) | It is killed at its next `.await`, without `post_stop`. |
+    /// | is to be stopped | It handles the messages in its mailbox, unless its handle [discards](ActorHandle::discard_mailbox) them, and runs `post_stop`. Later messages to itself are dropped. |
+    /// | exceeds its [shutdown timeout](Child::shutdown) | It is killed at its next `.await`, without `post_stop`. The rest of its mailbox is dropped and [counted](super::FailedStop::dropped_messages). |
     ///
     /// A restart begins only when the previous actor's state has been dropped, its name is free and its
     /// linked actors have exited, so two actors never hold the same device. If one of them blocks its thread,
@@ -146,9 +149,10 @@ async fn run<A: Actor>(
 
     let (actor, arguments) = create(task);
     let links = Arc::<Links>::default();
+    let mailbox = Arc::new(Mailbox::new(task.clone(), handle.discards_mailbox));
     let (actor, starting) = ActorRuntime::spawn_linked_instant(
         slot.name(),
-        Tracked(actor, links.clone()),
+        Tracked(actor, links.clone(), mailbox.clone()),
         arguments,
         observer.get_cell(),
     )
@@ -192,15 +196,20 @@ async fn run<A: Actor>(
         tokio::select! {
             biased;
             () = task.aborted() => {}
-            () = task.stopped() => {
-                slot.withdraw();
-                cell.0.stop(None);
-                task.aborted().await;
-            }
+            () = task.stopped() => {}
         }
         slot.withdraw();
-        links.add(&cell.0);
-        cell.0.kill();
+
+        if !mailbox.is_discarded && actor.get_status() >= ActorStatus::Running {
+            mailbox.close(&actor);
+        } else {
+            if !task.is_aborted() {
+                cell.0.stop(None);
+            }
+            task.aborted().await;
+            links.add(&cell.0);
+            cell.0.kill();
+        }
         std::future::pending().await
     };
 
@@ -209,6 +218,17 @@ async fn run<A: Actor>(
         outcome = relay => outcome,
     };
     slot.withdraw();
+
+    let (dropped, substitute) = mailbox.finish();
+    if let Some(substitute) = substitute {
+        links.add(&substitute.get_cell());
+        substitute.kill();
+    }
+    if dropped > 0 {
+        tracing::warn!(dropped, "{}: its stop has dropped {dropped} of its messages", task.path());
+        handle.count_dropped(dropped);
+        task.control().stops.count_dropped(task.path(), dropped);
+    }
 
     let give_up = async {
         tokio::select! {

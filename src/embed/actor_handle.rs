@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ractor::{ActorRef, ActorStatus, Message, MessagingErr, RpcReplyPort};
@@ -21,8 +21,8 @@ type Runs<M> = BTreeMap<Box<str>, Option<ActorRef<M>>>;
 /// it can be stored for the life of the program. It is created before the tree, which lets actors hold
 /// handles to each other. It is cheap to clone.
 ///
-/// Use one handle for one child. Messages that are in the mailbox when the actor exits are dropped, and are
-/// never sent again.
+/// Use one handle for one child. An actor finishes its mailbox when it is stopped. Messages that are in the
+/// mailbox when it crashes or stops itself are dropped, and are never sent again.
 ///
 /// The examples of the methods use the actor that is shown at [`Task::actor`](super::Task::actor). Methods
 /// with a timeout need a tokio runtime whose timers are enabled.
@@ -32,6 +32,9 @@ pub struct ActorHandle<M> {
     name: Option<Arc<str>>,
     /// The path of the instance of a template that this handle is restricted to.
     instance: Option<Arc<str>>,
+    pub(super) discards_mailbox: bool,
+    /// The number of messages that stops have dropped.
+    dropped: Arc<AtomicU64>,
 }
 
 /// The error of a request through an [`ActorHandle`].
@@ -65,7 +68,13 @@ impl<M: Message> ActorHandle<M> {
     /// # Ok(()) }
     /// ```
     pub fn new() -> ActorHandle<M> {
-        ActorHandle { runs: watch::Sender::default(), name: None, instance: None }
+        ActorHandle {
+            runs: watch::Sender::default(),
+            name: None,
+            instance: None,
+            discards_mailbox: false,
+            dropped: Arc::default(),
+        }
     }
 
     /// Creates a handle for an actor that is registered under `name` in ractor's registry while it runs. An
@@ -91,6 +100,40 @@ impl<M: Message> ActorHandle<M> {
     /// ```
     pub fn named(name: impl Into<String>) -> ActorHandle<M> {
         ActorHandle { name: Some(name.into().into()), ..ActorHandle::new() }
+    }
+
+    /// Makes a stop discard the actor's mailbox, so that `post_stop` follows the current message. Use it for
+    /// commands that must not be carried out after a stop. The discarded messages are not counted.
+    ///
+    /// Call it before the handle is passed to [`Task::actor`](super::Task::actor).
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{ActorHandle, Task};
+    ///
+    #[doc = example_actor!()]
+    /// let counter = ActorHandle::new().discard_mailbox();
+    /// let child = Task::actor("counter", &counter, |_| (Counter, 0));
+    /// ```
+    pub fn discard_mailbox(self) -> ActorHandle<M> {
+        ActorHandle { discards_mailbox: true, ..self }
+    }
+
+    /// Returns how many messages have been dropped in all runs, because the actor was killed or failed before
+    /// it had finished its mailbox at a stop or restart.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::ActorHandle;
+    /// let counter = ActorHandle::<()>::new();
+    /// assert_eq!(counter.dropped_messages(), 0);
+    /// ```
+    pub fn dropped_messages(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn count_dropped(&self, count: u64) {
+        self.dropped.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Returns a handle to one instance of a template. `path` is the result of
@@ -359,8 +402,8 @@ impl<M> Slot<M> {
         }
     }
 
-    /// Makes senders wait for the next run. ractor keeps the mailbox of a stopping actor open until the
-    /// current handler returns, and then drops the messages that it has accepted.
+    /// Makes senders wait for the next run. The mailbox of a stopping actor stays open until the current
+    /// handler returns.
     pub(super) fn withdraw(&self) {
         self.is_withdrawn.store(true, Ordering::Relaxed);
         self.handle.runs.send_modify(|runs| drop(runs.insert(self.path.clone(), None)));
@@ -375,7 +418,13 @@ impl<M> Drop for Slot<M> {
 
 impl<M> Clone for ActorHandle<M> {
     fn clone(&self) -> ActorHandle<M> {
-        ActorHandle { runs: self.runs.clone(), name: self.name.clone(), instance: self.instance.clone() }
+        ActorHandle {
+            runs: self.runs.clone(),
+            name: self.name.clone(),
+            instance: self.instance.clone(),
+            discards_mailbox: self.discards_mailbox,
+            dropped: self.dropped.clone(),
+        }
     }
 }
 

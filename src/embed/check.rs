@@ -48,6 +48,8 @@ pub(super) struct CheckSpec<T> {
 /// `woodward why` show it. The error is formatted with `{:#}`, which includes the causes of an
 /// `anyhow::Error`. For other error types, use [`error_chain`](super::error_chain) to keep them.
 ///
+/// While other code blocks all threads of that runtime, the check has no answer, which is not a failure.
+///
 /// As a health check, it runs every 10 s with a timeout of 3 s, and the child is unhealthy after 3
 /// consecutive failures. The methods of [`OwnCheck`] change these defaults.
 ///

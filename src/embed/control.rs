@@ -1,6 +1,7 @@
 //! The handle that inspects and controls a running tree.
 
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::broadcast::{self, error::TryRecvError};
@@ -10,7 +11,7 @@ use woodward_engine::effect::ErrorKind;
 use woodward_engine::{Reply, Verb};
 
 use super::events::{Events, supervision_ended};
-use super::{Event, State, View};
+use super::{Context, Event, State, View};
 use crate::control::resolve;
 use crate::record::Who;
 use crate::record::format::is_within;
@@ -19,16 +20,22 @@ use crate::record::state::Moment;
 use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation};
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict};
 use crate::runtime::{Closed, Handle, Impact};
+use crate::util::task::{Boxed, boxed};
 
 /// The user name under which requests through this API appear in events.
 const REQUESTER: &str = "the program";
 
+const STOPPING: &str = "the tree is stopping";
+
 /// A handle that inspects and controls a running tree. Get it from
-/// [`Running::control`](super::Running::control).
+/// [`Running::control`](super::Running::control), or in a task from [`Context::control`].
 ///
 /// It is cheap to clone, and its methods can be called from any thread and any runtime. A child is
 /// addressed by its full path, such as `site/cameras/left`, or by an end of that path that is unique, such as
 /// `left`.
+///
+/// Each call is one request. If its future is dropped, the request has either not begun, or is carried out
+/// to its end.
 ///
 /// # Examples
 /// ```
@@ -81,12 +88,35 @@ pub struct Refused {
     pub why: String,
 }
 
+impl Context {
+    /// Returns the [`Control`] of the tree that this task belongs to.
+    ///
+    /// A request that stops the task itself returns only after the task has exited. Wait for
+    /// [`Context::stopped`] beside it.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Task;
+    ///
+    /// let weather = Task::new("weather", |task| async move {
+    ///     // It has begun to rain.
+    ///     task.control().stop_child("camera").await?;
+    ///     task.stopped().await;
+    ///     Ok(())
+    /// });
+    /// ```
+    pub fn control(&self) -> Control {
+        self.host::<Control>().expect("only an embedded tree runs tasks").clone()
+    }
+}
+
 impl Control {
     /// Starts an existing child that is down, for example after [`Control::stop_child`]. Returns when the
     /// child is ready.
     ///
     /// # Errors
-    /// Fails if there is no such child, if its start fails, or if the tree is stopping.
+    /// Fails if there is no such child, if its start fails, or if the tree is stopping. A failed start counts
+    /// toward no restart limit, and the child stays [parked](State::Parked) until it is started again.
     ///
     /// # Examples
     /// ```
@@ -135,7 +165,7 @@ impl Control {
     ///
     /// # Errors
     /// Fails if there is no such child, if it is stopped or held, if its start fails, or if the tree is
-    /// stopping.
+    /// stopping. A failed start is handled as in [`Control::start_child_again`].
     ///
     /// # Examples
     /// ```
@@ -202,6 +232,7 @@ impl Control {
         let path = self.resolve("stop", path)?;
         self.command_with("stop", &path, Verb::Stop { with_dependents: false }, now).await?;
 
+        self.stops.tasks.disposed(Some(&path)).await;
         self.require_returned("stop", path)
     }
 
@@ -287,21 +318,41 @@ impl Control {
             let why = "it is the root supervisor; stop the tree instead".to_owned();
             return Err(Refused { verb: "remove", path: path.clone(), why });
         };
-        let _protection = self.wait_until_idle("remove", path, Operation::Remove, false).await?;
-        self.terminate_and_delete(above, id).await?;
+        let protection = self.wait_until_idle("remove", path, Operation::Remove, false).await?;
+
+        let (control, above, id) = (self.clone(), above.to_owned(), id.to_owned());
+        let removal = boxed(async move {
+            let _protection = protection;
+            control.terminate_and_delete(&above, &id).await
+        });
+        self.carry_out("remove", path, removal).await?;
+
+        self.stops.tasks.disposed(Some(path)).await;
         self.require_returned("remove", path.clone())
     }
 
     pub(super) async fn terminate_and_delete(&self, supervisor: &str, id: &str) -> Result<(), Refused> {
-        let path = format!("{supervisor}/{id}");
-        self.request("remove", &path, supervisor, Verb::TerminateChild(id.into())).await?;
-
         let mut facts = self.handle.record().follow_facts();
-        match self.handle.request(supervisor, Verb::DeleteChild(id.into()), requester()).await {
-            // A temporary child and an instance are deleted as soon as they are terminated.
-            Ok(Reply::Error(ErrorKind::NotFound | ErrorKind::SimpleOneForOne)) => Ok(()),
-            reply => self.reply_to_result("remove", &path, reply, &mut facts),
+        let reply = self.handle.remove_child(supervisor, id, requester()).await;
+        self.reply_to_result("remove", &format!("{supervisor}/{id}"), reply, &mut facts)
+    }
+
+    /// Runs a call to its end, even if the returned future is dropped. The call must send its request before
+    /// it first waits, so that the caller's next request cannot overtake it.
+    pub(super) async fn carry_out<T: Send + 'static>(
+        &self,
+        verb: &'static str,
+        path: &str,
+        call: Boxed<Result<T, Refused>>,
+    ) -> Result<T, Refused> {
+        let mut call = call;
+        let first_step = std::future::poll_fn(|context| Poll::Ready(call.as_mut().poll(context)));
+        if let Poll::Ready(result) = tokio::task::coop::unconstrained(first_step).await {
+            return result;
         }
+
+        let stopping = |_| Err(Refused { verb, path: path.to_owned(), why: STOPPING.to_owned() });
+        self.runtime.spawn(call).await.unwrap_or_else(stopping)
     }
 
     /// Waits until every child is up or has completed successfully, and returns `true`. Returns `false` if
@@ -438,8 +489,8 @@ impl Control {
         Events::new(self.handle.record().follow_facts(), Some(self.supervised.clone()))
     }
 
-    /// Begins to stop the whole tree in order, without waiting. [`Running::wait`](super::Running::wait) then
-    /// returns `Ok`.
+    /// Begins to stop the whole tree in order, without waiting. [`Running::finish`](super::Running::finish)
+    /// then returns.
     ///
     /// # Examples
     /// ```
@@ -450,7 +501,7 @@ impl Control {
     /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.control().shut_down();
-    /// running.wait().await?;
+    /// running.finish().await?;
     /// # Ok(()) }
     /// ```
     pub fn shut_down(&self) {
@@ -490,31 +541,48 @@ impl Control {
         now: bool,
     ) -> Result<(), Refused> {
         let path = self.resolve(verb, path)?;
-        let _protection = match Operation::of(&what) {
-            Some(operation) => Some(self.wait_until_idle(verb, &path, operation, now).await?),
-            None => None,
+        let Some(operation) = Operation::of(&what) else {
+            return self.request(verb, &path, what).await;
+        };
+        let protection = self.wait_until_idle(verb, &path, operation, now).await?;
+        let impact = match what {
+            Verb::Stop { .. } => None,
+            _ => Some(self.handle.impact(&path, what.clone()).await),
         };
 
-        match what {
-            Verb::Start | Verb::Restart { .. } => {}
-            Verb::Stop { .. } => return self.stop_and_confirm(&path, what).await,
-            _ => return self.request(verb, &path, &path, what).await,
-        }
+        let (control, target) = (self.clone(), path.clone());
+        let call = boxed(async move {
+            let _protection = protection;
+            match impact {
+                Some(impact) => control.start_and_confirm(verb, &target, what, impact).await,
+                None => control.stop_and_confirm(&target, what).await,
+            }
+        });
+        self.carry_out(verb, &path, call).await
+    }
+
+    async fn start_and_confirm(
+        &self,
+        verb: &'static str,
+        path: &str,
+        what: Verb,
+        impact: Impact,
+    ) -> Result<(), Refused> {
         // As in OTP, the result is that of the child, whatever becomes of its siblings.
-        let impact = Impact { starts: Vec::new(), ..self.handle.impact(&path, what.clone()).await };
-        let before = self.handle.states_around(&path);
-        let goal = || Goal::start(&path, &before).with(&impact);
+        let impact = Impact { starts: Vec::new(), ..impact };
+        let before = self.handle.states_around(path);
+        let goal = || Goal::start(path, &before).with(&impact);
 
         // The engine does not reply while the child waits for a dependency that stays down.
         let judge = Judge::new(Goal { retries: Retries::Until(u64::MAX), ..goal() }, Phase::Requested);
         tokio::select! {
             biased;
-            reply = self.request(verb, &path, &path, what) => reply?,
-            Some(Err(unmet)) = self.verdict(judge, &path, GRACE_BEFORE_REPLY) => {
-                return Err(Refused { verb, why: unmet.describe(&path), path: path.clone() });
+            reply = self.request(verb, path, what) => reply?,
+            Some(Err(unmet)) = self.verdict(judge, path, GRACE_BEFORE_REPLY) => {
+                return Err(Refused { verb, why: unmet.describe(path), path: path.to_owned() });
             }
         }
-        self.confirm_start(verb, &path, goal()).await
+        self.confirm_start(verb, path, goal()).await
     }
 
     async fn stop_and_confirm(&self, path: &str, what: Verb) -> Result<(), Refused> {
@@ -591,7 +659,7 @@ impl Control {
             self.handle.defer(Interruption { operation, path: path.to_owned(), who: requester() }, now);
         deferral.over().await.map_err(|why| {
             let why = match why {
-                Cancellation::Stopping => "the tree is stopping".to_owned(),
+                Cancellation::Stopping => STOPPING.to_owned(),
                 Cancellation::Because(why) => why,
             };
             Refused { verb, path: path.to_owned(), why }
@@ -599,10 +667,10 @@ impl Control {
         Ok(deferral)
     }
 
-    /// Sends a request to the child or supervisor at `to`. `verb` and `path` are used in the error.
-    async fn request(&self, verb: &'static str, path: &str, to: &str, what: Verb) -> Result<(), Refused> {
+    /// Sends a request to the child at `path`. `verb` is used in the error.
+    async fn request(&self, verb: &'static str, path: &str, what: Verb) -> Result<(), Refused> {
         let mut facts = self.handle.record().follow_facts();
-        let reply = self.handle.request(to, what, requester()).await;
+        let reply = self.handle.request(path, what, requester()).await;
         self.reply_to_result(verb, path, reply, &mut facts)
     }
 
@@ -633,7 +701,7 @@ impl Control {
             Ok(Reply::Error(ErrorKind::NotFound)) => "there is no such child".to_owned(),
             Ok(Reply::Error(kind)) => kind.clause().to_owned(),
             Ok(_) => return Ok(()),
-            Err(_) => "the tree is stopping".to_owned(),
+            Err(_) => STOPPING.to_owned(),
         };
 
         Err(Refused { verb, path: path.to_owned(), why })

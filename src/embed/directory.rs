@@ -4,6 +4,7 @@
 //! services that are being stopped. Only such a directory delays a start, so trees of live programs never
 //! wait for each other. If the keeper is gone too, the next run kills the services.
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::RunOptions;
-use crate::os::{self, clock, last_stop};
+use crate::os::{self, clock, last_stop, notify, run_state};
 use crate::safe_path;
 use crate::util::atomic_file;
 
@@ -84,9 +85,14 @@ pub(super) struct Directory {
     /// Whether the directory is a temporary one, which is removed on drop.
     pub(super) is_temporary: bool,
     owner_lock: Option<File>,
+    _ageing_lock: Option<File>,
 }
 
 impl Directory {
+    fn new(path: PathBuf, is_temporary: bool) -> Directory {
+        Directory { _ageing_lock: run_state::keep_from_ageing(&path), path, is_temporary, owner_lock: None }
+    }
+
     pub(super) fn open(wanted: Option<&Path>) -> io::Result<Directory> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
 
@@ -94,14 +100,14 @@ impl Directory {
             create_private_directory(path, true)?;
             safe_path::check_own_directory(path)?;
             // The path must be absolute, because the keeper may have a different working directory.
-            return Ok(Directory { path: fs::canonicalize(path)?, is_temporary: false, owner_lock: None });
+            return Ok(Directory::new(fs::canonicalize(path)?, false));
         }
 
         loop {
             let count = COUNT.fetch_add(1, Ordering::Relaxed);
             let path = std::env::temp_dir().join(format!("{TEMPORARY_PREFIX}{}-{count}", std::process::id()));
             match create_private_directory(&path, false) {
-                Ok(()) => return Ok(Directory { path, is_temporary: true, owner_lock: None }),
+                Ok(()) => return Ok(Directory::new(path, true)),
                 // An earlier process with the same PID left this directory behind.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
@@ -123,6 +129,25 @@ impl Directory {
         fs::rename(draft, path)
     }
 
+    /// Writes the owner again whenever a cleaner that ignores locks has deleted it, and then calls `restore`
+    /// for the other files. Never returns.
+    pub(super) async fn restore_deleted_files(&mut self, owner: &Owner, restore: impl Fn()) {
+        let path = self.path.clone();
+        let directory = RefCell::new(self);
+
+        run_state::watch(path, || {
+            let mut directory = directory.borrow_mut();
+            if directory.owner_lock.is_some() && !directory.path.join(OWNER_FILE).exists() {
+                let _ = directory.set_owner(Some(owner)).inspect_err(|error| {
+                    tracing::warn!("cannot restore the run state in {}: {error}", directory.path.display());
+                });
+            }
+            restore();
+        })
+        .await;
+        std::future::pending().await
+    }
+
     /// Waits until the services that earlier runs of this program left behind have stopped.
     pub(super) async fn wait_for_previous_runs(&self, owner: &Owner) -> io::Result<()> {
         let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
@@ -139,6 +164,7 @@ impl Directory {
             // The start of the tree cleans up its own directory, under the keeper's lock.
             if directory != self.path {
                 kill_orphans(&directory).await?;
+                notify::remove_public_files(&directory.join(notify::FILE));
             }
         }
         Ok(())

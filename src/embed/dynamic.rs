@@ -1,5 +1,7 @@
 //! Adds children to a running tree, and waits for their results.
 
+use std::time::Duration;
+
 use tokio::sync::watch;
 
 use super::control::requester;
@@ -9,7 +11,9 @@ use crate::record::format::leaf;
 use crate::record::state::Cause;
 use crate::runtime::InstanceError;
 use crate::runtime::dynamic::{AddedChild, NewChild, RunResult};
+use crate::runtime::task::Tasks;
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries};
+use crate::util::task::boxed;
 
 /// A child that [`Control::spawn_child`] or [`Control::spawn_instance`] has started.
 ///
@@ -20,6 +24,7 @@ pub struct ChildHandle {
     path: String,
     child: AddedChild,
     supervised: watch::Receiver<()>,
+    tasks: Tasks,
 }
 
 /// The error of [`ChildHandle::wait`], for a child that has not completed its work.
@@ -100,6 +105,7 @@ impl ChildHandle {
             () = supervision_ended(&self.supervised) => {}
         }
         let run = if self.child.has_ended() { self.child.end().await } else { None };
+        self.tasks.disposed(Some(&self.path)).await;
 
         let path = self.path.clone();
         match run.map(|run| run.result) {
@@ -130,7 +136,8 @@ impl Control {
     ///
     /// # Errors
     /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
-    /// or if its start fails or times out. The child is not added in that case, and nothing counts toward a
+    /// if a sibling in its [`after`](super::Child::after) stays down, or if its start fails or times out. The
+    /// child is not added in that case, and nothing counts toward a
     /// restart limit. A supervisor that starts although one of its children is parked or held is an error
     /// too, but it stays in the tree.
     ///
@@ -181,12 +188,52 @@ impl Control {
         child: impl Into<AnyChild>,
     ) -> Result<ChildHandle, Refused> {
         let supervisor = &self.resolve("add a child to", supervisor)?;
-        let branch = child::to_branch(&child.into(), supervisor)
+        let mut branch = child::to_branch(&child.into(), supervisor)
             .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
+        let tasks = &self.stops.tasks;
+        branch.isolate_functions(tasks);
 
-        let id = branch.child.as_ref().map(|child| child.id.to_string()).unwrap_or_default();
-        let added = self.add("start", supervisor, NewChild::Branch(Box::new(branch))).await;
-        added.map_err(|refused| Refused { path: format!("{supervisor}/{id}"), ..refused })
+        let (id, after) =
+            branch.child.as_ref().map(|it| (it.id.clone(), it.after.clone())).unwrap_or_default();
+        let path = format!("{supervisor}/{id}");
+        // The functions of an earlier child with this ID may still own its device.
+        tasks.disposed(Some(&path)).await;
+
+        let added = match self.await_dependencies(supervisor, &after).await {
+            Ok(()) => self.add("start", supervisor, NewChild::Branch(Box::new(branch))).await,
+            Err(why) => {
+                drop(branch);
+                Err(Refused { verb: "start", path: path.clone(), why })
+            }
+        };
+        if added.is_err() {
+            tasks.disposed(Some(&path)).await;
+        }
+        added.map_err(|refused| Refused { path, ..refused })
+    }
+
+    /// Waits until the siblings named in a new child's `after` are ready. Only a supervisor in dependency
+    /// order does that itself.
+    async fn await_dependencies(&self, supervisor: &str, after: &[Box<str>]) -> Result<(), String> {
+        if after.is_empty() || self.status().row(supervisor).is_none_or(|row| row.order.is_some()) {
+            return Ok(());
+        }
+
+        for id in after {
+            let path = format!("{supervisor}/{id}");
+            if self.status().row(&path).is_none() {
+                return Err(format!("it must start after {id:?}, which does not exist"));
+            }
+
+            let mut goal = Goal { retries: Retries::Until(u64::MAX), ..Goal::start(&path, &[]) };
+            goal.affected.subtrees.clear();
+            goal.affected.children.insert(path.clone(), None);
+            let judge = Judge::new(goal, Phase::CarriedOut);
+            if let Some(Err(unmet)) = self.verdict(judge, &path, Duration::ZERO).await {
+                return Err(format!("its dependency {}", unmet.describe("")));
+            }
+        }
+        Ok(())
     }
 
     /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns the instance's
@@ -259,6 +306,17 @@ impl Control {
         supervisor: &str,
         child: NewChild,
     ) -> Result<ChildHandle, Refused> {
+        let (control, above) = (self.clone(), supervisor.to_owned());
+        let call = boxed(async move { control.add_and_confirm(verb, &above, child).await });
+        self.carry_out(verb, supervisor, call).await
+    }
+
+    async fn add_and_confirm(
+        &self,
+        verb: &'static str,
+        supervisor: &str,
+        child: NewChild,
+    ) -> Result<ChildHandle, Refused> {
         let mut facts = self.handle.record().follow_facts();
         let (child, reply) = self.handle.add_child(supervisor, child, requester());
         let accepted = child.path().await;
@@ -293,6 +351,11 @@ impl Control {
             Some(run) => goal().judge_end(path, run).map_err(|early| refused(early.to_string()))?,
             None => verdict?,
         }
-        Ok(ChildHandle { path: path.to_owned(), child, supervised: self.supervised.clone() })
+        Ok(ChildHandle {
+            path: path.to_owned(),
+            child,
+            supervised: self.supervised.clone(),
+            tasks: self.stops.tasks.clone(),
+        })
     }
 }

@@ -8,7 +8,7 @@ use woodward_engine::effect::TreeEnd;
 use super::{Control, Event, FailedStop, Lost, Outcome, Running, error_chain};
 use crate::record::kinds::EventKind;
 
-/// The error of [`Running::wait`] and [`Running::wait_with_signals`].
+/// The failure of a tree as a whole. See [`FinishError::tree`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TreeError {
@@ -21,7 +21,7 @@ pub enum TreeError {
         tree: String,
         /// The path of the child whose failure escalated, and how it failed.
         cause: String,
-        /// How the tree terminated, as [`Running::ended`] reports it.
+        /// How the tree terminated.
         end: TreeEnd,
     },
     /// The supervision thread failed or the keeper was killed.
@@ -58,7 +58,8 @@ impl Running {
     /// [`Builder::handle_signals`](super::Builder::handle_signals), this is the usual last line of `main`.
     ///
     /// # Errors
-    /// Fails in the cases of [`Running::wait`], and if a child has [failed to stop](Control::failed_stops).
+    /// Fails with the cause if the tree gives up, if its supervision is lost, or if a child has
+    /// [failed to stop](Control::failed_stops).
     ///
     /// # Examples
     /// ```
@@ -142,6 +143,7 @@ impl Running {
     /// assert!(error.to_string().starts_with("site gave up: site/mount: the serial line is gone"));
     /// # Ok(()) }
     /// ```
+    #[doc(hidden)]
     pub async fn wait(mut self) -> Result<(), TreeError> {
         let control = self.control();
         // `stop` returns the same result again.
@@ -172,6 +174,7 @@ impl Running {
     /// running.wait_with_signals().await?;
     /// # Ok(()) }
     /// ```
+    #[doc(hidden)]
     pub async fn wait_with_signals(self) -> Result<(), TreeError> {
         let control = self.control();
         judge(&control, self.stop_on_signals().await?)

@@ -12,6 +12,7 @@ use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, Supervisio
 use woodward_engine::Time;
 
 use super::error_chain;
+use super::mailbox::Mailbox;
 use crate::os::clock;
 use crate::util::sync::Locked;
 
@@ -78,8 +79,8 @@ impl Drop for NoteOnDrop<'_> {
     }
 }
 
-/// The program's actor, with unchanged behavior.
-pub(super) struct Tracked<A>(pub(super) A, pub(super) Arc<Links>);
+/// The program's actor, whose methods run as a part of its task.
+pub(super) struct Tracked<A: Actor>(pub(super) A, pub(super) Arc<Links>, pub(super) Arc<Mailbox<A::Msg>>);
 
 #[ractor::actor(message = A::Msg, state = A::State, arguments = A::Arguments)]
 impl<A: Actor> Tracked<A> {
@@ -89,7 +90,7 @@ impl<A: Actor> Tracked<A> {
         arguments: A::Arguments,
     ) -> Result<A::State, ActorProcessingErr> {
         let _note = NoteOnDrop(&self.1, Some(myself.get_cell()));
-        self.0.pre_start(myself, arguments).await
+        self.2.task.supervise(self.0.pre_start(myself, arguments)).await
     }
 
     async fn post_start(
@@ -98,7 +99,7 @@ impl<A: Actor> Tracked<A> {
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
         let _note = NoteOnDrop(&self.1, Some(myself.get_cell()));
-        self.0.post_start(myself, state).await
+        self.2.task.supervise(self.0.post_start(myself, state)).await
     }
 
     async fn handle(
@@ -107,9 +108,16 @@ impl<A: Actor> Tracked<A> {
         message: A::Msg,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
+        let Some(own) = self.2.begin(&myself) else {
+            self.2.count_dropped();
+            return Ok(());
+        };
+
         *self.1.failure.locked() = None;
         let mut note = NoteOnDrop(&self.1, Some(myself.get_cell()));
-        self.0.handle(myself, message, state).await?;
+        let outcome = self.2.unless_killed(self.0.handle(own, message, state)).await;
+        self.2.end(&myself, outcome)?;
+
         // The actor goes on, and an actor that it has spawned announces itself with an event.
         note.1.take();
         Ok(())
@@ -129,7 +137,10 @@ impl<A: Actor> Tracked<A> {
             }
             _ => None,
         };
-        self.0.handle_supervisor_evt(myself, event, state).await?;
+
+        let Some(own) = self.2.begin(&myself) else { return Ok(()) };
+        let outcome = self.2.unless_killed(self.0.handle_supervisor_evt(own, event, state)).await;
+        self.2.end(&myself, outcome)?;
         *self.1.failure.locked() = failure.map(|text| (text, clock::now()));
         Ok(())
     }
@@ -141,6 +152,11 @@ impl<A: Actor> Tracked<A> {
     ) -> Result<(), ActorProcessingErr> {
         self.1.failure.locked().take_if(|(_, at)| clock::now().since(*at) > STOP_DELAY);
         let _note = NoteOnDrop(&self.1, Some(myself.get_cell()));
-        self.0.post_stop(myself, state).await
+
+        self.2.take_failure()?;
+        if self.2.task.is_aborted() {
+            return Ok(());
+        }
+        self.2.unless_killed(self.0.post_stop(myself, state)).await
     }
 }

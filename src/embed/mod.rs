@@ -64,6 +64,23 @@
 //! You can also load the tree from a file with [`Builder::read`]. In the file, `kind = "task"` marks the
 //! children that your program supplies.
 //!
+//! # Where to look
+//!
+//! This page lists the twenty items that most programs need. The module [`details`] has the other types that
+//! their methods take and return.
+//!
+//! | To | Use |
+//! |---|---|
+//! | Describe the tree | [`Supervisor`], [`Service`] and [`Task`], whose methods are listed at [`Child`] |
+//! | Set how children restart and stop | [`Strategy`], [`Restart`], [`Backoff`] and [`Shutdown`] |
+//! | Write a task | A function from a [`Context`] to an [`Outcome`] |
+//! | Supervise an actor | [`Task::actor`], with an [`ActorHandle`] and [`ractor`] |
+//! | Check that a child is ready or healthy | [`check()`] with an async function, or a ready-made [`Probe`] |
+//! | Start the tree | [`Builder`], which returns a [`Running`] tree |
+//! | Restart, add and remove children, and read their [`State`] | [`Control`] |
+//! | Run work once and get its value | [`Job`] |
+//! | End the tree | [`Running::finish`], whose [`FinishError`] names every failure. It returns after a signal or [`Control::shut_down`]. |
+//!
 //! # Defaults
 //!
 //! A tree that is built in code has OTP's defaults:
@@ -74,7 +91,7 @@
 //! | Delay before a restart | none | [`Child::backoff`] |
 //! | Shutdown timeout | 5 s; unlimited for a supervisor | [`Child::shutdown`] |
 //! | Strategy | one for one | [`Child::strategy`] |
-//! | Restart limit | 1 restart in 5 s | [`Child::intensity`] |
+//! | Restart limit | 1 restart in 5 s, for all children together | [`Child::intensity`], [`Child::limit`] |
 //! | A child's first start fails | its supervisor fails to start | [`Child::initial_start`] |
 //!
 //! # Observing the tree
@@ -101,9 +118,10 @@
 //!
 //! # Effects on your program
 //!
-//! The library sets no global state and does not reap your own child processes. It installs no signal
-//! handlers unless you call [`Builder::handle_signals`], [`Running::wait_with_signals`] or
-//! [`Running::stop_on_signals`]. Supervision runs in its own thread, so a blocked task does not delay it.
+//! The library does not reap your own child processes, and installs no signal handlers unless you call
+//! [`Builder::handle_signals`]. Supervision runs in its own thread, which runs none of your tasks, checks or
+//! destructors. Keep the default `panic = "unwind"`, because with `abort` a panic in one task ends the whole
+//! program.
 
 /// Expands to the hidden lines of a documentation example that define the actor shown at [`Task::actor`].
 macro_rules! example_actor {
@@ -131,12 +149,15 @@ mod check;
 mod child;
 mod control;
 mod directory;
+mod dropped;
 mod dynamic;
 mod end;
 mod events;
 mod file;
 mod fingerprints;
+mod job;
 mod linked;
+mod mailbox;
 mod running;
 mod signals;
 mod stops;
@@ -150,51 +171,57 @@ use std::fmt;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 
-pub use crate::plan::{Check, Health, KillMode, Output, Probe, Resources, Sandbox, Stop, WorkerPlan};
-pub use crate::record::fact::FactLine as Event;
-pub use crate::record::view::{Kind, Row, State, View};
-pub use crate::runtime::task::{Context, Outcome, error_chain};
-pub use actor_handle::{ActorError, ActorHandle};
-pub use check::{Checks, Condition, OwnCheck, check};
-pub use child::{AnyChild, Child, Service, Supervisor, Task, Worker};
-pub use control::{Control, Refused, Statuses};
-pub use dynamic::{ChildError, ChildHandle};
-pub use end::{FinishError, TreeError};
-pub use events::Events;
-pub use file::ReadError;
+pub use crate::plan::Probe;
+pub use crate::record::view::State;
+pub use crate::runtime::task::{Context, Outcome};
+pub use actor_handle::ActorHandle;
+pub use check::check;
+pub use child::{Child, Service, Supervisor, Task};
+pub use control::Control;
+pub use end::FinishError;
+pub use job::Job;
 /// The version of ractor whose actors can be [children of a tree](Task::actor).
 pub use ractor;
-pub use running::{Lost, Running, StartError};
-pub use stops::{FailedStop, StopFailure};
-pub use woodward_engine::effect::TreeEnd;
-pub use woodward_engine::spec::{
-    AutoShutdown, Backoff, Exhausted, InitialStart, Order, Restart, Shutdown, Strategy,
+pub use running::Running;
+pub use woodward_engine::spec::{Backoff, Restart, Shutdown, Strategy};
+
+// These were released directly in this module.
+#[doc(hidden)]
+pub use details::{
+    ActorError, AnyChild, AutoShutdown, BuildError, Check, Checks, ChildError, ChildHandle, Condition, Event,
+    Events, Exhausted, FailedStop, Health, InitialStart, KillMode, Kind, Lost, Order, Output, OwnCheck,
+    ReadError, Refused, Reply, Resources, Row, Sandbox, StartError, Statuses, Stop, StopFailure, TreeEnd,
+    TreeError, Verb, View, Worker, WorkerPlan, error_chain,
 };
-pub use woodward_engine::{Reply, Verb};
+
+pub mod details {
+    //! The errors, streams and less common options that the methods of [`embed`](super) take and return.
+    //!
+    //! A program rarely names the types for checks. It passes the result of [`check()`](super::check()) or a
+    //! [`Probe`](super::Probe), which convert into them.
+
+    pub use super::actor_handle::ActorError;
+    pub use super::check::{Checks, Condition, OwnCheck};
+    pub use super::child::{AnyChild, BuildError, Worker};
+    pub use super::control::{Refused, Statuses};
+    pub use super::dynamic::{ChildError, ChildHandle};
+    pub use super::end::TreeError;
+    pub use super::events::Events;
+    pub use super::file::ReadError;
+    pub use super::job::JobError;
+    pub use super::running::{Lost, StartError};
+    pub use super::stops::{FailedStop, StopFailure};
+    pub use crate::plan::{Check, Health, KillMode, Output, Resources, Sandbox, Stop, WorkerPlan};
+    pub use crate::record::fact::FactLine as Event;
+    pub use crate::record::view::{Kind, Row, View};
+    pub use crate::runtime::task::error_chain;
+    pub use woodward_engine::effect::TreeEnd;
+    pub use woodward_engine::spec::{AutoShutdown, Exhausted, InitialStart, Order};
+    pub use woodward_engine::{Reply, Verb};
+}
 
 use crate::plan::Plan;
 use crate::runtime::task::{Body, Tasks};
-
-/// The error for an invalid tree definition, such as a duplicate ID or a dependency cycle.
-///
-/// # Examples
-/// ```
-/// use woodward::embed::{Builder, StartError, Supervisor};
-///
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let tree = Supervisor::new("site").child(Supervisor::new("a")).child(Supervisor::new("a"));
-/// let Err(StartError::Build(error)) = Builder::new(tree).start().await else { unreachable!() };
-/// assert_eq!(error.why, r#"two children are called "a""#);
-/// # Ok(()) }
-/// ```
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot build {path}: {why}")]
-pub struct BuildError {
-    /// The full path of the invalid child, or of its supervisor.
-    pub path: String,
-    /// A description of the problem.
-    pub why: String,
-}
 
 /// Configures and starts a supervision tree.
 ///
@@ -232,6 +259,7 @@ struct RunOptions {
     socket: Option<PathBuf>,
     console: bool,
     handles_signals: bool,
+    reports_readiness: bool,
 }
 
 /// A validated tree that is ready to start.
@@ -638,10 +666,14 @@ impl Builder {
     /// Stops the tree in order at SIGTERM or SIGINT, from the start of its first child on. A second signal
     /// kills whatever is still running. A signal reaches every tree of the program that handles signals.
     ///
+    /// SIGHUP stops the tree too, unless the program ignores or handles it. The program's own handlers, such
+    /// as those of `tokio::signal`, still get their signals. A signal to a forked process affects only that
+    /// process.
+    ///
     /// The handlers stay installed. So that a blocked thread cannot make the program unstoppable, the program
     /// exits with status 143 if it is still running five seconds after one of these:
     ///
-    /// * a signal that arrives when the tree has already terminated;
+    /// * a signal that arrives when the tree has already terminated, and that the program does not handle;
     /// * the end of a tree that has received two signals;
     /// * the end of a tree that has received one signal, if an async task still blocks the runtime.
     ///
@@ -661,6 +693,21 @@ impl Builder {
         self
     }
 
+    /// Sends `READY=1` to the program's service manager when the tree has started, for a systemd unit with
+    /// `Type=notify`. By then, each child has been ready or is parked. Without `NOTIFY_SOCKET`, it does
+    /// nothing.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Supervisor};
+    ///
+    /// let builder = Builder::new(Supervisor::new("site")).handle_signals().report_readiness();
+    /// ```
+    pub fn report_readiness(mut self) -> Builder {
+        self.options.reports_readiness = true;
+        self
+    }
+
     /// Passes the [`Control`] to a callback as soon as the tree exists. Tasks run before [`Builder::start`]
     /// returns and may need it.
     #[doc(hidden)]
@@ -676,7 +723,8 @@ impl Builder {
     /// become ready. Use [`Running::ready`] to wait for the whole tree.
     ///
     /// If an earlier run of the program has died and its services are still stopping, it waits for them
-    /// first.
+    /// first. The same applies to a tree with this ID that the program has dropped, or whose start it has
+    /// cancelled.
     ///
     /// # Errors
     /// Fails if the tree is invalid or has a `[failover]` table, if its directory or socket cannot be used,

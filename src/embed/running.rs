@@ -14,6 +14,7 @@ use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,12 +26,14 @@ use woodward_engine::effect::TreeEnd;
 
 use super::control::{Control, start_failure};
 use super::directory::{Directory, Owner};
+use super::dropped::{self, NoteOnDrop};
+use super::events::supervision_ended;
 use super::fingerprints::{self, Fingerprints};
 use super::stops::Stops;
 use super::{BuildError, Builder, Prepared, signals};
 use crate::control::{BindError, ServerConfig, bind, serve};
 use crate::os::hosted::{self, KeeperError, KeeperOptions};
-use crate::os::notify::NotifyServer;
+use crate::os::notify::{self, NotifyServer};
 use crate::os::{self, Os};
 use crate::record::kinds::EventKind;
 use crate::record::view::{Kind, Row, State, View};
@@ -39,7 +42,7 @@ use crate::runtime::faults::Faults;
 use crate::runtime::groups::Groups;
 use crate::runtime::task::{Tasks, block_on};
 use crate::runtime::{self, Ends, Handle, KernelConfig};
-use crate::util::task::{spawn, spawn_blocking};
+use crate::util::task::{Boxed, boxed, spawn, spawn_blocking};
 
 /// How long a service that was found running but is not in the tree may take to stop before it is killed.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,8 +56,11 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the tasks of a tree whose supervision is lost may take to stop.
 const LOST_TASKS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a dropped [`Running`] may delay the shutdown of the program's runtime.
+/// How long a dropped [`Running`] may delay the shutdown of the program's runtime, or the next start.
 const DROPPED_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the destructors of the program's functions may delay the end of the tree.
+const DISPOSAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long dropping a [`Running`] waits for a thread of tokio's blocking pool.
 const POOL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -117,7 +123,8 @@ pub struct Lost;
 ///
 /// Dropping it begins a shutdown but does not wait for it. If `main` then returns, services and threads get
 /// up to a minute to stop, but tokio drops async tasks and actors without their cleanup. If the tree
-/// [outlives the program](Builder::outlive), dropping it leaves the services running.
+/// [outlives the program](Builder::outlive), dropping it leaves the services running. A new tree with the same
+/// ID waits until the dropped one has stopped.
 pub struct Running {
     control: Control,
     /// The cached result, so that [`Running::ended`] can be called repeatedly.
@@ -125,8 +132,8 @@ pub struct Running {
     ended: oneshot::Receiver<TreeEnd>,
     /// Dropping this sender tells the supervision thread that the tree is no longer needed.
     needed: Option<oneshot::Sender<()>>,
-    /// Closed by the supervision thread when it has finished cleaning up.
-    thread_exited: Option<oneshot::Receiver<()>>,
+    /// Its channel is closed by the supervision thread when that has finished cleaning up.
+    dropped: NoteOnDrop,
     follows_signals: bool,
 }
 
@@ -134,26 +141,40 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let steers = builder.on_control.take();
     let prepared = builder.prepare()?;
     prepared.tasks.set_runtime(tokio::runtime::Handle::current());
+    prepared.tasks.isolate_functions();
     let root = prepared.plan.tree.id.to_string();
     let follows_signals = prepared.options.handles_signals;
+    let predecessors = boxed(dropped::stopped(&root));
 
     let (begun, begins) = oneshot::channel();
-    let (supervised, life) = watch::channel(());
     let (needed, unneeded) = oneshot::channel();
     let (end, ended) = oneshot::channel();
-    let (going, thread_exited) = oneshot::channel::<()>();
+    let (going, thread_exited) = watch::channel(());
+    let dropped = NoteOnDrop { tree: root.clone(), thread: thread_exited };
     let thread = std::thread::Builder::new().name("woodward".to_owned()).spawn(move || {
         let _going = going;
         // A C program does not ignore SIGPIPE, so a write to a disconnected client would kill it. Threads
         // that this one starts inherit the mask, and the program's own threads keep theirs.
         let _ = SigSet::from(Signal::SIGPIPE).thread_block();
-        run_thread(prepared, begun, unneeded, EndChannels { end, supervised });
+
+        let tasks = prepared.tasks.clone();
+        let ending = EndChannels { end, supervised: watch::Sender::new(()) };
+        run_thread(prepared, predecessors, begun, unneeded, ending);
+
+        // The program may exit as soon as this thread has.
+        tasks.release_functions();
+        block_on(tasks.disposed(None), DISPOSAL_TIMEOUT);
     });
     thread.map_err(io_error("start a thread"))?;
 
-    let Started { handle, runtime, stops, last_old_event, fingerprints } =
-        begins.await.map_err(|_| io_error("start the dispatcher")(io::Error::other("it has failed")))??;
-    let control = Control { handle, root: root.as_str().into(), supervised: life, runtime, stops };
+    let failed = |_| Err(io_error("start the dispatcher")(io::Error::other("it has failed")));
+    let Started { control, last_old_event, fingerprints } = match begins.await.unwrap_or_else(failed) {
+        Ok(started) => started,
+        Err(error) => {
+            supervision_ended(&dropped.thread).await;
+            return Err(error);
+        }
+    };
     if follows_signals {
         signals::follow(control.clone());
     }
@@ -161,14 +182,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
         steers(control.clone());
     }
 
-    let running = Running {
-        control,
-        end: None,
-        ended,
-        needed: Some(needed),
-        thread_exited: Some(thread_exited),
-        follows_signals,
-    };
+    let running = Running { control, end: None, ended, needed: Some(needed), dropped, follows_signals };
     let save =
         |()| fingerprints.iter().try_for_each(Fingerprints::write).map_err(io_error("save the run state"));
     match running.wait_for_first_start(&root, last_old_event).await.and_then(save) {
@@ -184,9 +198,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
 
 /// The message that the supervision thread sends when the dispatcher has started.
 struct Started {
-    handle: Handle,
-    runtime: tokio::runtime::Handle,
-    stops: Arc<Stops>,
+    control: Control,
     /// The sequence number of the last event from an earlier program.
     last_old_event: u64,
     /// Set if the services outlive this program.
@@ -204,9 +216,11 @@ fn io_error(what: &'static str) -> impl Fn(io::Error) -> StartError {
     move |source| StartError::Io { what, source }
 }
 
-/// The body of the supervision thread.
+/// The body of the supervision thread. `predecessors` resolves when the program's dropped trees with the same
+/// ID have stopped.
 fn run_thread(
     prepared: Prepared,
+    predecessors: Boxed<()>,
     mut begun: oneshot::Sender<Result<Started, StartError>>,
     unneeded: oneshot::Receiver<()>,
     ending: EndChannels,
@@ -222,8 +236,14 @@ fn run_thread(
     let owner = Owner::new(&prepared.plan.tree.id, &prepared.options);
 
     let keeper = runtime.block_on(async {
+        let previous_runs = async {
+            tokio::time::timeout(DROPPED_TIMEOUT, predecessors).await.map_err(|_| {
+                io::Error::new(io::ErrorKind::TimedOut, "a dropped tree with the same ID has not stopped")
+            })?;
+            directory.wait_for_previous_runs(&owner).await
+        };
         let waited = tokio::select! {
-            waited = directory.wait_for_previous_runs(&owner) => waited,
+            waited = previous_runs => waited,
             () = begun.closed() => return None,
         };
         let hosted = match waited {
@@ -243,7 +263,12 @@ fn run_thread(
         // If the receiver is gone, `unneeded` resolves at once.
         let _ = begun.send(Ok(started));
         let keeper = tree.os.keeper();
-        tree.serve(outlives, unneeded, ending, &directory.path).await.then_some(keeper)
+        let state = directory.path.clone();
+        let restore_sockets = tree.restore_sockets.clone();
+        tokio::select! {
+            is_over = tree.serve(outlives, unneeded, ending, &state) => is_over.then_some(keeper),
+            () = directory.restore_deleted_files(&owner, &*restore_sockets) => None,
+        }
     });
 
     // Do not wait for threads that are blocked on a name server or a disk.
@@ -265,6 +290,8 @@ struct Hosted {
     server: Option<JoinHandle<io::Result<()>>>,
     /// Closed when the last event has been passed to the program.
     forwarded: oneshot::Receiver<()>,
+    /// Restores the files of the sd_notify sockets.
+    restore_sockets: Rc<dyn Fn()>,
 }
 
 impl Hosted {
@@ -275,6 +302,7 @@ impl Hosted {
         ending: &EndChannels,
     ) -> Result<(Hosted, Started), StartError> {
         let Prepared { plan, tasks, options, forwarder } = prepared;
+        let root: Arc<str> = Arc::from(&*plan.tree.id);
         let state = &directory.path.clone();
         let ways = KeeperOptions { keep_services: options.outlives, remove_state: directory.is_temporary };
         let keeper = match hosted::start(state, ways) {
@@ -310,8 +338,11 @@ impl Hosted {
             record.fact(super::Event::note(os::clock::wall(), 0, "", 0, "keeper_fallback", fallback));
         }
 
-        let notify = NotifyServer::open(&os, &state.join("notify"), |_| ());
+        let settings = crate::settings::load(&[]);
+        let is_confined = settings.is_ok_and(|it| !it.settings.runtime_directory.as_os_str().is_empty());
+        let notify = NotifyServer::open_confined(&os, &state.join(notify::FILE), is_confined, |_| ());
         let notify = notify.map_err(io_error("listen for sd_notify"))?;
+        let restore_sockets = Rc::new(notify.restorer());
         let listener = match &options.socket {
             Some(socket) => {
                 Some(UnixListener::from_std(bind(socket, None)?).map_err(io_error("listen on the socket"))?)
@@ -343,6 +374,20 @@ impl Hosted {
             tasks: tasks.clone(),
         };
         let (handle, ended) = runtime::start(kernel_config, vec![plan]).await;
+
+        // No task can start before this function yields again.
+        let control = Control {
+            handle: handle.clone(),
+            root,
+            supervised: ending.supervised.subscribe(),
+            runtime: tokio::runtime::Handle::current(),
+            stops,
+        };
+        tasks.set_host(Arc::new(control.clone()));
+        if options.reports_readiness {
+            spawn(report_readiness(control.clone()));
+        }
+
         if ended.is_empty() {
             // Wait for the dispatcher's first turn, which publishes the tree.
             handle.wait_for_new_view(0).await;
@@ -350,14 +395,8 @@ impl Hosted {
 
         let serve = |listener| spawn(serve(handle.clone(), listener, ServerConfig::default()));
         let server = listener.map(serve);
-        let begun = Started {
-            handle: handle.clone(),
-            runtime: tokio::runtime::Handle::current(),
-            stops,
-            last_old_event,
-            fingerprints,
-        };
-        Ok((Hosted { tasks, os, handle, ended, server, forwarded }, begun))
+        let begun = Started { control, last_old_event, fingerprints };
+        Ok((Hosted { tasks, os, handle, ended, server, forwarded, restore_sockets }, begun))
     }
 
     /// Runs until the tree has terminated and its [`Running`] has been dropped. Returns `false` if the
@@ -369,7 +408,7 @@ impl Hosted {
         ending: EndChannels,
         state: &Path,
     ) -> bool {
-        let Hosted { tasks, os, handle, ended, server, forwarded } = self;
+        let Hosted { tasks, os, handle, ended, server, forwarded, .. } = self;
         let mut signals = os.signals();
         let is_lost = Cell::new(false);
         let mut ended = pin!(async {
@@ -441,6 +480,22 @@ impl Hosted {
     }
 }
 
+/// Sends `READY=1` to the program's service manager when the root supervisor is ready.
+async fn report_readiness(control: Control) {
+    let mut statuses = control.statuses();
+    while let Some(view) = statuses.changed().await {
+        if view.row(&control.root).is_some_and(|root| root.state == State::Up) {
+            // The socket blocks while the manager's queue is full.
+            spawn_blocking(|| {
+                if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+                    tracing::warn!("cannot report readiness to the service manager: {error}");
+                }
+            });
+            return;
+        }
+    }
+}
+
 impl Running {
     /// Returns the low-level handle to the supervision runtime, which gives access to raw requests, events
     /// and service output. Most programs need only [`Running::control`].
@@ -458,6 +513,7 @@ impl Running {
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
+    #[doc(hidden)]
     pub fn handle(&self) -> &Handle {
         &self.control.handle
     }
@@ -540,6 +596,7 @@ impl Running {
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
+    #[doc(hidden)]
     pub async fn ended(&mut self) -> Result<TreeEnd, Lost> {
         if self.end.is_none() {
             self.end = Some((&mut self.ended).await.map_err(|_| Lost));
@@ -549,6 +606,8 @@ impl Running {
 
     /// Stops all children in order and waits until they are gone. Returns how the tree terminated, which may
     /// have happened before this call.
+    ///
+    /// This suits tests. A program should end with [`Running::finish`], which reports every failure.
     ///
     /// # Errors
     /// Fails if the supervision thread failed or the keeper was killed.
@@ -570,10 +629,7 @@ impl Running {
         self.handle().shut_down(Who::default());
         let end = self.ended().await;
         self.needed = None;
-        // The receiver fails when the thread drops its sender, which means that the thread is done.
-        if let Some(thread_exited) = self.thread_exited.take() {
-            let _ = thread_exited.await;
-        }
+        supervision_ended(&self.dropped.thread).await;
         end
     }
 
@@ -604,6 +660,7 @@ impl Running {
     /// }
     /// # Ok(()) }
     /// ```
+    #[doc(hidden)]
     pub async fn stop_on_signals(mut self) -> Result<TreeEnd, Lost> {
         // Without threads or descriptors for the handlers, a signal terminates the program and its services.
         if !self.follows_signals && signals::install().is_ok() {
@@ -618,7 +675,10 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.needed = None;
-        let Some(thread_exited) = self.thread_exited.take() else { return };
+        let thread = self.dropped.thread.clone();
+        if thread.has_changed().is_err() {
+            return;
+        }
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
 
         // A runtime that shuts down waits for the blocking calls that have begun. This one gives threads and
@@ -626,7 +686,7 @@ impl Drop for Running {
         let (beginning, begun) = std::sync::mpsc::channel::<()>();
         runtime.spawn_blocking(move || {
             drop(beginning);
-            block_on(thread_exited, DROPPED_TIMEOUT)
+            block_on(supervision_ended(&thread), DROPPED_TIMEOUT)
         });
         let _ = begun.recv_timeout(POOL_TIMEOUT);
     }

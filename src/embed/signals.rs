@@ -1,18 +1,16 @@
-//! Stops trees at SIGTERM or SIGINT. One thread serves all trees of the program, because a task may block the
-//! program's runtime. It stays after their end, because the handlers do.
+//! Stops trees at SIGTERM, SIGINT or SIGHUP. One thread serves all trees of the program, because a task may
+//! block the program's runtime. It stays after their end, because the handlers do.
 
 use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt;
-use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::Control;
 use super::events::supervision_ended;
-use crate::os::stop_signals;
+use crate::os::stop_signals::{self, StopSignal, StopSignals};
 use crate::runtime::task::Tasks;
 use crate::util::sync::Locked;
 use crate::util::task::boxed;
@@ -20,21 +18,21 @@ use crate::util::task::boxed;
 /// How long a program has to exit by itself once signals have no tree left to stop.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The channel to the thread, once it has been started.
-static THREAD: Mutex<Option<mpsc::UnboundedSender<Control>>> = Mutex::new(None);
+/// The process in which the thread has been started, and the channel to it. A forked process has no thread.
+static THREAD: Mutex<Option<(u32, mpsc::UnboundedSender<Control>)>> = Mutex::new(None);
 
 /// Installs the signal handlers. A signal that arrives before [`follow`] is kept for that tree.
 pub(super) fn install() -> io::Result<()> {
     let mut thread = THREAD.locked();
-    if thread.is_none() {
-        *thread = Some(start_thread()?);
+    if thread.as_ref().is_none_or(|(pid, _)| *pid != std::process::id()) {
+        *thread = Some((std::process::id(), start_thread()?));
     }
     stop_signals::install_handlers()
 }
 
 /// Makes signals stop this tree. Call [`install`] first.
 pub(super) fn follow(control: Control) {
-    if let Some(thread) = &*THREAD.locked() {
+    if let Some((_, thread)) = &*THREAD.locked() {
         // The thread never exits.
         let _ = thread.send(control);
     }
@@ -59,9 +57,10 @@ fn start_thread() -> io::Result<mpsc::UnboundedSender<Control>> {
     Ok(sender)
 }
 
-async fn relay(mut signals: pipe::Receiver, mut new_trees: mpsc::UnboundedReceiver<Control>) {
+async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<Control>) {
     let count = watch::Sender::new(0_u64);
     let mut heeded = 0;
+    let mut is_stopping = false;
     let mut trees = JoinSet::new();
     // Dropping these timers cancels the exit.
     let mut exits = JoinSet::new();
@@ -71,6 +70,7 @@ async fn relay(mut signals: pipe::Receiver, mut new_trees: mpsc::UnboundedReceiv
             biased;
             Some(control) = new_trees.recv() => {
                 exits = JoinSet::new();
+                is_stopping = heeded != *count.borrow();
                 trees.spawn(boxed(stop_at_signals(control, count.subscribe(), heeded)));
                 heeded = *count.borrow();
             }
@@ -80,12 +80,17 @@ async fn relay(mut signals: pipe::Receiver, mut new_trees: mpsc::UnboundedReceiv
                     exits.spawn(boxed(exit_later(move || signals > 1 || tasks.has_futures())));
                 }
             }
-            Ok(_) = signals.read_u8() => {
+            Some(signal) = signals.next() => {
+                // A terminal that closes can send SIGHUP twice, which is not a request to kill.
+                if std::mem::replace(&mut is_stopping, true) && signal == StopSignal::Hangup {
+                    continue;
+                }
+
                 count.send_modify(|count| *count += 1);
-                if trees.is_empty() {
-                    exits.spawn(boxed(exit_later(|| true)));
-                } else {
+                if !trees.is_empty() {
                     heeded = *count.borrow();
+                } else if signal != StopSignal::Shared {
+                    exits.spawn(boxed(exit_later(|| true)));
                 }
             }
         }

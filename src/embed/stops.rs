@@ -18,13 +18,23 @@ const MAX_FAILURES: usize = 1000;
 /// A child that did not stop cleanly, so its device may be in any state. It is displayed as, for example,
 /// `site/dome did not stop cleanly: the shutter is jammed`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{path} did not stop cleanly: {cause}")]
+#[error("{path} did not stop cleanly: {cause}{}", describe_dropped(*.dropped_messages))]
 #[non_exhaustive]
 pub struct FailedStop {
     /// The full path of the child.
     pub path: String,
     /// What went wrong.
     pub cause: StopFailure,
+    /// The number of messages that were left in an actor's mailbox.
+    pub dropped_messages: u64,
+}
+
+fn describe_dropped(count: u64) -> String {
+    match count {
+        0 => String::new(),
+        1 => ", and 1 message was dropped".to_owned(),
+        _ => format!(", and {count} messages were dropped"),
+    }
 }
 
 /// The cause of a [`FailedStop`].
@@ -37,7 +47,8 @@ pub enum StopFailure {
     /// The service's stop command or one of its hooks failed in this way.
     #[error("{0}")]
     Hook(String),
-    /// The child was killed, after its shutdown timeout or at a second signal.
+    /// The child was killed, after its shutdown timeout or at a second signal. With `BrutalKill`, that is
+    /// a failure only if messages were dropped.
     #[error("it was killed before it had finished")]
     Killed,
     /// A thread of the task did not return, and may still be using its device.
@@ -84,6 +95,11 @@ impl Stops {
     pub(super) fn new(tasks: Tasks) -> Stops {
         Stops { tasks, ledger: Mutex::default() }
     }
+
+    /// Notes the messages that an actor has left in its mailbox. Its exit is reported afterwards.
+    pub(super) fn count_dropped(&self, path: &str, count: u64) {
+        self.ledger.locked().dropped.insert(path.to_owned(), count);
+    }
 }
 
 impl Observer for Stops {
@@ -99,6 +115,8 @@ struct Ledger {
     /// The failures by the number of their event, and that number for each path.
     failures: BTreeMap<u64, FailedStop>,
     numbers: HashMap<String, u64>,
+    /// The number of dropped messages of each actor whose exit has not been observed yet.
+    dropped: HashMap<String, u64>,
 }
 
 impl Ledger {
@@ -114,9 +132,10 @@ impl Ledger {
                 let root = ChildPath::new(&event.path).tree();
                 let is_before_its_turn =
                     event.exit().is_none_or(|end| !end.asked) && self.stopping.contains(root);
-                if (self.stopping.remove(&event.path) || is_before_its_turn)
-                    && let Some(cause) = failure_of_exit(event)
-                {
+                let was_stopping = self.stopping.remove(&event.path) || is_before_its_turn;
+                if self.dropped.contains_key(&event.path) {
+                    self.add(event, failure_of_exit(event).unwrap_or(StopFailure::Killed));
+                } else if was_stopping && let Some(cause) = failure_of_exit(event) {
                     self.add(event, cause);
                 }
             }
@@ -125,12 +144,13 @@ impl Ledger {
     }
 
     fn add(&mut self, event: &Event, cause: StopFailure) {
+        let dropped_messages = self.dropped.remove(&event.path).unwrap_or(0);
         // The first failure of a stop explains the later ones.
         if self.numbers.contains_key(&event.path) {
             return;
         }
         self.numbers.insert(event.path.clone(), event.seq);
-        self.failures.insert(event.seq, FailedStop { path: event.path.clone(), cause });
+        self.failures.insert(event.seq, FailedStop { path: event.path.clone(), cause, dropped_messages });
 
         if self.failures.len() > MAX_FAILURES
             && let Some((_, oldest)) = self.failures.pop_first()
@@ -141,6 +161,7 @@ impl Ledger {
 
     fn clear(&mut self, path: &str) {
         self.stopping.remove(path);
+        self.dropped.remove(path);
         if let Some(number) = self.numbers.remove(path) {
             self.failures.remove(&number);
         }

@@ -28,6 +28,12 @@ impl Branch {
         self.bodies.drain(..).for_each(|(path, body)| tasks.add(&path, body));
         self.checks.drain(..).for_each(|(name, ask)| tasks.add_check(&name, ask));
     }
+
+    /// Like [`Tasks::isolate_functions`], for the functions of this branch.
+    pub(crate) fn isolate_functions(&mut self, tasks: &Tasks) {
+        self.bodies.iter_mut().for_each(|(path, body)| tasks.isolate_body(path, body));
+        self.checks.iter_mut().for_each(|(name, check)| tasks.isolate_check(name, check));
+    }
 }
 
 /// A branch whose workers have keys. While it is installed, it stores what its paths meant before, because a

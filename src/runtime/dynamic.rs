@@ -128,4 +128,21 @@ impl Handle {
         self.inbox.post(Input::AddChild(Box::new(addition)));
         (AddedChild(followed), async move { answered.await.unwrap_or(Err(InstanceError::Closed(Closed))) })
     }
+
+    /// Stops a child and deletes it from `supervisor`, and waits for the engine's reply.
+    pub(crate) async fn remove_child(
+        &self,
+        supervisor: &str,
+        child: &str,
+        who: Who,
+    ) -> Result<Reply, Closed> {
+        let (answer, answered) = oneshot::channel();
+        self.inbox.post(Input::RemoveChild {
+            supervisor: supervisor.into(),
+            child: child.into(),
+            who,
+            answer,
+        });
+        answered.await.map_err(|_| Closed)
+    }
 }

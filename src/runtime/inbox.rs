@@ -36,6 +36,8 @@ pub(super) enum Input {
     Impact { path: Box<str>, verb: Verb, answer: oneshot::Sender<super::Impact> },
     /// A request to add a child that is in no plan.
     AddChild(Box<Addition>),
+    /// A request to stop a child and delete it from its supervisor.
+    RemoveChild { supervisor: Box<str>, child: Box<str>, who: Who, answer: oneshot::Sender<Reply> },
     /// A generation without an actor has steps to take.
     WakeWorker { generation: Gen },
     /// A request to signal or reload a service.

@@ -2,9 +2,14 @@
 //! process.
 //!
 //! Both run on the program's own runtime, so that one that blocks its thread does not delay supervision.
+//! The same goes for the `Display` of their errors. Their destructors run on threads of their own
+//! ([`disposal`]).
 
 mod blocking;
+mod disposal;
+mod polling;
 mod run;
+mod subtask;
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -19,8 +24,10 @@ use tokio::task::JoinHandle;
 
 use crate::plan::ChildPath;
 use crate::util::sync::Locked;
-use crate::util::task::spawn;
+use crate::util::task::{boxed, spawn};
 pub(crate) use blocking::block_on;
+use disposal::Disposals;
+use polling::PolledChecks;
 use run::{Run, Runs};
 pub(super) use run::{TaskExit, TaskHandle, start};
 
@@ -48,18 +55,31 @@ struct Registry {
     runtime: OnceLock<tokio::runtime::Handle>,
     /// The program's run state, where its services leave instructions for a stop without the program.
     directory: OnceLock<PathBuf>,
+    /// The value that each task gets as [`Context::host`].
+    host: Mutex<Option<Host>>,
     runs: Runs,
+    polled_checks: PolledChecks,
+    disposals: Disposals,
     bodies: Mutex<HashMap<Box<str>, Body>>,
     checks: Mutex<HashMap<Box<str>, CheckFn>>,
 }
 
+/// A value of the module `embed`, whose types this module cannot name.
+type Host = Arc<dyn Any + Send + Sync>;
+
 /// The handle that a task receives at each start. The task uses it to learn when to stop, and to report its
 /// readiness, liveness and status.
+///
+/// A task runs in a `tracing` span named `task`, with the fields `path` and `generation`.
 #[derive(Clone)]
 pub struct Context {
     identity: TaskIdentity,
     run: Run,
     notifier: Notifier,
+    span: tracing::Span,
+    /// The runtime on which the task runs.
+    runtime: tokio::runtime::Handle,
+    host: Option<Host>,
 }
 
 /// Identifies one run of a task.
@@ -96,6 +116,10 @@ impl Tasks {
     /// Sets the runtime on which all tasks and checks run.
     pub(crate) fn set_runtime(&self, runtime: tokio::runtime::Handle) {
         let _ = self.0.runtime.set(runtime);
+    }
+
+    pub(crate) fn set_host(&self, host: Host) {
+        *self.0.host.locked() = Some(host);
     }
 
     pub(crate) fn set_directory(&self, directory: PathBuf) {
@@ -149,12 +173,11 @@ impl Tasks {
             return Err(format!("this program has not registered a check named {name}"));
         };
         // Call the closure inside the spawned task, so that a panic becomes a failed check.
-        let mut asked = AbortOnDrop(self.spawn(async move { ask().await }));
+        let check = self.0.polled_checks.track(path, boxed(async move { ask().await }));
+        let mut asked = AbortOnDrop(self.spawn(check));
         match (&mut asked.0).await {
             Ok(answer) => Ok(answer),
-            Err(error) if error.is_panic() => {
-                Err(format!("panicked: {}", panic_message(&*error.into_panic())))
-            }
+            Err(error) if error.is_panic() => Err(self.dispose_of_panic(path, error.into_panic())),
             Err(_) => Err("the async runtime of this program has shut down".to_owned()),
         }
     }
@@ -274,6 +297,11 @@ impl Context {
         self.run.until(|state| state.stop).await;
     }
 
+    /// Returns the value of [`Tasks::set_host`].
+    pub(crate) fn host<T: 'static>(&self) -> Option<&T> {
+        self.host.as_deref()?.downcast_ref()
+    }
+
     /// Keeps the task's future from being dropped when it is killed. The task must instead wait for
     /// [`Context::aborted`], end whatever it has spawned, and return.
     pub(crate) fn defer_abort(&self) {
@@ -316,7 +344,8 @@ impl Context {
         (self.notifier.0)(Notification::Ready);
     }
 
-    /// Feeds the task's [watchdog](crate::embed::Child::watchdog), like `WATCHDOG=1` in sd_notify.
+    /// Feeds the task's [watchdog](crate::embed::Child::watchdog), like `WATCHDOG=1` in sd_notify. It can be
+    /// called at any rate.
     ///
     /// # Examples
     /// ```
@@ -407,6 +436,11 @@ impl Debug for Context {
         let TaskIdentity { path, generation, .. } = &self.identity;
         f.debug_struct("Context").field("path", path).field("generation", generation).finish_non_exhaustive()
     }
+}
+
+/// Describes a panic as the cause of a crash.
+fn describe_panic(panic: &(dyn Any + Send)) -> String {
+    format!("panicked: {}", panic_message(panic))
 }
 
 /// Returns the message of a panic.

@@ -43,8 +43,9 @@ pub use crate::util::diagnostic::{Diagnostic, Place, Severity};
 pub use crate::util::values::{encoding, moments, quantities};
 pub use expansion::expand::relative;
 pub use files::Files;
-#[cfg(feature = "full")]
-pub(crate) use service::environment::is_private as is_private_variable;
+pub(crate) use service::environment::{
+    is_login_variable, is_private as is_private_variable, is_session_variable,
+};
 pub(crate) use service::environment_file;
 pub use service::{resources, sandbox, sockets, unit};
 pub use syntax::files;

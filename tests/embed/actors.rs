@@ -148,10 +148,14 @@ async fn an_actor_that_fails_panics_or_is_killed_has_crashed_with_its_cause() {
     let (handle, log) = (ActorHandle::named("crashing"), Log::default());
     // A transient child comes back only after a crash.
     let (running, mut events) = start(mount(&handle, &log).restart(Restart::Transient)).await;
-    for cause in ["cannot slew: the serial line is gone", "a fault on purpose", "the actor was killed"] {
+    for cause in
+        ["cannot slew: the serial line is gone", "panicked: a fault on purpose", "the actor was killed"]
+    {
         let before = generation(&handle).await;
         match cause {
-            "a fault on purpose" => handle.send(Message::Panic, timeout()).await.expect("it is running"),
+            "panicked: a fault on purpose" => {
+                handle.send(Message::Panic, timeout()).await.expect("it is running")
+            }
             "the actor was killed" => handle.get().expect("it is running").kill(),
             _ => assert_eq!(handle.call(Message::Fail, timeout()).await, Err(ActorError::NoReply)),
         }

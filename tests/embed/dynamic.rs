@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Barrier, Notify};
 use woodward::embed::{
     Builder, ChildError, Probe, Restart, Running, Service, Shutdown, State, Strategy, Supervisor, Task,
     TreeEnd,
 };
 
-use crate::harness::{idle_task, row_when, tests};
+use crate::harness::{HOUR, finish, idle_task, row_when, start, tests};
 
 tests![
     a_dynamic_childs_result_belongs_to_it_after_its_id_is_reused,
@@ -18,16 +18,10 @@ tests![
     a_dynamic_start_that_cannot_finish_is_an_error,
     a_dynamic_subtree_can_replace_a_declared_one,
     dynamic_children_release_their_functions,
+    a_dynamic_child_waits_for_its_dependency_in_list_order_too,
+    dynamic_children_that_are_not_permanent_stop_together,
     finished_dynamic_children_can_be_examined,
 ];
-
-const HOUR: Duration = Duration::from_secs(3600);
-
-async fn start(tree: Supervisor) -> Running {
-    let running = Builder::new(tree).start().await.expect("the tree starts");
-    assert!(running.ready().await);
-    running
-}
 
 fn paths(running: &Running) -> Vec<String> {
     running.status().rows().map(|row| row.path.clone()).collect()
@@ -206,4 +200,41 @@ async fn finished_dynamic_children_can_be_examined() {
         let text = woodward(&["incidents", "--state", "night"]).await;
         assert!(text.contains("t/job"), "{text}");
     }
+}
+
+async fn a_dynamic_child_waits_for_its_dependency_in_list_order_too() {
+    let running = start(Supervisor::new("t").child(idle_task("mount"))).await;
+    let guider = |dependency: &str| idle_task("guider").after([dependency]);
+
+    running.stop_child("mount").await.expect("it stops");
+    let refused = running.start_child("t", guider("mount")).await.expect_err("it cannot start");
+    assert!(refused.why.starts_with("its dependency t/mount is stopped"), "{refused}");
+    running.start_child("t", guider("dome")).await.expect_err("there is no dome");
+    assert_eq!(paths(&running), ["t", "t/mount"]);
+
+    running.start_child_again("mount").await.expect("it starts");
+    running.start_child("t", guider("mount")).await.expect("its dependency is up");
+    finish(running).await;
+}
+
+async fn dynamic_children_that_are_not_permanent_stop_together() {
+    const COUNT: usize = 50;
+    let running = start(Supervisor::new("t")).await;
+
+    // No child exits before all have been asked to.
+    let all_asked = Arc::new(Barrier::new(COUNT));
+    for number in 0..COUNT {
+        let all_asked = all_asked.clone();
+        let job = Task::new(format!("job{number}"), move |task| {
+            let all_asked = all_asked.clone();
+            async move {
+                task.stopped().await;
+                all_asked.wait().await;
+                Ok(())
+            }
+        });
+        let job = job.restart(Restart::Temporary).shutdown(Shutdown::Infinity);
+        running.start_child("t", job).await.expect("it starts");
+    }
+    finish(running).await;
 }

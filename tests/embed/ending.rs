@@ -21,12 +21,12 @@ tests![
     ending_together_with_the_keeper_makes_the_next_run_kill_the_services,
 ];
 
-fn shell(script: &str) -> Vec<String> {
+pub fn shell(script: &str) -> Vec<String> {
     ["sh", "-c", script].map(str::to_owned).into()
 }
 
 /// Appends a word to the file `log` in the working directory.
-fn note(word: &str) {
+pub fn note(word: &str) {
     let mut log = fs::File::options().create(true).append(true).open("log").expect("a file");
     log.write_all(format!("{word}\n").as_bytes()).expect("written");
 }
@@ -81,7 +81,7 @@ pub async fn program(way: &str) -> Outcome {
     }
 }
 
-struct Program(Child);
+pub struct Program(pub Child);
 
 impl Program {
     fn start(way: &str, directory: &TempDir) -> Program {
@@ -90,12 +90,12 @@ impl Program {
         Program(command.spawn().expect("a program"))
     }
 
-    fn exit_code(&mut self) -> Option<i32> {
+    pub fn exit_code(&mut self) -> Option<i32> {
         wait::until("the program to exit", || self.0.try_wait().expect("a child").is_some());
         self.0.wait().expect("a child").code()
     }
 
-    fn terminate(&mut self) -> Option<i32> {
+    pub fn terminate(&mut self) -> Option<i32> {
         assert!(Command::new("kill").arg(self.0.id().to_string()).status().expect("kill").success());
         self.exit_code()
     }
@@ -107,7 +107,7 @@ impl Drop for Program {
     }
 }
 
-fn log(directory: &TempDir) -> String {
+pub fn log(directory: &TempDir) -> String {
     fs::read_to_string(directory.path().join("log")).unwrap_or_default().trim().replace('\n', " ")
 }
 

@@ -1,6 +1,9 @@
 //! Helpers that the tests of this program share.
 
-use woodward::embed::{Control, Event, Events, Row, Task};
+use std::time::Duration;
+
+use tokio::runtime::Runtime;
+use woodward::embed::{Builder, Control, Event, Events, Row, Running, Supervisor, Task};
 
 use crate::wait;
 
@@ -15,6 +18,59 @@ macro_rules! tests {
     };
 }
 pub(crate) use tests;
+
+/// Like `tests!`, for the multi-thread runtime.
+macro_rules! multi_thread_tests {
+    ($($name:ident),* $(,)?) => {
+        pub const TESTS: &[$crate::harness::Test] =
+            &[$((stringify!($name), || $crate::harness::run_multi_thread($name()))),*];
+    };
+}
+pub(crate) use multi_thread_tests;
+
+/// The number of threads of the multi-thread runtime.
+pub const WORKERS: usize = 2;
+
+pub const HOUR: Duration = Duration::from_secs(3600);
+
+pub fn multi_thread_runtime() -> Runtime {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(WORKERS)
+        .enable_all()
+        .build()
+        .expect("a runtime")
+}
+
+/// Like [`run`], on the multi-thread runtime. The test itself occupies none of its threads.
+pub fn run_multi_thread(test: impl Future<Output = ()>) {
+    let runtime = multi_thread_runtime();
+    let finished = runtime.block_on(async { tokio::time::timeout(wait::long_timeout(), test).await });
+    // A failed test may have left a thread blocked.
+    runtime.shutdown_background();
+    finished.expect("the test finishes in time");
+}
+
+/// Starts a tree, and waits until it is ready.
+pub async fn start(tree: Supervisor) -> Running {
+    let running = Builder::new(tree).start().await.expect("the tree starts");
+    assert!(running.ready().await);
+    running
+}
+
+/// Stops a tree, which must have had no failure.
+pub async fn finish(running: Running) {
+    running.shut_down();
+    running.finish().await.expect("the tree stops cleanly");
+}
+
+/// Returns a seeded function that picks a number below its argument.
+pub fn random(seed: usize) -> impl FnMut(usize) -> usize {
+    let mut state = seed as u64;
+    move |limit| {
+        state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+        (state >> 33) as usize % limit
+    }
+}
 
 /// Runs a test on a runtime of its own, and fails it if it hangs.
 pub fn run(test: impl Future<Output = ()>) {

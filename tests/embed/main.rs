@@ -2,17 +2,22 @@
 //!
 //! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program, whose
 //! service has a background process. With `telescope` or `driver`, it is the telescope example. With
-//! `ending WAY`, it is the program of `ending.rs`.
+//! `ending WAY`, it is the program of `ending.rs`, and with `guest WAY` that of `guest.rs`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
 
 mod actors;
+mod cancelling;
 mod dynamic;
 mod ending;
+mod everyday;
+mod guest;
 mod harness;
 #[path = "../support/inherited.rs"]
 mod inherited;
+mod isolation;
+mod mailbox;
 mod otp;
 mod reporting;
 #[path = "../../examples/telescope.rs"]
@@ -46,6 +51,9 @@ fn main() -> Outcome {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         return runtime.block_on(ending::program(way));
     }
+    if let ["guest", way] = args[1..] {
+        return harness::multi_thread_runtime().block_on(guest::program(way));
+    }
     if let ["telescope"] | ["driver", _] = args[1..] {
         return telescope::main().map_err(|error| error as _);
     }
@@ -76,7 +84,12 @@ fn main() -> Outcome {
         .chain(otp::TESTS)
         .chain(reporting::TESTS)
         .chain(threads::TESTS)
-        .chain(ending::TESTS);
+        .chain(ending::TESTS)
+        .chain(isolation::TESTS)
+        .chain(cancelling::TESTS)
+        .chain(guest::TESTS)
+        .chain(mailbox::TESTS)
+        .chain(everyday::TESTS);
     for (name, test) in tests.filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter))) {
         println!("test {name} ...");
         test();

@@ -11,10 +11,10 @@ use woodward::embed::{
     TreeEnd,
 };
 
-use crate::harness::tests;
+use crate::harness::{multi_thread_tests, random};
 use crate::wait::timeout;
 
-tests![dynamic_children_behave_as_in_erlang];
+multi_thread_tests![dynamic_children_behave_as_in_erlang];
 
 const STEPS: usize = 40;
 /// The readiness timeout of a child that never becomes ready.
@@ -43,17 +43,17 @@ async fn dynamic_children_behave_as_in_erlang() {
 }
 
 fn generate(seed: usize) -> Vec<String> {
-    let mut state = seed as u64;
-    let mut pick = |words: &[&'static str]| {
-        state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-        words[(state >> 33) as usize % words.len()]
-    };
+    let mut below = random(seed);
+    let mut pick = |words: &[&'static str]| words[below(words.len())];
 
     // Unlike `terminate_child`, `stop_child` outlasts restarts, so no sequence has both stops and restarts.
-    let own = [["stop", "stop", "stop", "again"], ["exit", "exit", "exit", "restart_group"]][seed % 2];
+    let own: [&[&str]; 2] = [
+        &["stop", "stop", "stop", "again", "again_unplugged", "again_unplugged"],
+        &["exit", "exit", "exit", "restart_group"],
+    ];
     let common =
         ["add", "add", "add", "add", "remove", "stop_and_remove", "again", "instance", "remove_instance"];
-    let verbs = [&own[..], &common].concat();
+    let verbs = [own[seed % 2], &common].concat();
 
     let mut steps = vec![format!("tree {}", ["one_for_one", "rest_for_one", "one_for_all"][seed % 3])];
     for tag in 1..STEPS {
@@ -62,6 +62,10 @@ fn generate(seed: usize) -> Vec<String> {
             "add" => {
                 let restart = pick(&["permanent", "transient", "temporary"]);
                 format!("add {id} {restart} {} {tag:02}", pick(&["ok", "ok", "ok", "fail", "late"]))
+            }
+            // A start can fail only if the child is down.
+            "again_unplugged" if steps.last().is_some_and(|step| step.starts_with("stop ")) => {
+                steps[tag - 1].replace("stop", "again_unplugged")
             }
             "exit" => format!("exit {id} {}", pick(&["normal", "crash"])),
             "instance" => format!("instance {} {tag:02}", pick(&["ok", "ok", "fail"])),
@@ -89,6 +93,8 @@ fn run_in_erlang(steps: &[String]) -> Vec<String> {
 #[derive(Default)]
 struct Runs {
     starts_by_tag: HashMap<String, u32>,
+    /// Whether every start fails.
+    is_unplugged: bool,
     /// For each path, the label and generation of the running function, and the way to make it exit.
     live: HashMap<String, (String, u64, oneshot::Sender<Outcome>)>,
 }
@@ -98,8 +104,10 @@ type SharedRuns = Arc<Mutex<Runs>>;
 async fn work(task: Context, runs: SharedRuns, start: String, tag: String) -> Outcome {
     let tag = task.argument("tag").unwrap_or(&tag);
     let (exit, exited) = oneshot::channel();
+    let is_unplugged = runs.lock().expect("no panic").is_unplugged;
     match task.argument("start").unwrap_or(&start) {
         "fail" => return Err("failed".into()),
+        _ if is_unplugged => return Err("unplugged".into()),
         "late" => {}
         _ => {
             let mut runs = runs.lock().expect("no panic");
@@ -180,6 +188,12 @@ impl Tree {
             }
             ["stop", _] => running.stop_child(path).await.is_ok(),
             ["again", _] => running.start_child_again(path).await.is_ok(),
+            ["again_unplugged", _] => {
+                runs.lock().expect("no panic").is_unplugged = true;
+                let started = running.start_child_again(path).await;
+                runs.lock().expect("no panic").is_unplugged = false;
+                started.is_ok()
+            }
             ["remove", _] => running.remove_child(path).await.is_ok(),
             // A temporary child is gone after the first call.
             ["stop_and_remove", _] => {
@@ -217,7 +231,7 @@ impl Tree {
                 (State::Up, Some((label, generation, _))) if *generation == row.generation => {
                     format!(" {id}={label}")
                 }
-                (State::Stopped | State::Done, None) => format!(" {id}=down"),
+                (State::Stopped | State::Done | State::Parked, None) => format!(" {id}=down"),
                 (state, _) => format!(" {id}={state:?}"),
             };
         }

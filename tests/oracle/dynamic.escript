@@ -29,6 +29,11 @@ step([again, Id]) ->
         {error, running} -> ok;
         Result -> Result
     end;
+step([again_unplugged, Id]) ->
+    ets:insert(starts, {unplugged}),
+    Result = step([again, Id]),
+    ets:delete(starts, unplugged),
+    Result;
 step([Verb, Id]) when Verb =:= remove; Verb =:= stop_and_remove ->
     Result = supervisor:terminate_child(group, Id),
     supervisor:delete_child(group, Id),
@@ -85,7 +90,10 @@ init({group, Strategy}) ->
 init(pool) ->
     {ok, {#{strategy => simple_one_for_one, intensity => 0}, [worker(job, permanent, [])]}};
 init({worker, ok, Tag}) ->
-    {ok, lists:concat([Tag, "/", ets:update_counter(starts, Tag, 1, {Tag, 0})])};
+    case ets:member(starts, unplugged) of
+        true -> {stop, unplugged};
+        false -> {ok, lists:concat([Tag, "/", ets:update_counter(starts, Tag, 1, {Tag, 0})])}
+    end;
 init({worker, fail, _}) ->
     {stop, failed};
 init({worker, late, _}) ->

@@ -8,11 +8,12 @@ mod task;
 use std::fmt::{self, Debug};
 use std::time::Duration;
 
-use woodward_engine::spec::{self, Backoff, Restart, Shutdown};
+use woodward_engine::spec::{self, Backoff, Exhausted, Restart, Shutdown};
 
 use super::check::{Checks, Condition, box_check};
 use crate::plan::{Busy, Check, Health, Probe, WorkerPlan};
 use crate::runtime::task::{Body, CHECK_PREFIX, CheckFn};
+pub use planner::BuildError;
 pub(super) use planner::{to_branch, to_plan};
 pub(super) use task::{box_body, to_outcome};
 
@@ -34,6 +35,7 @@ pub struct Child<K> {
     shutdown: Shutdown,
     after: Vec<String>,
     backoff: Option<Backoff>,
+    retry_after: Option<Duration>,
     kind: K,
 }
 
@@ -124,6 +126,7 @@ impl<K> Child<K> {
             shutdown,
             after: Vec::new(),
             backoff: None,
+            retry_after: None,
             kind,
         }
     }
@@ -196,7 +199,8 @@ impl<K> Child<K> {
 
     /// Names the siblings, by ID, that must be ready before this child starts.
     ///
-    /// If any child uses this, its supervisor starts its children in dependency order instead of list order.
+    /// If a child of a supervisor's definition uses this, that supervisor starts its children in dependency
+    /// order instead of list order.
     ///
     /// # Examples
     /// ```
@@ -229,6 +233,26 @@ impl<K> Child<K> {
         self
     }
 
+    /// Starts the child again when it has been parked for `time`. By default, it stays parked until
+    /// [`Control::start_child_again`](super::Control::start_child_again).
+    ///
+    /// A service or task needs a [`limit`](Child::limit) for this, and a supervisor needs
+    /// [`Exhausted::Park`].
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::Service;
+    ///
+    /// let minute = Duration::from_secs(60);
+    /// // An unplugged camera is tried again every five minutes.
+    /// let camera = Service::new("camera", ["camerad"]).limit(3, minute).retry_after(5 * minute);
+    /// ```
+    pub fn retry_after(mut self, time: Duration) -> Self {
+        self.retry_after = Some(time);
+        self
+    }
+
     fn spec(&self, kind: spec::Kind) -> spec::Child {
         spec::Child {
             id: self.id.as_str().into(),
@@ -242,7 +266,34 @@ impl<K> Child<K> {
     }
 }
 
+/// Rounds the period of a restart limit down to whole seconds, with a minimum of one.
+fn period_in_seconds(period: Duration) -> u32 {
+    u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1)
+}
+
 impl<K: Worker> Child<K> {
+    /// Gives the child a restart limit of its own, so that its crashes do not count toward its supervisor's.
+    /// After more than `intensity` restarts within `period`, the child is parked, and the rest of the tree
+    /// keeps running. See also [`Child::retry_after`].
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::Service;
+    ///
+    /// let camera = Service::new("camera", ["camerad"]).limit(3, Duration::from_secs(60));
+    /// ```
+    pub fn limit(mut self, intensity: u32, period: Duration) -> Self {
+        self.kind.work().worker.limit = Some(spec::Limit {
+            intensity,
+            period: period_in_seconds(period),
+            exhausted: Exhausted::Park,
+            retry_after: None,
+            min_uptime: None,
+        });
+        self
+    }
+
     /// Sets the readiness condition, and how long the child may take to meet it. Siblings that start after
     /// this child wait until it is ready.
     ///

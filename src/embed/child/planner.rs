@@ -1,13 +1,33 @@
 //! Validates the children that a program has built, and converts them into a plan.
 
 use woodward_engine::Key;
-use woodward_engine::spec::{self, AutoShutdown, Order, Restart, Shutdown, Strategy};
+use woodward_engine::spec::{self, AutoShutdown, Exhausted, Order, Restart, Shutdown, Strategy};
 
-use super::{AnyChild, Supervisor, Work};
-use crate::embed::BuildError;
+use super::{AnyChild, Child, Supervisor, Work};
 use crate::plan::{Check, Health, Plan, Probe, SupervisorPlan, WorkerPlan, outline};
 use crate::runtime::branch::Branch;
 use crate::runtime::task::Tasks;
+
+/// The error for an invalid tree definition, such as a duplicate ID or a dependency cycle.
+///
+/// # Examples
+/// ```
+/// use woodward::embed::{Builder, StartError, Supervisor};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let tree = Supervisor::new("site").child(Supervisor::new("a")).child(Supervisor::new("a"));
+/// let Err(StartError::Build(error)) = Builder::new(tree).start().await else { unreachable!() };
+/// assert_eq!(error.why, r#"two children are called "a""#);
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot build {path}: {why}")]
+pub struct BuildError {
+    /// The full path of the invalid child, or of its supervisor.
+    pub path: String,
+    /// A description of the problem.
+    pub why: String,
+}
 
 /// Validates a tree and converts it into a plan. Its task functions and checks are added to `tasks`.
 pub(in crate::embed) fn to_plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildError> {
@@ -58,6 +78,11 @@ impl Planner {
         let wrong = |why: String| Err(BuildError { path: path.to_owned(), why });
         self.supervisors.push(SupervisorPlan { path: path.to_owned(), description: of.description.clone() });
 
+        let flags = spec::Supervisor { retry_after: of.retry_after, ..of.kind.flags.clone() };
+        if flags.retry_after.is_some() && flags.exhausted != Exhausted::Park {
+            return wrong("it has `retry_after`, but its `exhausted` is not `Park`".to_owned());
+        }
+
         let mut children: Vec<spec::Child> = Vec::new();
         for child in &of.kind.children {
             let made = self.child(child, path)?;
@@ -80,7 +105,7 @@ impl Planner {
             return match template {
                 Some(child) => {
                     let children = spec::Children::Template(Box::new(child));
-                    Ok(spec::Supervisor { children, ..of.kind.flags.clone() })
+                    Ok(spec::Supervisor { children, ..flags })
                 }
                 None => {
                     wrong("simple_one_for_one needs exactly one service or task as its template".to_owned())
@@ -98,7 +123,7 @@ impl Planner {
 
         let ordered = children.iter().any(|child| !child.after.is_empty());
         let order = if ordered { Order::Dependencies } else { of.kind.flags.order };
-        Ok(spec::Supervisor { order, children: spec::Children::List(children), ..of.kind.flags.clone() })
+        Ok(spec::Supervisor { order, children: spec::Children::List(children), ..flags })
     }
 
     fn child(&mut self, child: &AnyChild, above: &str) -> Result<spec::Child, BuildError> {
@@ -115,21 +140,16 @@ impl Planner {
                 if child.kind.0.plan.command.is_empty() {
                     return Err(BuildError { path, why: "its command is empty".to_owned() });
                 }
-                child.spec(self.worker(path, &child.description, &child.kind.0)?)
+                child.spec(self.worker(path, child, &child.kind.0)?)
             }
             AnyChild::Task(child) => {
                 self.branch.bodies.push((path.clone(), child.kind.body.clone()));
-                child.spec(self.worker(path, &child.description, &child.kind.work)?)
+                child.spec(self.worker(path, child, &child.kind.work)?)
             }
         })
     }
 
-    fn worker(
-        &mut self,
-        path: String,
-        description: &Option<String>,
-        work: &Work,
-    ) -> Result<spec::Kind, BuildError> {
+    fn worker<K>(&mut self, path: String, child: &Child<K>, work: &Work) -> Result<spec::Kind, BuildError> {
         let Work { mut plan, mut worker, checks } = work.clone();
         if let Some(Health { check: Check::Probe(probe), .. }) = &plan.health
             && !probe.repeats()
@@ -157,12 +177,20 @@ impl Planner {
             busy.resume = Some(vec![super::RESUME.to_owned()]);
         }
 
+        match &mut worker.limit {
+            Some(limit) => limit.retry_after = child.retry_after,
+            None if child.retry_after.is_some() => {
+                return Err(BuildError { path, why: "it has `retry_after` but no `limit`".to_owned() });
+            }
+            None => {}
+        }
+
         worker.ready.probe = plan.ready.is_some() || !plan.after_ready.is_empty();
         worker.key =
             Key(u32::try_from(self.workers.len()).expect("the tree has too many services and tasks"));
         let named = checks.into_iter().map(|(name, check)| (format!("{path}{name}"), check));
         self.branch.checks.extend(named);
-        self.workers.push(WorkerPlan { path, description: description.clone(), ..plan });
+        self.workers.push(WorkerPlan { path, description: child.description.clone(), ..plan });
         Ok(spec::Kind::Worker(worker))
     }
 }

@@ -10,12 +10,14 @@ use woodward_engine::spec::{self, Shutdown};
 use super::{Child, Process, Service, Work};
 use crate::plan::probe_options::MemoryMark;
 use crate::plan::{Resources, Sandbox, WorkerPlan};
+use crate::tree::{is_login_variable, is_private_variable, is_session_variable};
 use crate::util::sort::StableSort;
 use crate::util::values::encoding;
 
 impl Child<Process> {
     /// Creates a service from a program and its arguments. The program runs without a shell and inherits this
-    /// program's environment. A name without a slash is looked up in `PATH`.
+    /// program's environment, except for the variables that a service manager has addressed to this program,
+    /// such as `NOTIFY_SOCKET` and `LISTEN_FDS`. A name without a slash is looked up in `PATH`.
     ///
     /// # Examples
     /// ```
@@ -30,7 +32,8 @@ impl Child<Process> {
     /// # Ok(()) }
     /// ```
     pub fn new<I: Into<String>>(id: impl Into<String>, command: impl IntoIterator<Item = I>) -> Service {
-        let mut environment: Vec<_> = crate::os::own_environment().collect();
+        let inherited = crate::os::own_environment().filter(|(name, _)| !is_private_variable(name));
+        let mut environment: Vec<_> = inherited.collect();
         environment.stable_sort();
         let plan = WorkerPlan {
             command: command.into_iter().map(Into::into).collect(),
@@ -128,6 +131,42 @@ impl Child<Process> {
         self
     }
 
+    /// Runs the service as this user, given by name or number, with that user's groups. Unless it is the
+    /// program's own user, the program must run as root.
+    ///
+    /// The service gets that user's `HOME`, `USER`, `LOGNAME` and `SHELL`, and does not inherit the variables
+    /// of the program's login session.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let camera = Service::new("camera", ["camerad"]).user("observer");
+    /// ```
+    pub fn user(self, user: impl Into<String>) -> Service {
+        let user = user.into();
+        let is_own = std::env::var("USER").is_ok_and(|own| own == user);
+        let is_personal = |name: &str| is_login_variable(name) || is_session_variable(name) && !is_own;
+        let personal: Vec<_> = crate::os::own_environment().filter(|(name, _)| is_personal(name)).collect();
+
+        self.plan(|plan| {
+            Arc::make_mut(&mut plan.environment).retain(|variable| !personal.contains(variable));
+            plan.identity.user = Some(user);
+        })
+    }
+
+    /// Sets the signal that asks the service to stop. The default is SIGTERM.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let camera = Service::new("camera", ["camerad"]).stop_signal(libc::SIGINT);
+    /// ```
+    pub fn stop_signal(self, signal: i32) -> Service {
+        self.plan(|plan| plan.stop.signal = signal)
+    }
+
     /// Restarts the service in an orderly way when it uses more than `bytes` of memory in three consecutive
     /// readings, which are taken at the interval `every`.
     ///
@@ -177,8 +216,7 @@ impl Child<Process> {
     /// ```
     /// use woodward::embed::Service;
     ///
-    /// // Stop the service with SIGINT instead of SIGTERM.
-    /// let camera = Service::new("camera", ["camerad"]).plan(|plan| plan.stop.signal = libc::SIGINT);
+    /// let camera = Service::new("camera", ["camerad"]).plan(|plan| plan.identity.nice = Some(10));
     /// ```
     pub fn plan(mut self, change: impl FnOnce(&mut WorkerPlan)) -> Service {
         let Work { plan, worker, .. } = &mut self.kind.0;

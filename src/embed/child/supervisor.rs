@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use woodward_engine::spec::{self, AutoShutdown, Exhausted, InitialStart, Shutdown, Strategy};
+use woodward_engine::spec::{self, AutoShutdown, Exhausted, InitialStart, Order, Shutdown, Strategy};
 
-use super::{AnyChild, Child, Group, Supervisor};
+use super::{AnyChild, Child, Group, Supervisor, period_in_seconds};
 
 impl Child<Group> {
     /// Creates a supervisor without children.
@@ -60,6 +60,22 @@ impl Child<Group> {
         self
     }
 
+    /// Sets the order in which the children start and stop. The default is [`Order::Listed`], one at a time.
+    /// With [`Order::Dependencies`], they start and stop at the same time, as far as [`Child::after`] allows.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Supervisor;
+    /// use woodward::embed::details::Order;
+    ///
+    /// // A camera that is slow to cool down does not delay the others.
+    /// let cameras = Supervisor::new("cameras").order(Order::Dependencies);
+    /// ```
+    pub fn order(mut self, order: Order) -> Supervisor {
+        self.kind.flags.order = order;
+        self
+    }
+
     /// Sets the restart limit. The supervisor gives up after more than `intensity` restarts within `period`.
     /// The default is 1 restart in 5 s.
     ///
@@ -74,7 +90,7 @@ impl Child<Group> {
     /// ```
     pub fn intensity(mut self, intensity: u32, period: Duration) -> Supervisor {
         self.kind.flags.intensity = intensity;
-        self.kind.flags.period = u32::try_from(period.as_secs()).unwrap_or(u32::MAX).max(1);
+        self.kind.flags.period = period_in_seconds(period);
         self
     }
 

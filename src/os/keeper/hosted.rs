@@ -31,7 +31,7 @@ use std::time::Duration;
 use woodward_keeper::{Host, TRY_AGAIN};
 
 use super::keeper_file::{self, NAME, VARIABLE};
-use crate::os::{clock, stage, sweep};
+use crate::os::{clock, notify, run_state, stage, sweep};
 use crate::util::sync::Locked;
 
 /// The environment variable that loads the library into the program when it is executed again.
@@ -372,7 +372,14 @@ fn run_keeper(args: &[OsString]) -> ! {
     let directory = state.clone();
     let stand_in = Box::new(move || super::last_stop::begin(directory));
 
-    let served = woodward_keeper::host_with_stand_in(host, stand_in, ready, || sweep(&state));
+    // The program's own lock is gone while its services stop without it, or outlive it.
+    let _kept = run_state::keep_from_ageing(&state);
+    let clean_up = || {
+        sweep(&state);
+        notify::remove_public_files(&state.join(notify::FILE));
+    };
+
+    let served = woodward_keeper::host_with_stand_in(host, stand_in, ready, clean_up);
     if let Err(code) = served {
         // Do not remove the state directory, because another program may be using it.
         drop(status_writer.write_all(&[code]));

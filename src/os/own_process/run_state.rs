@@ -76,7 +76,7 @@ pub async fn removal_of(file: PathBuf) {
 
 /// Locks a directory until the result is dropped. systemd-tmpfiles deletes old files in `/tmp`, but skips
 /// locked directories.
-fn keep_from_ageing(directory: &Path) -> Option<fs::File> {
+pub(crate) fn keep_from_ageing(directory: &Path) -> Option<fs::File> {
     fs::File::open(directory).ok().filter(|directory| directory.try_lock_shared().is_ok())
 }
 

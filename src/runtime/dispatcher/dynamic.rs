@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use tokio::sync::watch;
 use woodward_engine::spec::Restart;
 use woodward_engine::view::{Row, State};
-use woodward_engine::{Event, Fact, Key, PathId, Reason, ReqId, Time, Verb};
+use woodward_engine::{Event, Fact, Input, Key, PathId, Reason, ReqId, Time, Verb};
 
 use super::{Dispatcher, ReplyChannel};
 use crate::runtime::InstanceError;
@@ -82,6 +82,9 @@ impl Dispatcher {
             }
         };
 
+        if matches!(prepared, Prepared::Branch(_)) {
+            self.step_engine(Input::UseJointStops(true));
+        }
         self.requests.requester = Some(who);
         let id = self.requests.register(ReplyChannel::Addition(answer));
         self.dynamic.requested.insert(id, (prepared, progress));

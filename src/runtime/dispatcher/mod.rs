@@ -508,6 +508,11 @@ impl Dispatcher {
                 drop(answer.send(super::Impact::of(&self.engine, &path, &verb)))
             }
             Input::AddChild(addition) => self.add_child(*addition),
+            Input::RemoveChild { supervisor, child, who, answer } => {
+                self.requests.requester = Some(who);
+                let id = self.requests.register(ReplyChannel::Plain(answer));
+                self.feed_engine(woodward_engine::Input::RemoveChild { id, supervisor, child });
+            }
             Input::WakeWorker { generation } => self.advance_worker(generation),
             Input::ServiceAction { path, action, who, answer } => self.act(&path, action, &who, answer),
             // The client may have disconnected.

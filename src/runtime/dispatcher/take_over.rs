@@ -532,6 +532,7 @@ impl CurrentInput {
         match input {
             Input::Request { path, .. } => CurrentInput::Request(path.clone()),
             Input::AddChild(addition) => CurrentInput::Request(addition.supervisor.clone()),
+            Input::RemoveChild { supervisor, .. } => CurrentInput::Request(supervisor.clone()),
             Input::WorkerEvent { generation, .. } | Input::WakeWorker { generation } => {
                 CurrentInput::WorkerEvent(*generation)
             }

@@ -35,7 +35,7 @@ use super::inbox::Input;
 use super::readiness::{LastObservation, NotReady, still_fresh};
 use super::running_plan::WorkerRef;
 use super::view::{Failure, HealthRecord};
-use super::worker::{ProbeStart, WorkerEvent, WorkerState, probe_once};
+use super::worker::{ProbeStart, WorkerEvent, WorkerState, probe_health};
 use crate::os::clock;
 use crate::plan::{Check, Health};
 use crate::record::fact;
@@ -542,11 +542,12 @@ pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
 fn spawn_check(worker: &Arc<WorkerState>, watched: &Watched, n: u32) -> AbortHandle {
     let worker = worker.clone();
     let check = watched.health.check.clone();
+    let timeout = watched.health.timeout;
     let options = watched.plan.probing().clone();
     let last_look = watched.last_observation.clone();
     let task = spawn(async move {
         let answer = match &check {
-            Check::Probe(probe) => probe_once(&worker, options.for_health(probe)).await,
+            Check::Probe(probe) => probe_health(&worker, options.for_health(probe), timeout).await,
             Check::Fresh { path, max_age } => still_fresh(path, *max_age, &last_look).await,
             Check::Watchdog(_) => return,
         };

@@ -84,22 +84,17 @@ impl Context {
         &self,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        let mut is_current = false;
-        self.run.change(|state| {
-            is_current = state.has_future;
-            state.threads += usize::from(is_current);
-        });
-        if !is_current {
+        let Some(thread_guard) = self.run.add_helper() else {
             let path = self.path();
             return Err(io::Error::other(format!("cannot start a thread: this run of {path} has exited")));
-        }
+        };
 
-        let thread_guard = self.run.on_drop(|state| state.threads -= 1);
+        let span = self.span.clone();
         let (sender, result) = oneshot::channel();
         let name = ChildPath::new(self.path()).id();
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             // A result that is no longer awaited may be an open device, so it is dropped before the guard.
-            drop(sender.send(catch_unwind(AssertUnwindSafe(call))));
+            span.in_scope(|| drop(sender.send(catch_unwind(AssertUnwindSafe(call)))));
             drop(thread_guard);
         })?;
 

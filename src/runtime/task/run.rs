@@ -1,20 +1,28 @@
-//! One run of a task: its future and its threads. Like the processes in a service's cgroup, they must all be
-//! gone before the next generation starts.
+//! One run of a task: its future, its threads and its subtasks. Like the processes in a service's cgroup,
+//! they must all be gone before the next generation starts.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use super::{Body, Context, Notifier, TaskIdentity, Tasks, error_chain, panic_message};
+use super::polling::Polls;
+use super::{Body, Context, Notifier, TaskIdentity, Tasks, error_chain};
 use crate::util::sync::Locked;
 use crate::util::task::{boxed, spawn};
 
 /// The state of a run, which its worker, its future and its threads share.
 #[derive(Clone, Debug)]
-pub(in crate::runtime) struct Run(watch::Sender<RunState>);
+pub(in crate::runtime) struct Run(watch::Sender<RunState>, Arc<Details>);
+
+#[derive(Debug, Default)]
+struct Details {
+    polls: Polls,
+    /// The cause of the first failure of a subtask.
+    failure: OnceLock<String>,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RunState {
@@ -23,13 +31,15 @@ pub(super) struct RunState {
     /// Set by [`Context::defer_abort`].
     pub(super) defers_abort: bool,
     pub(super) has_future: bool,
-    pub(super) threads: usize,
+    /// The number of threads and subtasks.
+    helpers: usize,
+    has_failed_subtask: bool,
     was_awaited: bool,
 }
 
 impl RunState {
     fn is_over(&self) -> bool {
-        !self.has_future && self.threads == 0
+        !self.has_future && self.helpers == 0
     }
 }
 
@@ -45,6 +55,25 @@ impl Run {
     /// Returns a guard that makes the change when it is dropped.
     pub(super) fn on_drop(&self, change: fn(&mut RunState)) -> RunGuard {
         RunGuard { run: self.clone(), change }
+    }
+
+    /// Counts a thread or a subtask until the guard is dropped. Returns `None` if the task has exited.
+    pub(super) fn add_helper(&self) -> Option<RunGuard> {
+        let is_current = self.0.send_if_modified(|state| {
+            state.helpers += usize::from(state.has_future);
+            state.has_future
+        });
+        is_current.then(|| self.on_drop(|state| state.helpers -= 1))
+    }
+
+    /// Makes the run crash because of a subtask.
+    pub(super) fn fail(&self, cause: String) {
+        self.1.failure.get_or_init(|| cause);
+        self.change(|state| state.has_failed_subtask = true);
+    }
+
+    pub(super) fn polls(&self) -> &Polls {
+        &self.1.polls
     }
 
     pub(super) async fn until(&self, condition: impl FnMut(&RunState) -> bool) {
@@ -135,7 +164,7 @@ pub(in crate::runtime) enum TaskExit {
 }
 
 /// The handle that stops or aborts a running task.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::runtime) struct TaskHandle {
     run: Run,
     abort: AbortHandle,
@@ -174,31 +203,48 @@ pub(in crate::runtime) fn start(
     on_exit: impl FnOnce(TaskExit) + Send + 'static,
 ) -> TaskHandle {
     let path = identity.path.clone();
-    let run = Run(watch::Sender::new(RunState { has_future: true, ..RunState::default() }));
+    let run = Run(watch::Sender::new(RunState { has_future: true, ..RunState::default() }), Arc::default());
     tasks.0.runs.0.locked().insert(path.clone(), run.clone());
 
-    let context = Context { identity, run: run.clone(), notifier };
+    let host = tasks.0.host.locked().clone();
     let future_guard = run.on_drop(|state| state.has_future = false);
-    // Call the function inside the spawned task, so that a panic before it returns a future is also a crash.
-    let task = tasks.spawn(boxed(async move {
-        let _future_guard = future_guard;
-        body(context).await
+    // The span, the function and its error are all code of the program, so only the spawned task uses them.
+    let mut task = tasks.spawn(boxed(async move {
+        let future_guard = future_guard;
+        // At this level, no filter hides the span from the lines that it lets through.
+        let span = tracing::error_span!(target: "woodward::task", "task", path = &*identity.path, generation = identity.generation);
+        let runtime = tokio::runtime::Handle::current();
+        let context = Context { identity, run: future_guard.run.clone(), notifier, span, runtime, host };
+
+        let own = context.clone();
+        context.supervise(async move { body(own).await.map_err(|error| error_chain(&*error)) }).await
     }));
     let handle = TaskHandle { run: run.clone(), abort: task.abort_handle() };
 
     // The guard also stops a task that is no longer supervised, because this runtime has shut down.
     let stop_guard = run.on_drop(|state| state.stop = true);
     let tasks = tasks.clone();
+    let own = handle.clone();
     spawn(async move {
-        let result = task.await;
+        let result = tokio::select! {
+            biased;
+            result = &mut task => Some(result),
+            () = run.until(|state| state.has_failed_subtask && !state.stop) => {
+                own.abort();
+                None
+            }
+        };
+
         let requested = run.state();
-        let exit = match result {
-            Ok(Ok(())) if requested.abort => TaskExit::Aborted,
-            Ok(Ok(())) if requested.stop => TaskExit::Stopped,
-            Ok(Ok(())) => TaskExit::Done,
-            Ok(Err(error)) => TaskExit::Failed(error_chain(&*error)),
-            Err(error) if error.is_cancelled() => TaskExit::Aborted,
-            Err(error) => TaskExit::Failed(format!("panicked: {}", panic_message(&*error.into_panic()))),
+        let exit = match (result, run.1.failure.get()) {
+            (Some(Ok(Err(why))), _) => TaskExit::Failed(why),
+            (Some(Err(error)), _) if error.is_panic() => {
+                TaskExit::Failed(tasks.dispose_of_panic(&path, error.into_panic()))
+            }
+            (_, Some(why)) => TaskExit::Failed(why.clone()),
+            (Some(Ok(_)), None) if !requested.abort && requested.stop => TaskExit::Stopped,
+            (Some(Ok(_)), None) if !requested.abort => TaskExit::Done,
+            _ => TaskExit::Aborted,
         };
 
         drop(stop_guard);

@@ -49,7 +49,7 @@ use super::readiness::NotReady;
 use crate::os::SpawnError;
 use crate::record::typed::ProgramError;
 pub(crate) use execution::{Execution, Streams};
-pub(super) use probing::{probe_busy, probe_once, run_busy_command, run_reload_command};
+pub(super) use probing::{probe_busy, probe_health, run_busy_command, run_reload_command};
 pub(super) use state::{Adoption, Child, ProbeStart, WorkerContext, WorkerState};
 
 /// The message that tells a worker's actor that its state has changed. It is the unit type for the same

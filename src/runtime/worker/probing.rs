@@ -2,13 +2,16 @@
 
 use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use woodward_engine::Exit;
 
+use super::WorkerEvent;
 use super::commands::ExtraVariables;
 use super::probe_output::ProbeOutput;
 use super::state::WorkerState;
@@ -25,6 +28,9 @@ use crate::runtime::readiness::{
 use crate::runtime::task::CHECK_PREFIX;
 use crate::util::task::spawn;
 use crate::util::values::durations;
+
+/// How long the program's runtime must be blocked before a readiness closure gets more time.
+const BLOCKED_AFTER: Duration = Duration::from_millis(100);
 
 /// Starts a task that waits for the readiness condition and reports to the worker. Returns `None` for
 /// `notify`, which needs no task.
@@ -84,9 +90,10 @@ pub(super) fn start_readiness_probe(
                 };
                 poll_until_ready(ATTEMPT_TIMEOUT, attempt, report).await;
             }
-            Probe::Exec(_) => {
-                poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, configured), report).await
-            }
+            Probe::Exec(_) => tokio::select! {
+                () = poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, configured), report) => {}
+                () = extend_while_blocked(&worker), if is_closure(&probe) => {}
+            },
             Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Corbaloc(_) => {
                 poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, configured), report).await;
             }
@@ -97,11 +104,48 @@ pub(super) fn start_readiness_probe(
     Some(task.abort_handle())
 }
 
-/// Runs one attempt of a probe. It fails for the kinds of probe that cannot be repeated.
-pub(in crate::runtime) async fn probe_once(
+fn is_closure(probe: &Probe) -> bool {
+    matches!(probe, Probe::Exec(command) if command.first().is_some_and(|name| name.starts_with(CHECK_PREFIX)))
+}
+
+/// Keeps a start from timing out while its readiness closure cannot run. Never returns.
+async fn extend_while_blocked(worker: &WorkerState) {
+    loop {
+        worker.context.tasks.runtime_blocked(&worker.child.path, BLOCKED_AFTER).await;
+        worker.report(WorkerEvent::Extended(ATTEMPT_TIMEOUT));
+    }
+}
+
+/// Runs one health check that may take `timeout`. If a closure does not pass while the program's runtime is
+/// blocked, the result is inconclusive.
+pub(in crate::runtime) async fn probe_health(
     worker: &Arc<WorkerState>,
     probe: ConfiguredProbe<'_>,
+    timeout: Duration,
 ) -> Result<(), NotReady> {
+    let mut answer = pin!(probe_once(worker, probe));
+    if !is_closure(probe.kind) {
+        return answer.await;
+    }
+
+    let deadline = tokio::time::sleep(timeout);
+    tokio::select! {
+        biased;
+        answer = &mut answer => return answer,
+        () = worker.context.tasks.runtime_blocked(&worker.child.path, timeout / 4) => {}
+    }
+
+    tokio::select! {
+        biased;
+        Ok(()) = answer => Ok(()),
+        () = deadline => {
+            Err(NotReady { why: "the async runtime of this program is blocked".to_owned(), is_inconclusive: true })
+        }
+    }
+}
+
+/// Runs one attempt of a probe. It fails for the kinds of probe that cannot be repeated.
+async fn probe_once(worker: &Arc<WorkerState>, probe: ConfiguredProbe<'_>) -> Result<(), NotReady> {
     if let (Probe::Tcp(address), Some(container), Some(wrapper)) =
         (probe.kind, &worker.child.plan.container, worker.pid())
         && let Some(port) = container.port_behind(address)
@@ -109,7 +153,7 @@ pub(in crate::runtime) async fn probe_once(
         return readiness::published_port(address, wrapper, port).await;
     }
     match probe.kind {
-        Probe::Exec(command) if command.first().is_some_and(|name| name.starts_with(CHECK_PREFIX)) => {
+        Probe::Exec(command) if is_closure(probe.kind) => {
             worker.context.tasks.run_check(&worker.child.path, &command[0]).await.map_err(NotReady::new)
         }
         Probe::Exec(command) => run_probe(worker, command).await,

@@ -31,6 +31,10 @@ use crate::util::sync::Locked;
 use crate::util::task::spawn;
 use message::Message;
 use names::NotifyAddresses;
+pub(crate) use names::remove_public_files;
+
+/// The name of the socket in the run state directory of an embedded tree.
+pub(crate) const FILE: &str = "notify";
 
 /// A handle to the server. It is cheap to clone, and the server stops when the last clone is dropped.
 #[derive(Clone, Debug)]

@@ -206,18 +206,31 @@ fn bind_system_socket(os: &Os, file: &Path) -> Option<UnixDatagram> {
 /// Creates a hard link to the socket file in a public directory. Returns `None` if there is no such directory
 /// that this user owns.
 fn link_publicly(file: &Path) -> Option<PathBuf> {
+    let link = public_link_of(file)?;
+    remove(&link).ok()?;
+    fs::hard_link(file, &link).ok()?;
+    Some(link)
+}
+
+fn public_link_of(file: &Path) -> Option<PathBuf> {
     let run = fs::canonicalize(file.parent()?).ok()?;
     // With `--state DIR`, the run state is in DIR/ID/run, and DIR/ID is private too.
     let private = if run.ends_with("run") { run.parent()? } else { &run };
     let dir = private.parent()?;
     let name = private.file_name()?;
-    if !is_owned_and_public(dir) {
-        return None;
+    is_owned_and_public(dir).then(|| dir.join(format!("{}.notify", name.to_string_lossy())))
+}
+
+/// Removes the public names of the socket `file`, whose server has been killed.
+pub(crate) fn remove_public_files(file: &Path) {
+    let inode = |path: &Path| fs::symlink_metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    let link = public_link_of(file).filter(|link| inode(link) == inode(file));
+    let system = run_state_id(file).map(|id| Path::new(SYSTEM_DIR).join(format!("{id}.notify")));
+
+    for path in link.into_iter().chain(system.filter(|_| geteuid().is_root())) {
+        // Most servers have only one of these files.
+        let _ = fs::remove_file(path);
     }
-    let link = dir.join(format!("{}.notify", name.to_string_lossy()));
-    remove(&link).ok()?;
-    fs::hard_link(file, &link).ok()?;
-    Some(link)
 }
 
 /// Returns whether every user can enter the directory, and only this user can write to it.

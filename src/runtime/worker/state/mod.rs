@@ -25,6 +25,7 @@ mod listener;
 mod steps;
 mod task;
 mod terminal;
+mod throttle;
 mod timeouts;
 
 use std::sync::atomic::AtomicU64;

@@ -5,10 +5,12 @@
 //! starts of the child fail until it has returned.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use woodward_engine::{Exit, Reason};
 
+use super::throttle::Throttle;
 use super::{MainProcess, WorkerState};
 use crate::runtime::health::WatchdogMessage;
 use crate::runtime::task::{self, Body, Notifier, TaskIdentity};
@@ -101,18 +103,11 @@ impl WorkerState {
 
     pub(super) fn launch_task(self: &Arc<WorkerState>, body: Body) {
         let worker = Arc::downgrade(self);
-        let words = Arc::downgrade(self);
-        let words = Notifier::new(move |word| {
-            let Some(worker) = words.upgrade() else { return };
-            match word {
-                task::Notification::Ready if worker.uses_notify_readiness() => worker.mark_ready(),
-                task::Notification::Ready => {}
-                task::Notification::Alive => worker.report(WorkerEvent::Watchdog(WatchdogMessage::Alive)),
-                task::Notification::Status(text) => worker.report(WorkerEvent::Status(text)),
-            }
-        });
+        let statuses = Throttle::new(self);
+        let notifier = self.notifier(statuses.clone());
         let over = move |end: task::TaskExit| {
             let Some(worker) = worker.upgrade() else { return };
+            statuses.flush();
             let reason = match end {
                 task::TaskExit::Done => Reason::Normal,
                 task::TaskExit::Stopped => Reason::Shutdown,
@@ -132,6 +127,26 @@ impl WorkerState {
         let arguments = self.child.plan.environment.clone();
         let place = TaskIdentity { path, generation: self.generation.0, arguments };
         progress.main =
-            MainProcess::Task(task::start(&self.context.tasks, body, place, words, thread_timeout, over));
+            MainProcess::Task(task::start(&self.context.tasks, body, place, notifier, thread_timeout, over));
+    }
+
+    /// Returns the receiver of a task's notifications, which may come in a tight loop.
+    fn notifier(self: &Arc<WorkerState>, statuses: Arc<Throttle>) -> Notifier {
+        let worker = Arc::downgrade(self);
+        let keep_alives = Throttle::new(self);
+        let awaits_ready = AtomicBool::new(self.uses_notify_readiness());
+
+        Notifier::new(move |notification| match notification {
+            task::Notification::Ready => {
+                if awaits_ready.swap(false, Ordering::Relaxed)
+                    && let Some(worker) = worker.upgrade()
+                {
+                    statuses.flush();
+                    worker.mark_ready();
+                }
+            }
+            task::Notification::Alive => keep_alives.report(WorkerEvent::Watchdog(WatchdogMessage::Alive)),
+            task::Notification::Status(text) => statuses.report(WorkerEvent::Status(text)),
+        })
     }
 }
