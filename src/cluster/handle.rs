@@ -13,6 +13,8 @@ use woodward_engine::cluster::{Absence, Name, Request, View};
 
 use super::failsafe::Statuses;
 use super::looks::{AgentChecks, Look};
+use super::survival::EtcdState;
+use super::survival::inspector::Inspector;
 use crate::cluster::store::{Seat, Store};
 
 /// How long a client waits for a current view.
@@ -29,6 +31,7 @@ pub struct Handle {
     pub(super) is_cut_off: Arc<AtomicBool>,
     pub(super) store: Arc<dyn Store>,
     pub(super) agent_checks: AgentChecks,
+    pub(super) inspector: Inspector,
 }
 
 impl fmt::Debug for Handle {
@@ -74,6 +77,11 @@ impl Handle {
     pub(crate) fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(Ordering::Relaxed)
             && matches!(self.view().absence, None | Some(Absence::NoStore))
+    }
+
+    /// Returns what this node knows about etcd, for the verdict on a failover.
+    pub(crate) fn etcd_state(&self) -> EtcdState {
+        self.inspector.etcd_state(self.is_cut_off.load(Ordering::Relaxed))
     }
 
     /// Returns the etcd members as they were last seen.

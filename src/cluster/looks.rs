@@ -46,6 +46,13 @@ pub struct Look {
     pub fault: Option<String>,
 }
 
+/// Returns whether all agents of at least one level work. `looks` are about one node.
+pub(crate) fn can_fence(looks: &[Look]) -> bool {
+    let good =
+        |level: usize| looks.iter().filter(|look| look.level == level).all(|look| look.fault.is_none());
+    looks.iter().any(|look| good(look.level))
+}
+
 /// Checks the fence agents and keeps the latest results. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct AgentChecks {

@@ -6,9 +6,10 @@ use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::{Fact, Name, View};
 
 use super::problems::{ClusterProblems, ReleaseChange};
+use super::survival::EtcdState;
 use crate::alert::Alerter;
 pub use crate::alert::Settings;
-use crate::alert::monitor::finding::Survey;
+use crate::alert::monitor::finding::{Finding, Survey};
 use crate::alert::monitor::{Monitor, Options};
 use crate::os::Os;
 use crate::runtime::applied::Source;
@@ -74,8 +75,18 @@ impl Mail {
     }
 
     /// Compares what should run with this node's latest view.
-    pub(super) fn review(&self, view: Arc<View>, failsafe: Arc<Vec<(Name, Status)>>) {
-        self.update(|problems| problems.set_view(view, failsafe));
+    pub(super) fn review(&self, view: Arc<View>, failsafe: Arc<Vec<(Name, Status)>>, etcd: EtcdState) {
+        self.update(|problems| {
+            problems.set_view(view, failsafe);
+            problems.assess(etcd);
+        });
+    }
+
+    /// Sends an alert about a single event.
+    pub(super) fn announce(&self, event: Finding) {
+        if let Some(monitor) = self.0.monitor.get() {
+            monitor.announce(event);
+        }
     }
 
     /// Notes that this node is shutting down on request.

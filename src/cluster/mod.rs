@@ -30,6 +30,8 @@
 //! * [`stops`] and [`deaths`]: what an outage of etcd keeps this node from storing or from knowing.
 //! * [`fence`]: power fencing with fence agents.
 //! * [`looks`]: periodic checks that the fence agents work.
+//! * [`memory`]: what this node has seen in etcd, from which it notices a restore.
+//! * [`survival`]: whether each group would survive the loss of its host.
 //! * [`problems`]: what is wrong in the cluster, which [`mail`] passes on to the list of problems.
 
 pub(crate) mod audit;
@@ -53,12 +55,14 @@ pub use messages as words;
 mod conditions;
 mod deaths;
 pub(crate) mod deferral;
+mod memory;
 mod network;
 mod older;
 mod problems;
 mod saved;
 mod state_watch;
 mod stops;
+pub(crate) mod survival;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -75,6 +79,7 @@ use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::{Config, Name, Saved, Term, Timing};
 
 use crate::cluster::store::Store;
+use crate::cluster::store::etcd::Etcd;
 use crate::os::lease::Lease;
 use crate::os::net::NetError;
 use crate::os::{Os, TreeGroup};
@@ -143,6 +148,8 @@ pub struct Prepared {
     /// What this host offers to `strict` groups, or `None` if the caller has not set it.
     site: Option<Site>,
     port: Option<failsafe::Port>,
+    /// The store, if it is etcd.
+    etcd: Option<Etcd>,
     saved: Option<Saved>,
     file: SavedFile,
     plans: Vec<Plan>,
@@ -208,6 +215,7 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
         settings,
         site: None,
         port: None,
+        etcd: None,
         saved,
         file,
         plans,
@@ -267,6 +275,11 @@ impl Prepared {
         Prepared { port, ..self }
     }
 
+    /// Sets the etcd client that is the store, for the checks and the memory that only etcd has.
+    pub(crate) fn with_etcd(self, etcd: Etcd) -> Prepared {
+        Prepared { etcd: Some(etcd), ..self }
+    }
+
     /// Starts the cluster task, which joins the cluster. The task runs until this node has left cleanly
     /// ([`woodward_engine::cluster::Request::Leave`]) or it panics.
     pub fn start(
@@ -297,6 +310,7 @@ impl Prepared {
             failsafe,
             is_cut_off: task.is_cut_off.clone(),
             store: members,
+            inspector: task.inspector.clone(),
             agent_checks: looks.clone(),
         };
         spawn(conditions::publish(handle.clone(), observed));

@@ -36,6 +36,7 @@ use crate::os::lease::Lease;
 use crate::os::{Os, TreeGroup};
 use crate::plan::failover::Failover;
 use crate::runtime::Handle;
+use crate::runtime::durable::Data;
 use crate::runtime::groups::{Happening, News, Token};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
@@ -44,6 +45,8 @@ use crate::util::task::spawn;
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 /// How long to wait for a missing or down network interface before letting another node try.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a start waits for its fencing token to reach the disk.
+const SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between two checks of the network interfaces.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -178,6 +181,12 @@ impl GroupRunner {
     async fn prepare(&mut self, epoch: Epoch, term: Term) -> Result<Option<Token>, String> {
         // Only the owner saves stops and variables, so it has them already, and etcd may be away.
         let is_restart = self.context.restarts.locked().remove(&(self.group.clone(), epoch));
+        if !is_restart {
+            // The token must be on the disk before a service uses it. The writer reports a disk that fails,
+            // which must not keep the group down.
+            let _ =
+                timeout(SYNC_TIMEOUT, self.context.dispatcher.durable().synced(Data::ClusterMemory)).await;
+        }
         if !is_restart && !self.load_saved().await? {
             return Ok(None);
         }

@@ -1,7 +1,7 @@
 //! Connects the dispatcher to the service directory in etcd. See [`crate::runtime::directory`].
 //!
 //! Each topic has a task that holds a watch open, and one task writes. While nothing changes, the only
-//! request is the renewal of a provider's offers, so a host that only depends causes no load at all.
+//! requests are the renewal of a provider's offers, and one every few minutes that keeps a dependent's login.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -39,6 +39,9 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest delay while etcd refuses the requests, which only an operator can change.
 const MAX_REFUSED_DELAY: Duration = Duration::from_secs(30);
+/// etcd ends an unused login after five minutes. A login costs it a tenth of a second, and all dependents of
+/// a provider would need one within the few seconds that they have to report busy work.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(200);
 /// How long an exiting daemon waits for its last writes.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -164,6 +167,7 @@ impl Writer {
         let mut has_failed = false;
         let mut is_last = false;
         let mut rewrite_at = None;
+        let mut login_at = Instant::now() + LOGIN_INTERVAL;
 
         loop {
             let wanted = changes.borrow_and_update().clone();
@@ -194,6 +198,11 @@ impl Writer {
                 changed = changes.changed() => is_last = changed.is_err(),
                 () = self.rewrite.notified() => self.distrust_written(),
                 () = wait_until(next) => {}
+                () = sleep_until(login_at), if !wanted.claims.is_empty() => {
+                    login_at = Instant::now() + LOGIN_INTERVAL;
+                    let etcd = self.directory.etcd.clone();
+                    spawn(async move { etcd.keep_logged_in().await });
+                }
                 () = wait_until(rewrite_at) => {
                     rewrite_at = None;
                     self.distrust_written();

@@ -89,6 +89,7 @@ pub(super) async fn prepare(
     let site = crate::plan::failover::Site { members: settings.etcd.0.len(), watchdog };
     let prepared =
         prepared.with_settings(&shared_settings_hash(settings)).with_site(site).with_failsafe(port);
+    let prepared = prepared.with_etcd(store.clone());
     prepared.groups().claim_jobs_in(Arc::new(JobClaims::new(store.clone(), &node)));
     let mail = Mail::new(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))

@@ -6,3 +6,5 @@ pub mod http;
 pub mod renewed;
 pub(crate) mod server;
 pub mod tls;
+#[cfg(feature = "tls")]
+mod validity;

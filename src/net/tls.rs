@@ -57,6 +57,7 @@ pub(crate) mod real {
     use std::io;
     use std::sync::Arc;
 
+    use tokio::io::AsyncWriteExt;
     use tokio::net::TcpStream;
     use tokio_rustls::TlsConnector;
     use tokio_rustls::client::TlsStream;
@@ -75,12 +76,17 @@ pub(crate) mod real {
     };
 
     use super::{Files, Path, TlsError};
+    use crate::net::validity::not_after;
     use crate::settings;
     use crate::util::values::encoding;
 
     /// A TLS client configuration: the trusted CAs and the client certificate. Cheap to clone.
     #[derive(Clone)]
-    pub struct Tls(TlsConnector);
+    pub struct Tls {
+        connector: TlsConnector,
+        /// The configured certificates, each with its expiry in milliseconds since 1970.
+        expiries: Vec<(String, u64)>,
+    }
 
     impl std::fmt::Debug for Tls {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -107,6 +113,13 @@ pub(crate) mod real {
                 }
             }
 
+            // A bundle may still contain the CA that its newest one has replaced.
+            let mut expiries = Vec::new();
+            let newest = configured_cas.iter().filter_map(|ca| not_after(ca)).max();
+            expiries.extend(
+                files.ca.as_ref().map(|ca| format!("the CA certificate {}", ca.display())).zip(newest),
+            );
+
             let provider = Arc::new(ring::default_provider());
             let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
             let standard = usual.build().map_err(|_| TlsError::Nobody)?;
@@ -119,6 +132,10 @@ pub(crate) mod real {
             let config = match (&files.certificate, &files.key) {
                 (Some(certificate), Some(key)) => {
                     let shown = certificates(certificate)?;
+                    let first = shown.iter().filter_map(|one| not_after(one)).min();
+                    expiries
+                        .extend(first.map(|at| (format!("the certificate {}", certificate.display()), at)));
+
                     let secret = provider.key_provider.load_private_key(private_key(key)?);
                     let pair = CertifiedKey::new(shown, secret.map_err(|error| unusable(key, error))?);
                     // Only a definite mismatch is an error. A version 1 certificate, which `openssl x509`
@@ -135,7 +152,32 @@ pub(crate) mod real {
                 (None, None) => config.with_no_client_auth(),
                 _ => return Err(TlsError::Half),
             };
-            Ok(Tls(TlsConnector::from(Arc::new(config))))
+            Ok(Tls { connector: Arc::new(config).into(), expiries })
+        }
+
+        /// Describes the configured certificates, each with its expiry in milliseconds since 1970.
+        pub(crate) fn expiries(&self) -> Vec<(String, u64)> {
+            self.expiries.clone()
+        }
+
+        /// Returns when a server's certificate expires or has expired, in milliseconds since 1970.
+        pub(crate) async fn server_expiry(&self, host: &str, stream: TcpStream) -> Option<u64> {
+            let mut stream = match self.clone().without_resumption().connect(host, stream).await {
+                Ok(stream) => stream,
+                Err(error) => {
+                    return match error.get_ref()?.downcast_ref::<Error>()? {
+                        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
+                            Some(not_after.as_secs() * 1000)
+                        }
+                        _ => None,
+                    };
+                }
+            };
+
+            let expiry = not_after(stream.get_ref().1.peer_certificates()?.first()?);
+            // An orderly end only spares the server a warning.
+            let _ = stream.shutdown().await;
+            expiry
         }
 
         /// Returns a client that accepts any server certificate.
@@ -147,22 +189,22 @@ pub(crate) mod real {
                 .map_err(|error| unusable(Path::new("ring"), error))?
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(verifier));
-            Ok(Tls(TlsConnector::from(Arc::new(config.with_no_client_auth()))))
+            Ok(Tls { connector: Arc::new(config.with_no_client_auth()).into(), expiries: Vec::new() })
         }
 
         /// Returns a client that verifies the certificate on every connection. A resumed session would hide a
         /// certificate that has expired or been replaced.
         pub(crate) fn without_resumption(self) -> Tls {
-            let mut config = ClientConfig::clone(self.0.config());
+            let mut config = ClientConfig::clone(self.connector.config());
             config.resumption = Resumption::disabled();
-            Tls(TlsConnector::from(Arc::new(config)))
+            Tls { connector: Arc::new(config).into(), ..self }
         }
 
         /// Performs the TLS handshake. The server's certificate must be valid for `host`, a name or an IP
         /// address.
         pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
             let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-            self.0.connect(name, stream).await
+            self.connector.connect(name, stream).await
         }
     }
 
@@ -345,6 +387,14 @@ mod real {
 
         /// Cannot be called, because no `Tls` value exists.
         pub async fn connect(&self, _: &str, _: TcpStream) -> io::Result<TcpStream> {
+            match self.0 {}
+        }
+
+        pub(crate) fn expiries(&self) -> Vec<(String, u64)> {
+            match self.0 {}
+        }
+
+        pub(crate) async fn server_expiry(&self, _: &str, _: TcpStream) -> Option<u64> {
             match self.0 {}
         }
     }

@@ -234,11 +234,6 @@ fn an_etcd_outage_and_a_restore_are_reported_and_confirmed() {
     let backup = night.etcd.file("backup");
     night.etcd.ctl(&["snapshot", "save", &backup.display().to_string()]);
 
-    // With a raised revision, only a key that has gone back shows the restore. This rewrites the group's owner.
-    night.nodes[one].client_ok(&["cluster", "stop", "acs"]);
-    night.nodes[one].client_ok(&["cluster", "start", "acs"]);
-    night.wait_until_up(one);
-
     let before = cluster_status(&night.nodes[one])["revision"].as_u64();
     night.nodes[one]
         .wait("beats after that", |bed| cluster_status(bed)["revision"].as_u64() > before.map(|r| r + 5));

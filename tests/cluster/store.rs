@@ -431,6 +431,28 @@ fn a_restored_or_replaced_etcd_continues_after_one_confirmation() {
     }
 }
 
+#[test]
+fn no_heartbeat_hides_a_restore_that_has_raised_the_revision() {
+    let mut etcd = Etcd::with_members(1);
+    let runtime = runtime();
+    let key = beat_of("h1");
+    let store = open(long_timeouts(etcd.urls()));
+    runtime.block_on(first_write(&store, &key));
+    let backup = etcd.file("backup");
+    etcd.ctl(&["snapshot", "save", &backup.display().to_string()]);
+    let seen = runtime.block_on(put_until_done(&store, &key, 2, true));
+
+    etcd.restore_as_documented(0, &backup);
+    (0..seen).for_each(|_| drop(etcd.ctl(&["put", "/other", "x"])));
+    runtime.block_on(async {
+        for is_beat in [true, false, true, false] {
+            assert_eq!(store.commit(put(&[], &key, 3), is_beat).await, Answer::Unknown);
+        }
+        let restored = read(&store).await;
+        assert!(restored.revision > seen && restored.entries[0].2 == Value::Beat(1), "{restored:?}");
+    });
+}
+
 fn openssl(dir: &Path, args: &[&str]) {
     let made = Command::new("openssl").current_dir(dir).args(args).output().expect("openssl is installed");
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));

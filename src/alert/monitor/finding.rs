@@ -41,6 +41,9 @@ pub(crate) struct ClusterDetails {
     pub recovery_kind: String,
     /// Whether another node announces the problem, so that operators get one message.
     pub is_delegated: bool,
+    /// What identifies the problem within its kind, if its group does not.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub subject: String,
 }
 
 impl From<Fault> for Finding {
@@ -60,12 +63,20 @@ impl Deref for Finding {
 impl Finding {
     /// Returns what identifies the problem: the path of a row, and otherwise a name that no path can have.
     pub(super) fn key(&self) -> String {
+        if let Some(subject) = self.subject() {
+            return key_of(&self.kind, subject);
+        }
+
         // Lost work is news whatever becomes of the service, and whatever else is wrong with it.
         if self.path.is_empty() || self.cluster.is_some() || self.kind == ProblemKind::BusyExpired {
             key_of(&self.kind, &self.path)
         } else {
             self.path.clone()
         }
+    }
+
+    fn subject(&self) -> Option<&str> {
+        self.cluster.as_ref().map(|details| details.subject.as_str()).filter(|subject| !subject.is_empty())
     }
 
     pub(crate) fn summary(&self) -> String {
@@ -118,6 +129,12 @@ impl Survey {
 
         // The rows of a failover group disappear when it leaves this node.
         let has_left = || self.groups.iter().any(|group| is_within(&fault.path, group));
-        self.conditions.get(&fault.key()).copied().or_else(|| has_left().then_some(Condition::Stopped))
+        // A kind may have one condition for all its subjects.
+        let of_kind = || fault.subject().and_then(|_| self.conditions.get(&key_of(&fault.kind, "")));
+        self.conditions
+            .get(&fault.key())
+            .or_else(of_kind)
+            .copied()
+            .or_else(|| has_left().then_some(Condition::Stopped))
     }
 }

@@ -4,18 +4,21 @@
 //! monitor measures how long each fault lasts, and `texts` has the wording.
 
 mod release;
+mod survival;
 #[cfg(test)]
 mod tests;
-mod texts;
+pub(super) mod texts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use woodward_engine::Time;
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::register::{Owner, Phase, Why};
 use woodward_engine::cluster::{Absence, Epoch, Fact, Fenced, Group, Name, Sight, View};
 
 use super::messages;
+use super::survival::{EtcdState, Evidence};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
 use crate::record::condition::{Condition, ProblemKind};
 use crate::runtime::applied::Source;
@@ -31,6 +34,8 @@ const REJOIN: u64 = 10_000;
 const CONTACT: u64 = 30_000;
 /// The time for anything else to resolve itself, such as a takeover or a boot in which etcd starts last.
 const GENERAL: u64 = 60_000;
+/// How long a node that cannot reach the other hosts assumes that one of them runs its groups.
+const ISOLATION: u64 = 300_000;
 
 /// What this node knows about the problems of its cluster.
 #[derive(Debug, Default)]
@@ -41,7 +46,16 @@ pub(super) struct ClusterProblems {
     has_had_lease: bool,
     pub(super) sources: Vec<Source>,
     is_store_away: bool,
+    /// When etcd stopped responding, on the clock of the view.
+    away_since: Time,
+    /// Whether the loss of the lease in this outage has been announced.
+    is_loss_announced: bool,
     is_leaving: bool,
+    etcd: EtcdState,
+    /// What would keep the groups from surviving the loss of their hosts.
+    survival: Survey,
+    /// The groups that had another node in service when this node last had etcd.
+    backed: BTreeSet<Name>,
     /// Why this node cannot join, if it needs an operator for that.
     barred: Option<Finding>,
     /// The nodes that could not be fenced, each with the reason.
@@ -99,10 +113,14 @@ impl ClusterProblems {
     /// Reads an event. Returns it if it must be announced although it has no end.
     pub(super) fn read(&mut self, fact: &Fact) -> Option<Finding> {
         match fact {
-            Fact::StoreAway { .. } => self.is_store_away = true,
+            Fact::StoreAway { .. } => {
+                self.is_store_away = true;
+                self.away_since = self.now();
+            }
             // After an outage that outlasted its lease, a node rejoins instead of reporting `StoreBack`.
             Fact::StoreBack | Fact::Joined { .. } => {
                 self.is_store_away = false;
+                self.is_loss_announced = false;
                 self.barred = None;
             }
             Fact::StoreOlder { .. } | Fact::NameTaken => {
@@ -115,6 +133,14 @@ impl ClusterProblems {
             Fact::Down { group, .. } | Fact::Active { group, .. } => drop(self.stuck.remove(group)),
             Fact::Broken { group, why } => drop(self.broken.insert(group.clone(), why.clone())),
             Fact::TermOver { groups, .. } if !groups.is_empty() => {
+                // An isolated node sends one alert, and the node that takes over sends the other.
+                let is_outage_announced = self.is_store_away
+                    && self.now().since(self.away_since).as_millis() > (2 * ELECTION).into();
+                if is_outage_announced && groups.iter().all(|group| self.may_run_elsewhere(group)) {
+                    return None;
+                }
+
+                self.is_loss_announced = true;
                 return Some(texts::lease_lost(&self.me, fact));
             }
             Fact::Given { group, from, to: Some(to), why, .. } => {
@@ -144,13 +170,37 @@ impl ClusterProblems {
         self.failsafe = failsafe;
     }
 
+    /// Judges whether the groups in the latest view would survive the loss of their hosts.
+    pub(super) fn assess(&mut self, etcd: EtcdState) {
+        self.etcd = etcd;
+        let Some(view) = &self.view else { return };
+        let evidence = Evidence { view, etcd: &self.etcd };
+        self.survival = survival::survey(evidence);
+
+        if !self.etcd.is_cut_off {
+            let is_in_service = |node: &Name| *node != view.me && evidence.absence(node).is_none();
+            let backed = view.groups.iter().filter(|group| group.nodes.iter().any(is_in_service));
+            self.backed = backed.map(|group| group.name.clone()).collect();
+        }
+    }
+
+    fn now(&self) -> Time {
+        self.view.as_ref().map(|view| view.now).unwrap_or_default()
+    }
+
+    /// Returns whether the fault may be this node's own network, so that another node can run a group. If the
+    /// hosts of etcd answer, they show that etcd fails for every node.
+    fn may_run_elsewhere(&self, group: &Name) -> bool {
+        self.etcd.contact.is_isolated && self.backed.contains(group)
+    }
+
     pub(super) fn leave(&mut self) {
         self.is_leaving = true;
     }
 
     /// Returns the faults, and the conditions that show whether an earlier fault is over.
     pub(super) fn survey(&self) -> Survey {
-        let mut survey = Survey::default();
+        let mut survey = self.survival.clone();
         let groups = self.view.iter().flat_map(|view| &view.groups);
         survey.groups = groups.map(|group| group.name.to_string()).collect();
         survey.faults.extend(self.stuck.keys().map(|group| after(CERTAIN, texts::stuck(group, &self.me))));
@@ -181,7 +231,11 @@ impl ClusterProblems {
         if self.is_cut_off() && self.view.as_ref().is_none_or(|view| view.pause.is_none()) {
             let is_failsafe = self.failsafe.iter().any(|(_, status)| *status == Status::Active);
             let wait = if self.is_store_away || self.has_had_lease { ELECTION } else { GENERAL };
-            survey.faults.push(after(wait, texts::store_away(&self.me, is_failsafe)));
+            let mut finding = after(wait, texts::store_away(&self.me, is_failsafe, &self.etcd.contact));
+            if let Some(details) = &mut finding.cluster {
+                details.is_delegated = self.is_loss_announced && self.etcd.contact.is_isolated;
+            }
+            survey.faults.push(finding);
         }
         survey.faults.extend(self.barred.clone().map(|finding| after(CERTAIN, finding)));
 
@@ -270,10 +324,12 @@ impl ClusterProblems {
                 return Standing::NoFault(Condition::Unknown);
             }
             let was_killed = is_here && self.has_had_lease;
-            return down(
-                texts::unseen(name, &self.me, was_killed),
-                if was_killed { REJOIN } else { GENERAL },
-            );
+            let wait = match () {
+                () if self.may_run_elsewhere(name) => ISOLATION,
+                () if was_killed => REJOIN,
+                () => GENERAL,
+            };
+            return down(texts::unseen(name, &self.me, was_killed), wait);
         }
 
         // A daemon that was started during a pause has a lease, but has never read the cluster state.

@@ -8,11 +8,16 @@ use woodward_engine::cluster::{Fact, Name};
 
 use crate::alert::monitor::finding::{Advice, ClusterDetails, Finding};
 use crate::cluster::messages;
+use crate::cluster::store::etcd::inventory::Contact;
+use crate::cluster::store::etcd::{is_full, is_separate};
+use crate::cluster::survival::obstacle::Obstacle;
 use crate::record::condition::{Fault, ProblemKind};
 use crate::record::kinds::EventKind;
 use crate::record::problems::Severity::{self, Critical, Warning};
 
 const NO_NODE: &str = "no node";
+const SEPARATE_ADVICE: &str =
+    "Stop etcd on all hosts, delete its data directory on each, and start the members together.";
 
 struct Text<'a> {
     kind: ProblemKind,
@@ -65,6 +70,9 @@ pub(super) fn failover(group: &str, from: Option<&str>, to: &str, why: &Why) -> 
             format!(
                 "Run `woodward why {group}` on {previous} to find the cause. That node is tried again later."
             )
+        }
+        Why::Dead { .. } => {
+            format!("Find out what happened to {previous}. It is not a standby until it is back.")
         }
         _ => format!("Find out what happened to {previous}."),
     };
@@ -129,7 +137,7 @@ pub(super) fn unseen(group: &str, me: &str, was_killed: bool) -> Finding {
     text.until(EventKind::GroupActive, format!("{group} is up again"))
 }
 
-pub(super) fn store_away(me: &str, is_failsafe: bool) -> Finding {
+pub(super) fn store_away(me: &str, is_failsafe: bool, contact: &Contact) -> Finding {
     let (effect, more) = if is_failsafe {
         (
             "its groups keep running in failsafe mode",
@@ -139,13 +147,32 @@ pub(super) fn store_away(me: &str, is_failsafe: bool) -> Finding {
         ("it cannot run failover groups once its lease has expired", "")
     };
 
+    let mut faults = contact.seats.iter().filter_map(|seat| seat.fault.as_deref());
+    let (headline, cause, repair) = match faults.find(|fault| is_full(fault) || is_separate(fault)) {
+        Some(fault) if is_full(fault) => (
+            format!("etcd is full and refuses the heartbeats of {me}"),
+            format!("etcd has reached its quota, so {me} cannot write to it"),
+            "Run `etcdctl compact REVISION`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`.",
+        ),
+        Some(_) => (
+            "the etcd members do not form one cluster".to_owned(),
+            format!("The members are separate etcd clusters, so {me} uses none of them"),
+            SEPARATE_ADVICE,
+        ),
+        None => (
+            format!("{me} cannot reach etcd"),
+            format!("{me} gets no response from etcd"),
+            "Repair etcd (etcdctl endpoint status) or the network to it.",
+        ),
+    };
+
     let text = Text {
         kind: ProblemKind::StoreAway,
         severity: Warning,
         group: "",
-        headline: format!("{me} cannot reach etcd"),
-        cause: format!("{me} gets no response from etcd, and {effect}."),
-        advice: format!("Repair etcd (etcdctl endpoint status) or the network to it.{more}"),
+        headline,
+        cause: format!("{cause}, and {effect}."),
+        advice: format!("{repair}{more}"),
     };
     text.until(EventKind::StoreBack, format!("{me} can reach etcd again"))
 }
@@ -215,6 +242,60 @@ pub(super) fn no_failsafe(group: &str, why: &str) -> Finding {
                 .to_owned(),
     };
     text.until(EventKind::ProblemClosed, format!("failsafe mode is no longer a problem for {group}"))
+}
+
+/// Describes an obstacle to a failover, which affects these groups.
+pub(super) fn no_failover(obstacle: &Obstacle, groups: &[&Name]) -> Finding {
+    let clause = obstacle.clause();
+    let verb = if obstacle.is_doubt() { "may not" } else { "would not" };
+    let names = groups.iter().map(|group| &***group).collect::<Vec<_>>().join(", ");
+    let (group, cause) = match groups {
+        [] => ("", "No group is affected yet, but the cluster tolerates fewer faults.".to_owned()),
+        [group] => (&***group, format!("{group} {verb} survive the loss of its host.")),
+        _ => ("", format!("{names} {verb} survive the loss of their hosts.")),
+    };
+    let (kind, end, recovery) = match obstacle {
+        Obstacle::Dead(node) => {
+            (ProblemKind::NodeDead, EventKind::NodeBack, format!("{node} is no longer missing"))
+        }
+        _ => (ProblemKind::FailoverUnavailable, EventKind::ProblemClosed, format!("Resolved: {clause}")),
+    };
+
+    let text = Text { kind, severity: Warning, group, headline: clause, cause, advice: obstacle.advice() };
+    let mut finding = text.until(end, recovery);
+    if let Some(advice) = &mut finding.advice {
+        "woodward cluster status".clone_into(&mut advice.command);
+    }
+    finding
+}
+
+/// Describes the orders that this node remembers and a restored etcd lacks.
+pub(in crate::cluster) fn lost_orders(me: &str, orders: &[String]) -> Finding {
+    let text = Text {
+        kind: ProblemKind::OrderLost,
+        severity: Warning,
+        group: "",
+        headline: "the restore of etcd has undone commands of operators".to_owned(),
+        cause: format!(
+            "{me} knew these from before the restore, and etcd no longer has them: {}",
+            orders.join("; ")
+        ),
+        advice: "Repeat the commands that are still needed.".to_owned(),
+    };
+    text.once()
+}
+
+/// Describes a stop during an outage of etcd, of which the node that took the group over knew nothing.
+pub(in crate::cluster) fn overridden_stop(group: &str, node: &str) -> Finding {
+    let text = Text {
+        kind: ProblemKind::OrderLost,
+        severity: Warning,
+        group,
+        headline: format!("{group} was started on {node} although an operator had stopped it"),
+        cause: format!("{group} was stopped while etcd was unreachable, so {node} never heard of the stop"),
+        advice: format!("If it must not run, run `woodward cluster stop {group}`."),
+    };
+    text.once()
 }
 
 pub(super) fn how_to_update(command: &str) -> String {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use woodward_engine::ReqId;
 use woodward_engine::cluster::register::Why;
-use woodward_engine::cluster::{Effect, Epoch, Event, Name, Request};
+use woodward_engine::cluster::{Effect, Epoch, Event, Fact, Name, Request};
 
 use super::{Requester, Task, explains_silence};
 use crate::cluster::runner::RunnerMessage;
@@ -32,6 +32,7 @@ impl Task {
                 self.spawn_event(async move { Event::Answered { id, answer: answer.await } });
             }
             Effect::Raise { id, beyond } => {
+                self.memory.carry_orders_over();
                 let answer = self.store.raise(beyond);
                 self.spawn_event(async move { Event::Answered { id, answer: answer.await } });
             }
@@ -70,6 +71,11 @@ impl Task {
             },
             Effect::Left => self.has_left = true,
             Effect::Fact(fact) => {
+                // The engine has discarded its copy, and other writers may make etcd's revision catch up.
+                if matches!(fact, Fact::StoreOlder { .. }) {
+                    self.memory.remind(&mut self.cluster);
+                }
+
                 let is_explained = |node: &Name| explains_silence(&self.cluster, node);
                 for fact in self.deaths.filter(fact, clock::lasting(), is_explained) {
                     self.report(&fact);

@@ -91,6 +91,8 @@ impl Task {
                 self.submit_request(Request::Start { group: news.group }, Requester::Internal);
             }
             Happening::Replanned => {
+                self.inspector.note_new_plans();
+                self.self_check.lacks.clear();
                 let config = self.current_config();
                 self.add_runners(&config);
                 self.cluster.configure(clock::lasting(), config);

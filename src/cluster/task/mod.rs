@@ -15,6 +15,7 @@
 
 mod effects;
 mod inputs;
+mod restores;
 mod setup;
 
 use std::collections::HashMap;
@@ -38,12 +39,15 @@ use super::handle::RequestMessage;
 use super::links::Links;
 use super::looks::AgentChecks;
 use super::mail::Mail;
+use super::memory::Memory;
 use super::network::Network;
 use super::problems::ReleaseChange;
 use super::runner::{RunnerContext, RunnerMessage};
 use super::saved::SavedFile;
 use super::state_watch::StateWatch;
 use super::stops::StopsFile;
+use super::survival::inspector::Inspector;
+use super::survival::self_check::SelfCheck;
 use super::{config, deferral, failovers, messages};
 use crate::cluster::store::{Snapshot, Store};
 use crate::os::lease::{Lease, LeaseEvent};
@@ -78,7 +82,11 @@ pub(super) struct Task {
     keeper: i32,
     saved: SavedFile,
     stops: StopsFile,
+    memory: Memory,
     releases: Releases,
+    pub(super) inspector: Inspector,
+    /// What this node publishes about itself.
+    self_check: SelfCheck,
     deaths: Deaths,
     pub(super) is_cut_off: Arc<AtomicBool>,
     runners: HashMap<Name, UnboundedSender<RunnerMessage>>,
@@ -128,12 +136,14 @@ impl Task {
         mut refreshes: UnboundedReceiver<oneshot::Sender<()>>,
         looks: AgentChecks,
     ) {
-        self.jobs.spawn(boxed(looks.run()));
+        self.jobs.spawn(boxed(looks.clone().run()));
+        self.jobs.spawn(boxed(self.inspector.clone().check_host(self.dispatcher.clone())));
+        self.jobs.spawn(boxed(self.inspector.clone().check_etcd()));
         self.publish_releases();
         // An earlier release may have accepted other addresses without using them.
         self.update_network();
         self.check_links();
-        self.mail.review(self.view.load_full(), Arc::default());
+        self.mail.review(self.view.load_full(), Arc::default(), self.inspector.etcd_state(true));
         self.handle_event(Event::Tick);
 
         let mut address_check = tokio::time::interval(ADDRESS_CHECK);
@@ -157,12 +167,14 @@ impl Task {
                 () = sleep_until(self.cluster.next_deadline()) => self.handle_event(Event::Tick),
                 _ = address_check.tick() => {
                     self.record_network_events(self.network.restore());
+                    self.self_check = self.inspector.self_check(&looks.latest_results());
                     self.publish_releases();
                     self.report_lasting_silences();
                     self.check_links();
                     self.watch.review(&self.cluster);
                     self.failsafe.publish(&self.cluster, &self.record);
-                    self.mail.review(self.view.load_full(), self.failsafe.statuses.load_full());
+                    let etcd = self.inspector.etcd_state(self.cluster.is_cut_off());
+                    self.mail.review(self.view.load_full(), self.failsafe.statuses.load_full(), etcd);
                 }
             }
         }
@@ -181,7 +193,12 @@ impl Task {
     fn handle_event(&mut self, event: Event) {
         let mut effects = std::mem::take(&mut self.effects);
         self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
+        let is_memorable = self.is_memorable(&event);
+        let stops = self.stops.get();
         self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
+        if is_memorable {
+            self.memorize(&self.cluster.view().register);
+        }
         self.propagate_timing();
         self.saved.set_failsafe(self.cluster.saved_failsafe());
         self.stops.set(self.cluster.unstored_stops());
@@ -197,19 +214,25 @@ impl Task {
         self.is_cut_off.store(self.cluster.is_cut_off(), Ordering::Relaxed);
 
         let view = Arc::new(self.cluster.informed_view());
+        self.report_overridden_stops(&stops, &view.register);
         let stopped = deferral::stopped_groups(&view);
         if stopped != deferral::stopped_groups(&self.view.swap(view)) {
             self.dispatcher.update_directory(directory::Update::GroupsStopped(stopped));
         }
     }
 
-    /// Returns the engine's configuration for the current trees, with their releases.
+    /// Returns the engine's configuration for the current trees, with their releases and this node's checks.
     fn current_config(&mut self) -> Config {
         let mut config = config(&self.node, &self.dispatcher.plan_headers(), self.after, &self.settings);
+        let view = self.view.load_full();
         for group in &config.groups {
-            let release = self.releases.of(&self.dispatcher, &group.name, &self.node);
-            config.versions.extend(release.map(|release| release.entry(&group.name)));
+            let Some(mut release) = self.releases.of(&self.dispatcher, &group.name, &self.node) else {
+                continue;
+            };
+            release.deployed = self.memory.order_deploy(&group.name, release.deployed, &view.register);
+            config.versions.push(release.entry(&group.name));
         }
+        config.versions.extend(self.self_check.entries());
 
         config
     }

@@ -17,11 +17,14 @@ use crate::cluster::deaths::Deaths;
 use crate::cluster::failsafe::Failsafe;
 use crate::cluster::links::Links;
 use crate::cluster::mail::Mail;
+use crate::cluster::memory::Memory;
 use crate::cluster::runner::{GroupRunner, RunnerContext};
 use crate::cluster::saved::cautious_timing;
 use crate::cluster::state_watch::StateWatch;
 use crate::cluster::stops::StopsFile;
 use crate::cluster::store::Store;
+use crate::cluster::survival::inspector::Inspector;
+use crate::cluster::survival::self_check::SelfCheck;
 use crate::cluster::{Prepared, config};
 use crate::os::clock;
 use crate::os::lease::Lease;
@@ -95,6 +98,8 @@ impl Task {
 
         let stops = StopsFile::open(&runner_context, cluster.saved().is_some());
         cluster.resume_stops(stops.get());
+        let memory = Memory::open(&runner_context, prepared.etcd.clone(), cluster.saved().is_some());
+        memory.remind(&mut cluster);
 
         let mut runners = HashMap::new();
         for group in names {
@@ -135,7 +140,10 @@ impl Task {
             keeper,
             saved: file,
             stops,
+            memory,
             releases: Releases::default(),
+            inspector: Inspector::new(prepared.etcd),
+            self_check: SelfCheck::default(),
             deaths: Deaths::default(),
             is_cut_off,
             runners,

@@ -9,6 +9,7 @@ use woodward_engine::cluster::Name;
 use woodward_engine::cluster::failsafe::Status;
 
 use super::sheet::{Part, Seen, Sheet};
+use crate::cluster::survival::{Assessment, Survival};
 use crate::record::condition::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
 use crate::record::condition::Verdict;
 
@@ -20,6 +21,7 @@ pub(crate) struct ClusterReport {
     pub sheet: Sheet,
     verdicts: HashMap<String, Verdict>,
     failsafe: HashMap<String, Failsafe>,
+    survival: HashMap<String, Survival>,
     /// Whether the reporting node has lost etcd, even if it still has a lease.
     pub is_cut_off: bool,
 }
@@ -41,9 +43,22 @@ impl ClusterReport {
         ClusterReport {
             verdicts: sheet.groups.iter().map(verdict).collect(),
             failsafe: HashMap::new(),
+            survival: HashMap::new(),
             is_cut_off: false,
             sheet,
         }
+    }
+
+    /// Adds whether the groups would survive the loss of their hosts.
+    pub(crate) fn with_survival(mut self, assessments: &[Assessment]) -> ClusterReport {
+        self.survival = assessments.iter().map(|one| (one.group.to_string(), one.survival())).collect();
+        self
+    }
+
+    /// Returns whether a group would survive the loss of its host, with that host. Only a node that has the
+    /// tree of a running group knows that.
+    pub(crate) fn survival<'r>(&'r self, part: &'r Part) -> Option<(&'r Survival, &'r str)> {
+        self.survival.get(&part.group).zip(part.node.as_deref())
     }
 
     /// Adds the state of failsafe mode.
@@ -129,6 +144,7 @@ impl From<ClusterReport> for Value {
             {
                 group.extend(verdict);
                 group.extend(report.failsafe(part).map(|state| ("failsafe".to_owned(), json!(state))));
+                group.extend(report.survival(part).map(|(it, _)| ("survival".to_owned(), json!(it))));
             }
         }
         whole
@@ -145,6 +161,9 @@ impl TryFrom<Value> for ClusterReport {
         for (at, part) in report.sheet.groups.iter().enumerate() {
             if let Ok(verdict) = Verdict::deserialize(&whole["groups"][at]) {
                 report.verdicts.insert(part.group.clone(), verdict);
+            }
+            if let Ok(survival) = Survival::deserialize(&whole["groups"][at]["survival"]) {
+                report.survival.insert(part.group.clone(), survival);
             }
             if let Ok(state) = Failsafe::deserialize(&whole["groups"][at]["failsafe"]) {
                 report.failsafe.insert(part.group.clone(), state);

@@ -6,6 +6,7 @@
 
 pub(crate) mod condition;
 pub(super) mod outage;
+mod preview;
 pub mod sheet;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ use super::message::Problem;
 use super::params::Params;
 use super::server::{Peer, ServerState, json};
 use crate::cluster::Handle;
+use crate::cluster::survival::Evidence;
 use crate::os::clock;
 use crate::record::Who;
 use crate::record::kinds::EventKind;
@@ -49,7 +51,8 @@ pub(super) async fn show<H: DaemonApi>(
     let sheet = Sheet { agents: handle.looks(), ..sheet };
     let report =
         ClusterReport::assess(sheet, |group| handle.link_trouble(group).or_else(|| handle.trouble(group)));
-    let report = report.with_failsafe(&handle.failsafe());
+    let assessments = Evidence { view: &handle.view(), etcd: &handle.etcd_state() }.assess();
+    let report = report.with_failsafe(&handle.failsafe()).with_survival(&assessments);
     Ok(json(StatusCode::OK, &if handle.is_cut_off() { report.without_etcd() } else { report }))
 }
 
@@ -103,7 +106,8 @@ pub(super) async fn preview<H: DaemonApi>(
         let error = format!("cannot predict the failure of {stranger}: there is no node with that name");
         return Err(Problem::with_code(Code::Usage, error).hint("woodward cluster status"));
     }
-    Ok(json(StatusCode::OK, &outage::foresee(&handle, &dead)?))
+    let placed = outage::foresee(&handle, &dead)?;
+    Ok(json(StatusCode::OK, &preview::with_obstacles(&handle, &dead, placed)))
 }
 
 /// `POST /v1/cluster/COMMAND?group=&node=&on=&lasts=&now=&text=`.

@@ -337,14 +337,16 @@ impl Cluster {
         None
     }
 
-    /// Returns until when an outdated node waits for an owner that it has not seen in its own term. After a
-    /// power cut or an outage of the store, both come back at about the same time.
+    /// Returns until when this node waits for an owner that it has not seen in its own term. After a power cut
+    /// or an outage of the store, both come back at about the same time. Only the owner may know that an
+    /// operator has stopped a group meanwhile, and an outdated node waits longer still.
     fn time_to_rejoin(&self, owner: &Name, last_seen: Time) -> Time {
         let mut groups = self.owned_groups().filter(|(_, node)| *node == owner);
         let is_outdated = groups.any(|(group, _)| self.register.is_outdated(group, &self.config.me));
 
-        let term = self.active_term().filter(|standing| is_outdated && last_seen <= standing.since);
-        term.map_or(last_seen, |standing| standing.since + self.config.timing.wait * 2)
+        let term = self.active_term().filter(|standing| last_seen <= standing.since);
+        let patience = if is_outdated { self.config.timing.wait * 2 } else { self.config.timing.wait / 2 };
+        term.map_or(last_seen, |standing| standing.since + patience)
     }
 
     fn owns_anything(&self, node: &Name) -> bool {

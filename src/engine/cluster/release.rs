@@ -8,7 +8,7 @@
 
 use super::groups::GroupState;
 use super::machine::Cluster;
-use super::{Name, Register};
+use super::{Name, Register, Value};
 use std::collections::BTreeMap;
 
 /// The start of the name of a group's entry. No tree has a slash in its name.
@@ -23,7 +23,8 @@ pub struct Release {
     /// The fingerprint of each variable's value, by that of its name. A saved variable has none, because
     /// every node reads its value from the store before it starts the group.
     pub variables: BTreeMap<u32, Option<u32>>,
-    /// When an operator last deployed it on the node, in milliseconds since 1970, or 0 if none has.
+    /// When an operator last deployed it on the node, in milliseconds since 1970, or 0 if none has. It is
+    /// raised above the time of every earlier deploy, so that a wrong clock cannot reverse their order.
     pub deployed: u64,
 }
 
@@ -101,6 +102,15 @@ impl Register {
             (Some(other), Some(running)) => compare(group, &other.versions, &running.versions),
             _ => Comparison::Same,
         }
+    }
+
+    /// Returns the highest [`Release::deployed`] that any node has published for a group.
+    pub fn last_deploy(&self, group: &str) -> u64 {
+        let releases = self.entries.values().filter_map(|(_, value)| match value {
+            Value::Epoch(member) => Release::find(&member.versions, group),
+            _ => None,
+        });
+        releases.map(|release| release.deployed).max().unwrap_or(0)
     }
 
     /// Returns whether `node` has neither the release of the group's last owner nor a newer one.

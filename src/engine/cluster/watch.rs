@@ -7,7 +7,8 @@
 //! An operator can force that with [`super::Request::Restored`], after which all nodes trust the store again.
 //!
 //! A restore can also raise the store's revision. It then shows in keys that are older than this node has
-//! seen them, and the store is not trusted for as long as one of them is.
+//! seen them, and the store is not trusted for as long as one of them is. The embedder stores such revisions,
+//! so that a restore is also noticed after a reboot ([`Cluster::remember`]).
 
 use super::machine::Cluster;
 use super::register::{Owner, Why};
@@ -125,6 +126,14 @@ impl Cluster {
         self.date_unwatched_heartbeats(earlier);
         self.report_maintenance_change(maintenance, effects);
         self.after_state_update(revision, effects);
+    }
+
+    /// Adds what this node has stored about the cluster state: a revision that the store has reached, and
+    /// the revisions of some keys. The next read must not be older.
+    pub fn remember(&mut self, revision: u64, keys: Vec<(u64, Key)>) {
+        self.seen = self.seen.max(revision);
+        // Of two revisions of a key the later entry counts, which is the one that this daemon has seen.
+        self.lost_writes.splice(..0, keys);
     }
 
     /// Returns whether a read at `revision` lacks a write that it should include.

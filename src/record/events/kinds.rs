@@ -328,6 +328,12 @@ kinds! {
     NodeOutdated "node_outdated" Warning
         "The nodes of a failover group have different releases"
         "A failover would change the release. Update the outdated node with: woodward apply FILE -H NODE.";
+    OrderKept "order_kept" Notice
+        "Stops and drains have outlasted a restore of etcd"
+        "The message lists the stops, drains and saved values that this node remembered from before the restore, and that are still in effect.";
+    OrderLost "order_lost" Warning
+        "A stop or a drain is no longer in effect"
+        "etcd was restored from an older backup, or never received the command. Check with the operator, and repeat the command if it is still needed.";
     NodeStaysOff "node_stays_off" Warning
         "A fenced node is still powered off"
         "The node was fenced, and its fence agent has not powered it on again. Inspect the node and power it on manually.";

@@ -13,6 +13,8 @@ pub(crate) enum Data {
     Decisions(String),
     Alerts,
     ClusterStops,
+    /// What this node has seen in etcd, from which it notices a restore.
+    ClusterMemory,
     /// What the next daemon needs to continue this node's lease. It exists only in the run state.
     ClusterState,
     /// The applies that are under way. They exist only in the run state.
@@ -31,6 +33,7 @@ impl fmt::Display for Data {
             Data::Decisions(tree) => write!(f, "the saved stops and variables of {tree}"),
             Data::Alerts => f.write_str("the silences and open problems"),
             Data::ClusterStops => f.write_str("the stopped failover groups"),
+            Data::ClusterMemory => f.write_str("what this node has seen in etcd"),
             Data::ClusterState => f.write_str("the cluster state"),
             Data::Changes => f.write_str("the progress of applies"),
             Data::Revisions(tree) => write!(f, "the revisions of {tree}"),
@@ -47,6 +50,7 @@ impl Data {
             Data::Decisions(_) => "stopped services may start, and variables may lose their saved values",
             Data::Alerts => "silences may end early, and alerts may be sent again",
             Data::ClusterStops => "a group that was stopped while etcd was unreachable may start again",
+            Data::ClusterMemory => "a restore of etcd may go unnoticed after a reboot",
             Data::ClusterState => "this node may have to stop its failover groups and rejoin the cluster",
             Data::Changes => "an unfinished apply may lose its timeout and its automatic rollback",
             Data::Revisions(_) => "revisions may be missing, so that a rollback to them is impossible",
@@ -57,9 +61,12 @@ impl Data {
 
     pub(super) fn mode(&self) -> u32 {
         match self {
-            Data::Decisions(_) | Data::Alerts | Data::Changes | Data::Revisions(_) | Data::LastRows => {
-                PRIVATE
-            }
+            Data::Decisions(_)
+            | Data::Alerts
+            | Data::ClusterMemory
+            | Data::Changes
+            | Data::Revisions(_)
+            | Data::LastRows => PRIVATE,
             Data::ClusterStops | Data::ClusterState | Data::JobProgress => ORDINARY,
         }
     }

@@ -2,7 +2,8 @@
 //! when and why.
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
-use crate::cluster::store::etcd::{is_full, is_locked};
+use crate::cluster::store::etcd::{is_full, is_locked, is_separate};
+use crate::cluster::survival::Answer;
 use crate::control::cluster::condition::{ClusterReport, Failsafe, is_retired};
 use crate::control::cluster::sheet::{self, Away, Node, Part, Seen, Sheet, Word};
 use crate::record::condition::Condition;
@@ -51,6 +52,8 @@ fn header(report: &ClusterReport, style: Style) -> String {
     let count = format!("{up} of {all} group{} up", if all == 1 { "" } else { "s" });
 
     let dead = sheet.nodes.iter().any(|node| matches!(node.state, Seen::Silent | Seen::Fenced));
+    let is_at_risk =
+        |part| report.survival(part).is_some_and(|(it, _)| it.verdict == Answer::No && !it.planned);
     let (word, colour) = match () {
         () if sheet.engine.is_some() && sheet.term.is_none() => ("no quorum", Colour::BoldRed),
         () if sheet.term.is_none() => {
@@ -60,6 +63,7 @@ fn header(report: &ClusterReport, style: Style) -> String {
         () if sheet.maintenance.is_some() => ("maintenance", Colour::Cyan),
         () if up < all || sheet.groups.iter().any(is_unwell) => ("degraded", Colour::Yellow),
         () if dead => ("running with nodes down", Colour::Yellow),
+        () if sheet.groups.iter().any(is_at_risk) => ("running without failover", Colour::Yellow),
         () => ("running", Colour::Green),
     };
 
@@ -116,6 +120,7 @@ fn no_lease_reason(sheet: &Sheet) -> Option<&'static str> {
     let faults: Vec<&str> = sheet.store.iter().filter_map(|member| member.fault.as_deref()).collect();
     Some(match sheet.absence? {
         Away::NoStore | Away::Joins if faults.iter().any(|fault| is_full(fault)) => "etcd is full",
+        Away::NoStore if faults.iter().any(|fault| is_separate(fault)) => "etcd is not one cluster",
         Away::NoStore | Away::Joins if is_locked_out(sheet) => "etcd refuses this node",
         Away::NoStore | Away::Joins if !faults.is_empty() && faults.len() * 2 >= sheet.store.len() => {
             "no quorum"
@@ -145,6 +150,9 @@ fn remedy(sheet: &Sheet) -> String {
                 "another machine is already running as {}: set a unique `node` on this host",
                 sheet.node
             )
+        }
+        Some(Away::NoStore) if sheet.store.iter().filter_map(|it| it.fault.as_deref()).any(is_separate) => {
+            "stop etcd on all hosts, delete its data directory on each, and start the members together".to_owned()
         }
         Some(Away::Left) => "woodward is being stopped".to_owned(),
         Some(Away::NoStore | Away::Joins) if is_locked_out(sheet) => {
@@ -274,6 +282,11 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         let count = verdict.services.map(|count| format!(", {count}")).unwrap_or_default();
         let text = format!("{}{count}: {}", verdict.condition.name(), verdict.reason);
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
+    }
+
+    if let Some((survival, host)) = report.survival(part) {
+        let lines = [format!("it {}", survival.describe(host))].into_iter().chain(survival.advice.clone());
+        lines.flat_map(|text| wrap(&text, WIDTH - 4)).for_each(|line| out.push_str(&format!("    {line}\n")));
     }
 
     let failsafe = match report.failsafe(part) {

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::is_unsupported;
 use super::problems::{AllProblems, InTree};
 use crate::alert::ChannelStatus;
+use crate::cluster::survival::Answer;
 use crate::control::client::{self, Answers, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::{Part, Seen};
@@ -461,6 +462,21 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     for part in &sheet.groups {
         let condition = ("condition", report.verdict(part).condition.name());
         page.sample("", &[cluster, ("group", &part.group), condition], 1.0);
+    }
+
+    page.family(
+        "woodward_cluster_group_survives",
+        MetricType::Gauge,
+        "1 if a running failover group is known to survive the loss of its host.",
+    );
+    for part in &sheet.groups {
+        if let Some((survival, _)) = report.survival(part) {
+            page.sample(
+                "",
+                &[cluster, ("group", &part.group)],
+                u8::from(survival.verdict == Answer::Yes).into(),
+            );
+        }
     }
 
     page.family(

@@ -11,7 +11,7 @@ import { problemText } from "./widgets.js";
 /** @typedef {{ name: string, state: string, silent: number | null, drained: OperatorNote | null, term: number | null,
  *   joined: number | null, fenced_by: string | null, groups: string[], trees: string[] }} Member */
 /** @typedef {{ group: string, node: string | null, epoch: number, since: number, why: string, phase: string | null,
- *   condition?: string, condition_reason?: string,
+ *   condition?: string, condition_reason?: string, survival?: { verdict: string, reason: string, advice: string | null, planned: boolean },
  *   wish: { to: string | null, by: OperatorNote } | null, waits: string | null,
  *   candidates: { node: string, why_not: string[], avoided: { why: string, left: number } | null }[] }} Group */
 /** @typedef {{ cluster: string, node: string, at: number, term: { number: number, left: number } | null,
@@ -21,6 +21,15 @@ import { problemText } from "./widgets.js";
 
 /** The refresh interval in ms. The view shows running deadlines, so it is polled. */
 const REFRESH_INTERVAL = 2000;
+
+/** Returns whether a group would survive the loss of its host, and what to do if not. @param {Group} group */
+function survival({ survival, node }) {
+  if (!survival) return "";
+
+  const verb = { yes: "would", no: "would not" }[survival.verdict] ?? "is not known to";
+  const text = `It ${verb} survive the loss of ${node}: ${survival.reason}. ${survival.advice ?? ""}`;
+  return el("p", { class: survival.verdict === "no" && !survival.planned ? "problem" : "" }, text);
+}
 
 /**
  * @param {AbortSignal} signal
@@ -50,7 +59,7 @@ export function clusterView(signal) {
     try {
       const predictions = /** @type {Prediction[]} */ (await get("/v1/cluster/foresee", { dead: node }));
       const lines = predictions.map((one) => el("tr", {}, el("td", {}, one.group), el("td", {}, one.to ? `to ${one.to}` : `stays down: ${one.why}`),
-        el("td", {}, one.predicted ? `up again after ${duration(one.predicted)}` : "")));
+        el("td", {}, (one.to && one.why) || (one.predicted ? `up again after ${duration(one.predicted)}` : ""))));
       inform(`If ${node} failed now`, predictions.length > 0 ? el("table", {}, lines) : el("p", {}, "Nothing would move."));
     } catch (error) {
       inform(`If ${node} failed now`, problemText(toProblem(error)));
@@ -92,7 +101,7 @@ export function clusterView(signal) {
       el("th", { scope: "row", class: `condition-${group.condition ?? "unknown"}` }, el("span", { class: "dot", "aria-hidden": true }), group.node === status.node ? el("a", { href: `#/${group.group}` }, group.group) : group.group),
       el("td", {}, group.node ? `${group.phase ?? "unknown"} on ${group.node}` : "nowhere"),
       el("td", {}, [group.condition === "degraded" && `degraded: ${group.condition_reason}`, group.why, group.waits, group.wish && `${group.wish.to === "no node" ? "stop" : `move to ${group.wish.to ?? "another node"}`} requested by ${group.wish.by.by}`]
-        .filter(Boolean).join(" · "), group.since ? ` (${dateTime(group.since)})` : ""),
+        .filter(Boolean).join(" · "), group.since ? ` (${dateTime(group.since)})` : "", survival(group)),
       el("td", { class: "buttons" }, hasRole("operator") && button(() => move(group), "Move"))));
     const faults = status.store.filter((member) => member.fault);
     put(name, status.cluster);

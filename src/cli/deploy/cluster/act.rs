@@ -354,7 +354,7 @@ pub fn confirm(args: &ConfirmArgs) -> Result<Code, Failure> {
         return print_result(
             &mut member,
             &args.output,
-            "accepted the data now in etcd as the cluster state: all nodes rejoin automatically",
+            "accepted the data now in etcd as the cluster state: all nodes rejoin automatically, and the stops and drains that this node knew stay in effect",
         );
     };
     let node = member.resolve_node(node)?;

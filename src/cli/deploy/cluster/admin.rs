@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::act::{OutputArgs, RequestArgs, poll_until, print_result, submit};
 use super::{Connection, as_json};
-use crate::cluster::looks::Look;
+use crate::cluster::looks::{Look, can_fence};
 use crate::control::client::encode;
 use crate::control::cluster::sheet::{Seen, Sheet};
 use crate::control::target::Target;
@@ -126,13 +126,6 @@ pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
     }
     report::print(&if args.json { as_json(&looks)? } else { render(&looks, Style::for_stdout()) });
     Ok(if can_fence(&looks) { Code::Done } else { Code::Failed })
-}
-
-/// Returns whether all agents of at least one level work.
-fn can_fence(looks: &[Look]) -> bool {
-    let good =
-        |level: usize| looks.iter().filter(|look| look.level == level).all(|look| look.fault.is_none());
-    looks.iter().any(|look| good(look.level))
 }
 
 fn render(looks: &[Look], style: Style) -> String {

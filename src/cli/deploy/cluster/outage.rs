@@ -26,6 +26,7 @@ pub fn check_group_stop(client: &Client, endpoint: &Endpoint, path: &str) -> Res
         && !matches!(report.failsafe(part), Some(Failsafe::Active | Failsafe::Ready))
     {
         print_stderr(format_args!("warning: {path} cannot be started again until {me} reaches etcd"));
+        print_stderr(format_args!("warning: a standby starts {path} if only the standby reaches etcd again"));
     }
     Ok(())
 }

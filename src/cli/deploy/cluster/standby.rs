@@ -41,6 +41,9 @@ pub fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
     let mut lines = summarize(&report.sheet);
     let own = report.sheet.groups.iter().filter(|part| part.node.as_ref() == Some(&report.sheet.node));
     lines.extend(own.filter(|part| is_retained(part)).map(|part| describe(&report.sheet, part)));
+    lines.extend(report.sheet.groups.iter().filter_map(|part| {
+        report.survival(part).map(|(survival, host)| format!("{} {}", part.group, survival.describe(host)))
+    }));
     lines.extend(report.groups_at_risk().map(|part| {
         format!(
             "warning: {} is in failsafe mode, and stops if any of its nodes is shut down or rebooted",

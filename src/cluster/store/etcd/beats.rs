@@ -19,6 +19,7 @@ use woodward_engine::cluster::{Answer, Transaction};
 use super::gateway::{self, TxnResponse};
 use super::member::{Member, Pool};
 use super::{Shared, credentials};
+use crate::cluster::store::codec;
 use crate::util::task::spawn;
 
 /// Sends a heartbeat and returns the result within two heartbeat intervals.
@@ -32,7 +33,11 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
         // A node reads the cluster state before its first heartbeat, and that read determines both values.
         return Answer::Unknown;
     };
-    let Some(body) = gateway::transaction(&shared.prefix, base, transaction) else { return Answer::Refused };
+    let witness = shared.last_beat.witness(&shared.prefix, base, transaction);
+    let Some(body) = gateway::transaction(&shared.prefix, base, witness.as_ref(), transaction, codec::value)
+    else {
+        return Answer::Refused;
+    };
 
     let (answers, mut heard) = unbounded_channel();
     let send = |member: &Arc<Member>| {
@@ -62,7 +67,12 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
     while out > 0 {
         let bound = if rest.is_empty() { until } else { timeout };
         match timeout_at(bound, heard.recv()).await {
-            Ok(Some(Ok(answer))) => return shared.interpret_txn_response(&answer, base),
+            Ok(Some(Ok(answer))) => {
+                if answer.succeeded {
+                    shared.last_beat.note(&shared.prefix, base, transaction, answer.header.revision);
+                }
+                return shared.interpret_txn_response(&answer, base, witness.as_ref());
+            }
             Ok(Some(Err(_))) => out -= 1,
             Ok(None) => break,
             Err(_) if rest.is_empty() => break,

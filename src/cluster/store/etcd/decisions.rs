@@ -4,12 +4,40 @@
 //! The keys are not part of the cluster state, whose reader ignores them. They share its prefix so that an
 //! etcd user who is restricted to that prefix can read them, without which no group could start.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
 use serde_json::{Value, json};
 
 use super::Etcd;
-use super::gateway::{self, RangeResponse, TxnResponse, base64};
+use super::gateway::{self, KeyValue, RangeResponse, TxnResponse, base64};
 use crate::cluster::store::StoreError;
 use crate::cluster::store::codec::Prefix;
+use crate::util::sort::CollectMap;
+use crate::util::sync::Locked;
+
+/// The keys and values of all groups, as they were last read or watched.
+#[derive(Debug, Default)]
+pub(super) struct Known(Mutex<BTreeMap<String, String>>);
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+impl Known {
+    pub(super) fn replace(&self, prefix: &Prefix, entries: &[KeyValue]) {
+        let decisions = entries.iter().filter(|entry| prefix.is_decision(&entry.key));
+        *self.0.locked() = decisions.map(|entry| (text(&entry.key), text(&entry.value))).collect_map();
+    }
+
+    /// Records that a key has a new value, or was deleted.
+    pub(super) fn update(&self, key: &[u8], value: Option<&[u8]>) {
+        match value {
+            Some(value) => self.0.locked().insert(text(key), text(value)),
+            None => self.0.locked().remove(&text(key)),
+        };
+    }
+}
 
 impl Prefix {
     /// Returns whether a key belongs to a saved stop or variable.
@@ -21,6 +49,11 @@ impl Prefix {
 impl Etcd {
     fn decisions_prefix(&self, group: &str) -> String {
         format!("{}saved/{group}", self.0.prefix.first())
+    }
+
+    /// Returns the whole keys and the values of all groups, without sending a request.
+    pub(crate) fn known_decisions(&self) -> BTreeMap<String, String> {
+        self.0.decisions.0.locked().clone()
     }
 
     /// Returns the keys of a group, without their prefix, and their values.
@@ -49,6 +82,14 @@ impl Etcd {
             }
         };
         let operations: Vec<Value> = changes.iter().map(operation).collect();
-        self.request_in_turn::<TxnResponse>(gateway::TXN, &json!({ "success": operations })).await.map(drop)
+        self.request_in_turn::<TxnResponse>(gateway::TXN, &json!({ "success": operations })).await?;
+
+        // The watch of a large cluster does not cover these keys.
+        for (key, value) in changes {
+            self.0
+                .decisions
+                .update(format!("{prefix}/{key}").as_bytes(), value.as_deref().map(str::as_bytes));
+        }
+        Ok(())
     }
 }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 use woodward_engine::cluster::{Condition, Transaction, Value, Write};
 
-use crate::cluster::store::codec::{self, Prefix};
+use super::restore::Witness;
+use crate::cluster::store::codec::Prefix;
 
 /// The offset that is added to etcd's own revisions.
 ///
@@ -44,18 +45,14 @@ pub struct StoredOffset {
 }
 
 /// Builds a transaction request, which etcd refuses if the revision offset has changed. Returns `None` if a
-/// condition names an impossible revision.
+/// condition names an impossible revision. It also requires `witness`, and `encode` turns values into text.
 ///
 /// A transaction without writes gets a read, because etcd would otherwise answer it without consulting the
 /// other members.
-pub fn transaction(prefix: &Prefix, base: RevisionOffset, transaction: &Transaction) -> Option<Bytes> {
-    encoded_transaction(prefix, base, transaction, codec::value)
-}
-
-/// Like [`transaction`], with `encode` turning the values into text.
-pub fn encoded_transaction(
+pub(super) fn transaction(
     prefix: &Prefix,
     base: RevisionOffset,
+    witness: Option<&Witness>,
     transaction: &Transaction,
     encode: impl Fn(&Value) -> String,
 ) -> Option<Bytes> {
@@ -91,17 +88,23 @@ pub fn encoded_transaction(
         success.push(looked.clone());
     }
 
-    Some(json!({ "compare": compare, "success": success, "failure": [looked] }).to_string().into())
+    let (condition, failure) = witness.map(Witness::condition).unzip();
+    compare.extend(condition);
+    let failure = failure.unwrap_or(looked);
+
+    Some(json!({ "compare": compare, "success": success, "failure": [failure] }).to_string().into())
 }
 
 /// Builds a request that stores a new revision offset, unless the offset has been changed since revision
-/// `at`.
-pub fn put_offset(prefix: &Prefix, counts: StoredOffset, at: u64) -> Bytes {
+/// `at`. It also writes the keys and values in `carried`.
+pub fn put_offset(prefix: &Prefix, counts: StoredOffset, at: u64, carried: &[(String, String)]) -> Bytes {
     let key = base64(prefix.base().as_bytes());
-    let value = serde_json::to_string(&counts).unwrap_or_default();
+    let offset = (prefix.base(), serde_json::to_string(&counts).unwrap_or_default());
+    let put = |(key, value): &(String, String)| json!({ "request_put": { "key": base64(key.as_bytes()), "value": base64(value.as_bytes()) } });
+
     json!({
         "compare": [{ "key": key, "target": "MOD", "result": "EQUAL", "mod_revision": at.to_string() }],
-        "success": [{ "request_put": { "key": key, "value": base64(value.as_bytes()) } }],
+        "success": carried.iter().chain([&offset]).map(put).collect::<Vec<_>>(),
     })
     .to_string()
     .into()
@@ -176,6 +179,8 @@ pub struct Header {
 /// The status endpoint. Some releases restrict it to administrators (3.4.42 to 3.4.45, 3.5.28 to 3.5.31,
 /// 3.6.0 to 3.6.11).
 pub const STATUS: &str = "/v3/maintenance/status";
+/// The endpoint that lists the members.
+pub const MEMBERS: &str = "/v3/cluster/member/list";
 /// The endpoint for reading keys.
 pub const RANGE: &str = "/v3/kv/range";
 /// The endpoint for transactions.
@@ -184,6 +189,14 @@ pub const TXN: &str = "/v3/kv/txn";
 /// Returns whether this error message means that etcd has reached its quota.
 pub fn is_full(words: &str) -> bool {
     words.contains("database space exceeded")
+}
+
+/// The start of the fault of members that do not form one cluster.
+pub const SEPARATE: &str = "the members are separate etcd clusters";
+
+/// Returns whether this error message means that the members do not form one cluster.
+pub(crate) fn is_separate(message: &str) -> bool {
+    message.contains(SEPARATE)
 }
 
 /// Returns whether this error message means that etcd rejects the login or denies access to the cluster
@@ -221,7 +234,7 @@ macro_rules! answers {
 
 answers! {
     /// The response to a transaction.
-    TxnResponse { succeeded: bool }
+    TxnResponse { succeeded: bool, responses: Vec<serde_json::Value> }
     /// The response to a range request.
     RangeResponse { kvs: Vec<KeyValue> }
     /// The response to a login.
@@ -419,6 +432,7 @@ fn from_base64(text: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::store::codec;
 
     #[test]
     fn base64_matches_the_rfc_examples() {
@@ -461,8 +475,8 @@ mod tests {
             conditions: vec![Condition::At(woodward_engine::cluster::Key::Maintenance, revision)],
             writes: Vec::new(),
         };
-        assert!(transaction(&prefix, base, &at(900)).is_none());
-        let body = transaction(&prefix, base, &at(1009)).expect("it can be");
+        assert!(transaction(&prefix, base, None, &at(900), codec::value).is_none());
+        let body = transaction(&prefix, base, None, &at(1009), codec::value).expect("it can be");
         let body = String::from_utf8_lossy(&body).into_owned();
         assert!(body.contains("\"mod_revision\":\"7\"") && body.contains("\"mod_revision\":\"9\""), "{body}");
     }

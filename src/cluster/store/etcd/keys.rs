@@ -88,6 +88,17 @@ impl Etcd {
         Ok(())
     }
 
+    /// Keeps the login valid at the member that the next write goes to. It does nothing without a user.
+    pub(crate) async fn keep_logged_in(&self) {
+        let common = &self.0.common;
+        let Some(root) = common.key_root.get().filter(|_| common.credentials.login.is_some()) else { return };
+
+        self.0.members.iter().for_each(|member| member.forget_expiring_login());
+        let body = json!({ "key": base64(root.as_bytes()), "count_only": true, "serializable": true });
+        // After a failure, the next write logs in.
+        let _ = self.request_in_turn::<RangeResponse>(gateway::RANGE, &body).await;
+    }
+
     /// Creates an expiry that lasts for `time` from now and from each renewal.
     pub(crate) async fn grant_expiry(&self, time: Duration) -> Result<Expiry, StoreError> {
         let body = json!({ "TTL": time.as_secs().to_string() });

@@ -19,17 +19,19 @@
 //! An etcd that was restored from a backup or replaced has lower revisions than the nodes have seen. It is
 //! used again once an operator confirms it on one node ([`Store::raise`]). The confirmation is stored in etcd
 //! with the cluster ID ([`gateway::StoredOffset`]), where the other nodes read it. It adds an offset to all
-//! revisions, so that fencing tokens never decrease.
+//! revisions, so that fencing tokens never decrease. [`restore`] keeps the evidence of a restore intact.
 
 mod beats;
 mod credentials;
 mod decisions;
 mod fault;
 mod gateway;
+pub(crate) mod inventory;
 mod jobs;
 pub(crate) mod keys;
 mod member;
 mod notes;
+mod restore;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -47,6 +49,7 @@ use tokio::time::Instant;
 use woodward_engine::cluster::{Answer, Key, Name, Transaction};
 
 use self::credentials::Credentials;
+pub(crate) use self::gateway::is_separate;
 use self::gateway::{
     Header, RangeResponse, RevisionOffset, Status, StoredOffset, TransferResponse, TxnResponse, Unchecked,
 };
@@ -151,6 +154,10 @@ struct Shared {
     /// The Raft term for which the leader is known.
     leader_term: AtomicU64,
     notes: notes::Notes,
+    last_beat: restore::LastBeat,
+    decisions: decisions::Known,
+    /// The keys and values that the next confirmation of a restore writes.
+    carried: Mutex<Vec<(String, String)>>,
 }
 
 /// The state that all members share.
@@ -277,6 +284,9 @@ impl Etcd {
             finding_leader: AtomicBool::new(false),
             leader_term: AtomicU64::new(0),
             notes: notes::Notes::default(),
+            last_beat: restore::LastBeat::default(),
+            decisions: decisions::Known::default(),
+            carried: Mutex::default(),
         })))
     }
 
@@ -367,6 +377,8 @@ impl Shared {
             let members: Vec<Arc<Member>> = alike.map(|(_, member)| member.clone()).collect();
             if members.len() * 2 > self.members.len() {
                 asked.detach_all();
+                let is_one = self.require_one_etcd(&members, Instant::now() + self.request_timeout()).await;
+                is_one.map_err(|fault| fault.into_store_error(&members[0]))?;
                 return Ok((last, members));
             }
         }
@@ -445,7 +457,9 @@ impl Shared {
 
         let base = self.common.base().unwrap_or_default();
         let encode = |value: &_| notes::encode(value, note);
-        let Some(body) = gateway::encoded_transaction(&self.prefix, base, transaction, encode) else {
+        let witness = self.last_beat.witness(&self.prefix, base, transaction);
+        let Some(body) = gateway::transaction(&self.prefix, base, witness.as_ref(), transaction, encode)
+        else {
             return Answer::Refused;
         };
 
@@ -461,7 +475,7 @@ impl Shared {
             match answer {
                 Ok(answer) => {
                     self.preferred_member.store(at, Ordering::Relaxed);
-                    return self.interpret_txn_response(&answer, base);
+                    return self.interpret_txn_response(&answer, base, witness.as_ref());
                 }
                 Err(fault) if fault.maybe_applied => return Answer::Unknown,
                 Err(_) => {}
@@ -471,8 +485,17 @@ impl Shared {
         Answer::Unknown
     }
 
-    fn interpret_txn_response(self: &Arc<Self>, answer: &TxnResponse, base: RevisionOffset) -> Answer {
+    fn interpret_txn_response(
+        self: &Arc<Self>,
+        answer: &TxnResponse,
+        base: RevisionOffset,
+        witness: Option<&restore::Witness>,
+    ) -> Answer {
         self.refresh_leader();
+        // A refusal would mean that another node has ended this node's term. The next read shows the cause.
+        if self.last_beat.explains(witness, answer) {
+            return Answer::Unknown;
+        }
         if !answer.succeeded {
             return Answer::Refused;
         }
@@ -520,6 +543,12 @@ impl Shared {
         };
         let (base, _) = self.offset_from_response(&answer);
         self.common.set_base(base);
+
+        let revision_of = |key: &[u8]| answer.kvs.iter().find(|it| it.key == key).map(|it| it.mod_revision);
+        if !self.last_beat.end_with_read(revision_of) {
+            self.decisions.replace(&self.prefix, &answer.kvs);
+        }
+
         let mut entries = Vec::new();
         for entry in answer.kvs.iter().filter(|entry| entry.key != self.prefix.base().as_bytes()) {
             match self.prefix.read(&entry.key, &entry.value) {
@@ -589,7 +618,8 @@ impl Shared {
         let (before, _) = self.offset_from_response(&answer);
         // The offset lifts even the oldest key, because a restore may have raised only etcd's own revision.
         let add = beyond.saturating_add(REVISION_GAP).max(before.add);
-        let body = gateway::put_offset(&self.prefix, StoredOffset { add, cluster }, before.at);
+        let carried = self.carried.locked().clone();
+        let body = gateway::put_offset(&self.prefix, StoredOffset { add, cluster }, before.at, &carried);
         let done = self.request_unchecked::<TxnResponse>(&members, gateway::TXN, body).await?;
         if !done.succeeded {
             return Some(Answer::Refused);

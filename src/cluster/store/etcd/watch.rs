@@ -260,6 +260,12 @@ fn deliver_batch(
 
 /// Decodes a change. Returns `None` for an unknown key.
 fn decode_change(shared: &Shared, change: &gateway::Change) -> Option<Changed> {
+    if shared.prefix.is_decision(&change.kv.key) {
+        let value = (change.kind == ChangeKind::Put).then_some(&change.kv.value[..]);
+        shared.decisions.update(&change.kv.key, value);
+        return None;
+    }
+
     let key = shared.prefix.read_key(&String::from_utf8_lossy(&change.kv.key));
     if change.kind == ChangeKind::Delete {
         return Some((key?, None));
@@ -269,7 +275,6 @@ fn decode_change(shared: &Shared, change: &gateway::Change) -> Option<Changed> {
             shared.notes.update(&key, &change.kv.value);
             Some((key, Some(value)))
         }
-        Err(_) if shared.prefix.is_decision(&change.kv.key) => None,
         Err(nonsense) => {
             tracing::warn!("{nonsense}");
             Some((key?, None))

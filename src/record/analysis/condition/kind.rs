@@ -81,6 +81,10 @@ problem_kinds! {
     NodeFenced "node_fenced",
     NodeOutdated "node_outdated",
     FailsafeUnavailable "failsafe_unavailable",
+    NodeDead "node_dead",
+    /// A group would not survive the loss of its host, or etcd is about to fail. It has no events of its own.
+    FailoverUnavailable "failover_unavailable",
+    OrderLost "order_lost",
 }
 
 impl ProblemKind {

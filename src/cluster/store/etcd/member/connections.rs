@@ -5,13 +5,14 @@
 //!
 //! The host name is resolved once, and again in the background when none of its addresses can be reached.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use tokio::net::lookup_host;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Member, Pool, RETRY_DELAY};
@@ -110,10 +111,20 @@ impl Member {
     ) -> Result<Connection, String> {
         let addresses = self.addresses(until).await?;
         let mut why = String::new();
+        let mut has_host_answered = false;
         for (at, address) in addresses.iter().enumerate() {
             let left = until.saturating_duration_since(Instant::now());
             let share = Instant::now() + left / u32::try_from(addresses.len() - at).unwrap_or(1);
-            match timeout_at(share, Connection::to(&self.place, *address, tls)).await {
+            let connect = async {
+                let stream = TcpStream::connect(*address).await;
+                has_host_answered |=
+                    !stream.as_ref().is_err_and(|it| it.kind() != ErrorKind::ConnectionRefused);
+                Connection::over(&self.place, stream?, tls).await
+            };
+            let connected = timeout_at(share, connect).await;
+            self.state.locked().is_host_silent = !has_host_answered;
+
+            match connected {
                 Ok(Ok(connection)) => {
                     let mut state = self.state.locked();
                     state.unreachable = false;

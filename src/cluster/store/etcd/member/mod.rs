@@ -2,6 +2,7 @@
 
 mod connections;
 mod login;
+mod queries;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -77,6 +78,8 @@ struct MemberState {
     addresses: Vec<SocketAddr>,
     /// Whether the last attempt to connect failed on all addresses.
     unreachable: bool,
+    /// Whether the host has neither accepted nor refused the last connection.
+    is_host_silent: bool,
     /// Whether a name lookup is in progress.
     resolving: bool,
     /// The earliest time for the next lookup.
@@ -90,6 +93,10 @@ struct MemberState {
     fault: Option<Fault>,
     id: Option<u64>,
     leads: bool,
+    /// Whether the member has refused to list the members.
+    hides_members: bool,
+    /// The quota in bytes, and when it was read.
+    quota: Option<(u64, Instant)>,
 }
 
 impl Member {
@@ -154,6 +161,7 @@ impl Member {
 
         let mut state = self.state.locked();
         state.healthy = fault.is_none();
+        state.is_host_silent &= !state.healthy;
         let outlasts = |fault: &Fault| match path {
             TXN => false,
             STATUS => fault.refused,
@@ -402,6 +410,11 @@ impl Member {
     /// Forces a new login before the next request.
     pub(super) fn forget_login(&self) {
         self.state.locked().token = None;
+    }
+
+    /// Forces a new login if the auth token is a JWT, which expires even while it is in use.
+    pub(super) fn forget_expiring_login(&self) {
+        self.state.locked().token.take_if(|token| token.split('.').count() == 3);
     }
 
     /// Closes the idle connections, because the member now belongs to a new, confirmed etcd cluster.

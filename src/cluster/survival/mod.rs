@@ -1,0 +1,358 @@
+//! Decides whether a failover group would survive the loss of its host, as a pure function of this node's
+//! view and of what it knows about etcd.
+//!
+//! Each node checks what only it can see, and publishes the result. All nodes therefore reach the same
+//! verdict. What has not been checked counts as unknown, and never as fine.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`obstacle`] | the reasons against a survival, and their wording |
+//! | [`self_check`] | what a node publishes about itself |
+//! | [`host`] | whether this host has what a group's services need |
+//! | [`inspector`] | the tasks that repeat the checks |
+
+mod host;
+pub(super) mod inspector;
+pub(crate) mod obstacle;
+pub(super) mod self_check;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use woodward_engine::cluster::release::Comparison;
+use woodward_engine::cluster::{Fencing, Foreseen, Group, Name, Sight, View};
+
+use super::store::etcd::inventory::{Contact, Inventory, Voter};
+use obstacle::Obstacle;
+use self_check::Published;
+
+/// etcd counts as nearly full from this share of its quota, in percent.
+const NEARLY_FULL: u128 = 80;
+
+/// What this node knows about etcd.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct EtcdState {
+    /// `None` until etcd has been queried.
+    pub(super) inventory: Option<Arc<Inventory>>,
+    pub(super) contact: Contact,
+    pub(super) is_cut_off: bool,
+}
+
+/// Whether a group would survive the loss of its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Answer {
+    Yes,
+    No,
+    #[serde(other)]
+    Unknown,
+}
+
+/// The verdict on one group, as the API reports it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Survival {
+    pub verdict: Answer,
+    /// A clause that names the node that would take over, or that says why none would.
+    pub reason: String,
+    /// What an operator should do, unless the verdict is yes.
+    pub advice: Option<String>,
+    /// Whether only decisions of operators are in the way.
+    pub planned: bool,
+}
+
+impl Survival {
+    /// Returns the verdict as a clause whose subject is the group, which runs on `host`.
+    pub(crate) fn describe(&self, host: &str) -> String {
+        let verb = match self.verdict {
+            Answer::Yes => "would",
+            Answer::No => "would not",
+            Answer::Unknown => "is not known to",
+        };
+        format!("{verb} survive the loss of {host}: {}", self.reason)
+    }
+}
+
+/// What would keep one group from surviving the loss of its host.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Assessment {
+    pub group: Name,
+    /// The node that would take over.
+    standby: Option<Name>,
+    pub(super) obstacles: Vec<Obstacle>,
+}
+
+impl Assessment {
+    /// Returns whether there may be more obstacles, because no standby has been checked.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.standby.is_none() && self.obstacles.first() != Some(&Obstacle::Alone)
+            || self.obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Unchecked(_)))
+    }
+
+    pub(crate) fn survival(&self) -> Survival {
+        let is_certain = self.obstacles.iter().any(|obstacle| !obstacle.is_doubt());
+        let decisive: Vec<&Obstacle> =
+            self.obstacles.iter().filter(|it| it.is_doubt() != is_certain).collect();
+        let reasons: Vec<String> = decisive.iter().map(|obstacle| obstacle.clause()).collect();
+
+        let (verdict, reason) = match &self.standby {
+            _ if is_certain => (Answer::No, reasons.join("; ")),
+            Some(standby) if reasons.is_empty() => (Answer::Yes, format!("{standby} would take over")),
+            _ => (Answer::Unknown, reasons.join("; ")),
+        };
+        Survival {
+            verdict,
+            reason,
+            advice: decisive.first().map(|obstacle| obstacle.advice()),
+            planned: !decisive.is_empty() && decisive.iter().all(|obstacle| obstacle.is_planned()),
+        }
+    }
+}
+
+/// Everything that a verdict rests on.
+#[derive(Clone, Copy)]
+pub(crate) struct Evidence<'a> {
+    pub view: &'a View,
+    pub etcd: &'a EtcdState,
+}
+
+impl Evidence<'_> {
+    /// Assesses each group that this node has the tree of, and that is assigned to a live node.
+    pub(crate) fn assess(&self) -> Vec<Assessment> {
+        let view = self.view;
+        let mut previews: BTreeMap<&Name, Vec<Foreseen>> = BTreeMap::new();
+        let mut assessments = Vec::new();
+
+        for group in &view.groups {
+            let Some(host) = view.register.owner(&group.name).and_then(|(_, owner)| owner.node.as_ref())
+            else {
+                continue;
+            };
+            let is_stopping = view.register.wish(&group.name).is_some_and(|request| request.is_stop());
+            if is_stopping || !self.etcd.is_cut_off && !self.is_alive(host) {
+                continue;
+            }
+
+            let preview = previews.entry(host).or_insert_with(|| view.foresee(std::slice::from_ref(host)));
+            let standby =
+                preview.iter().find(|one| one.group == group.name).and_then(|one| one.to.clone().ok());
+            let obstacles = self.obstacles(group, host, standby.as_ref());
+            assessments.push(Assessment { group: group.name.clone(), standby, obstacles });
+        }
+
+        assessments
+    }
+
+    fn obstacles(&self, group: &Group, host: &Name, standby: Option<&Name>) -> Vec<Obstacle> {
+        if self.view.register.maintenance().is_some() {
+            return vec![Obstacle::Suspended { is_pause: self.view.register.pause().is_some() }];
+        }
+        if self.etcd.is_cut_off {
+            return vec![Obstacle::CutOff(self.view.me.clone())];
+        }
+
+        let others = || group.nodes.iter().filter(|node| *node != host);
+        let mut found: Vec<Obstacle> = match standby {
+            Some(standby) => {
+                let dead = std::slice::from_ref(host);
+                [
+                    self.takeover_obstacles(&group.name, standby, dead),
+                    self.standby_risks(group, host, standby),
+                ]
+                .concat()
+            }
+            None if others().next().is_none() => vec![Obstacle::Alone],
+            None => others().map(|node| self.why_ineligible(group, node)).collect(),
+        };
+
+        found.extend(self.etcd_risks());
+        found
+            .extend([Some(host), standby].into_iter().flatten().find_map(|node| self.certificate_risk(node)));
+        found
+    }
+
+    /// Returns why `standby` would fail to take a group over from the `dead` nodes, although placement
+    /// chooses it, and what is not known about that.
+    pub(crate) fn takeover_obstacles(&self, group: &Name, standby: &Name, dead: &[Name]) -> Vec<Obstacle> {
+        let node = || standby.clone();
+        let published = Published::of(&self.view.register, standby);
+        let mut found = Vec::from_iter(self.quorum_loss(dead));
+
+        match published.lacks(group) {
+            _ if !published.exists() => found.push(Obstacle::OlderWoodward(node())),
+            None => found.push(Obstacle::Unchecked(node())),
+            Some("") => {}
+            Some(what) => {
+                found.push(Obstacle::Lacks { node: node(), group: group.clone(), what: what.into() })
+            }
+        }
+        if let Some(device) = self.view.register.lost_link(group, standby) {
+            found.push(Obstacle::NoLink { node: node(), device: device.clone() });
+        }
+
+        let needs_fencing =
+            self.view.groups.iter().any(|it| it.name == *group && it.fencing == Fencing::Required);
+        for victim in dead.iter().filter(|_| needs_fencing) {
+            let fault = published.fence_fault(victim).map(str::to_owned);
+            found.extend(fault.map(|why| Obstacle::CannotFence {
+                node: node(),
+                victim: victim.clone(),
+                why,
+            }));
+        }
+
+        let is_checked = |node: &Name| {
+            let published = Published::of(&self.view.register, node);
+            !published.exists() || published.hosted().is_some()
+        };
+        if self.etcd.inventory.is_none() {
+            found.push(Obstacle::Unchecked(self.view.me.clone()));
+        } else if let Some(unchecked) = dead.iter().chain([standby]).find(|node| !is_checked(node)) {
+            found.push(Obstacle::Unchecked(unchecked.clone()));
+        } else if let Some(reached) = published.reached()
+            && found.is_empty()
+            && !self.surviving_members(dead).any(|voter| reached.contains(&voter.id))
+        {
+            found.push(Obstacle::NoMemberLeft(node()));
+        }
+
+        found.dedup();
+        found
+    }
+
+    /// Returns what speaks against a standby that would start the group.
+    fn standby_risks(&self, group: &Group, host: &Name, standby: &Name) -> Vec<Obstacle> {
+        let register = &self.view.register;
+        let mut found = Vec::new();
+        if register.compare_release(&group.name, standby, host) != Comparison::Same {
+            found.push(Obstacle::Outdated(standby.clone()));
+        }
+
+        let patience = register.member(standby).map(|member| member.timing.beat * 4);
+        if let (Sight::Fresh { at }, Some(patience)) = (self.sight(standby), patience)
+            && *standby != self.view.me
+            && self.view.now.since(at) > patience
+        {
+            found.push(Obstacle::Overdue(standby.clone()));
+        }
+
+        found
+    }
+
+    fn why_ineligible(&self, group: &Group, node: &Name) -> Obstacle {
+        self.absence(node).unwrap_or_else(|| Obstacle::Ineligible {
+            node: node.clone(),
+            group: group.name.clone(),
+            why: self.view.why_not(&group.name, node).join(", "),
+            has_given_up: self.view.register.avoid(&group.name, node).is_some(),
+        })
+    }
+
+    /// Returns why a node takes no groups, or `None` if it does.
+    pub(super) fn absence(&self, node: &Name) -> Option<Obstacle> {
+        let register = &self.view.register;
+        // A node that is leaving announces that it has no trees.
+        let is_leaving = register.member(node).is_none_or(|member| member.groups.is_empty());
+
+        match self.sight(node) {
+            _ if register.drained(node).is_some() => Some(Obstacle::Drained(node.clone())),
+            _ if is_leaving => Some(Obstacle::Left(node.clone())),
+            _ if self.is_alive(node) => None,
+            Sight::Silent { .. } | Sight::Fenced => Some(Obstacle::Dead(node.clone())),
+            Sight::Absent | Sight::Fresh { .. } => Some(Obstacle::Left(node.clone())),
+        }
+    }
+
+    fn sight(&self, node: &Name) -> Sight {
+        self.view.seen.iter().find(|(name, _)| name == node).map_or(Sight::Absent, |(_, sight)| *sight)
+    }
+
+    pub(super) fn is_alive(&self, node: &Name) -> bool {
+        if *node == self.view.me {
+            self.view.term.is_some()
+        } else {
+            matches!(self.sight(node), Sight::Fresh { .. })
+        }
+    }
+
+    // ------------------------------------------------------------------ etcd
+
+    fn voters(&self) -> &[Voter] {
+        self.etcd.inventory.as_ref().map_or(&[], |inventory| &inventory.voters)
+    }
+
+    /// Returns whether a member runs on the host of `node`. An earlier woodward does not publish that, so
+    /// names count too.
+    fn is_hosted(&self, voter: &Voter, node: &Name) -> bool {
+        let is_node = |name: &String| {
+            let has_domain = |long: &str, short: &str| long.split('.').next() == Some(short);
+            name.eq_ignore_ascii_case(node) || has_domain(name, node) || has_domain(node, name)
+        };
+        let published = Published::of(&self.view.register, node).hosted().unwrap_or_default();
+
+        published.contains(&voter.id) || is_node(&voter.name) || voter.hosts.iter().any(is_node)
+    }
+
+    /// Returns whether a member works. Other nodes vouch for a member that is not in this node's settings.
+    fn is_up(&self, voter: &Voter) -> bool {
+        let Contact { working, failing, .. } = &self.etcd.contact;
+        let vouches = |(node, _): &(Name, Sight)| {
+            let reached = || Published::of(&self.view.register, node).reached().unwrap_or_default();
+            *node != self.view.me && self.is_alive(node) && reached().contains(&voter.id)
+        };
+
+        working.contains(&voter.id) || !failing.contains(&voter.id) && self.view.seen.iter().any(vouches)
+    }
+
+    fn surviving_members<'s>(&'s self, dead: &'s [Name]) -> impl Iterator<Item = &'s Voter> {
+        let survives =
+            |voter: &&Voter| self.is_up(voter) && !dead.iter().any(|node| self.is_hosted(voter, node));
+        self.voters().iter().filter(survives)
+    }
+
+    /// Returns the members that do not work, each with the absence of its node if that explains it.
+    pub(super) fn members_down(&self) -> Vec<(String, Option<Obstacle>)> {
+        let absence = |voter: &Voter| {
+            let mut nodes = self.view.seen.iter().map(|(node, _)| node);
+            nodes.find(|node| self.is_hosted(voter, node)).and_then(|node| self.absence(node))
+        };
+        let down = self.voters().iter().filter(|voter| !self.is_up(voter));
+
+        down.map(|voter| (voter.name.clone(), absence(voter))).collect()
+    }
+
+    /// Returns the obstacle if etcd would have no quorum without the hosts of the `dead` nodes.
+    pub(crate) fn quorum_loss(&self, dead: &[Name]) -> Option<Obstacle> {
+        let all = self.voters().len();
+        let left = self.surviving_members(dead).count();
+        if all == 0 || left * 2 > all {
+            return None;
+        }
+
+        let (down, absences): (Vec<String>, Vec<Option<Obstacle>>) = self.members_down().into_iter().unzip();
+        let cause = absences.into_iter().collect::<Option<Vec<Obstacle>>>().and_then(|mut all| all.pop());
+        Some(Obstacle::NoQuorum { left, all, down, cause: cause.map(Box::new) })
+    }
+
+    /// Returns what threatens etcd whichever host is lost.
+    pub(super) fn etcd_risks(&self) -> Vec<Obstacle> {
+        let Some(inventory) = &self.etcd.inventory else { return Vec::new() };
+        let mut usages = inventory.usage.iter();
+        let full = usages.find(|usage| u128::from(usage.size) * 100 >= u128::from(usage.quota) * NEARLY_FULL);
+
+        let separate = inventory.disagreeing.clone().map(Obstacle::Separate);
+        separate.into_iter().chain(full.cloned().map(Obstacle::NearlyFull)).collect()
+    }
+
+    /// Returns what may soon keep `standby` from using etcd.
+    pub(crate) fn risks(&self, standby: &Name) -> impl Iterator<Item = Obstacle> + use<> {
+        self.certificate_risk(standby).into_iter().chain(self.etcd_risks())
+    }
+
+    pub(super) fn certificate_risk(&self, node: &Name) -> Option<Obstacle> {
+        let warning = Published::of(&self.view.register, node).certificate()?;
+        Some(Obstacle::Certificate { node: node.clone(), warning: warning.to_owned() })
+    }
+}

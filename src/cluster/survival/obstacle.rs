@@ -1,0 +1,195 @@
+//! The reasons why a failover group would not survive the loss of its host, and what to do about each.
+
+use woodward_engine::cluster::Name;
+
+use crate::cluster::store::etcd::inventory::Usage;
+use crate::util::values::quantities::show_size;
+
+/// One reason against a failover, or one thing that is not known about it.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Obstacle {
+    // Decisions of operators.
+    Suspended {
+        is_pause: bool,
+    },
+    /// The group lists no other node.
+    Alone,
+    Drained(Name),
+    /// The node was shut down, or has never joined.
+    Left(Name),
+
+    // Faults of a standby.
+    Dead(Name),
+    /// Placement passes over a live node, for the reasons in `why`.
+    Ineligible {
+        node: Name,
+        group: Name,
+        why: String,
+        has_given_up: bool,
+    },
+    Outdated(Name),
+    Lacks {
+        node: Name,
+        group: Name,
+        what: String,
+    },
+    NoLink {
+        node: Name,
+        device: Name,
+    },
+    CannotFence {
+        node: Name,
+        victim: Name,
+        why: String,
+    },
+    /// The node can use none of the etcd members that would remain.
+    NoMemberLeft(Name),
+
+    // Faults of etcd.
+    /// Only `left` of `all` members would remain. `cause` is the absence of a node that explains those `down`.
+    NoQuorum {
+        left: usize,
+        all: usize,
+        down: Vec<String>,
+        cause: Option<Box<Obstacle>>,
+    },
+    /// These members are down, although the others would keep a quorum.
+    MembersDown(Vec<String>),
+    /// These two addresses belong to different etcd clusters.
+    Separate([String; 2]),
+    NearlyFull(Usage),
+    Certificate {
+        node: Name,
+        warning: String,
+    },
+
+    // Doubts.
+    /// The reporting node cannot reach etcd.
+    CutOff(Name),
+    /// The node has missed some heartbeats.
+    Overdue(Name),
+    /// The node has not finished its checks.
+    Unchecked(Name),
+    OlderWoodward(Name),
+}
+
+impl Obstacle {
+    /// Returns whether this leaves the outcome open.
+    pub(crate) fn is_doubt(&self) -> bool {
+        matches!(
+            self,
+            Obstacle::CutOff(_) | Obstacle::Overdue(_) | Obstacle::Unchecked(_) | Obstacle::OlderWoodward(_)
+        )
+    }
+
+    pub(super) fn is_planned(&self) -> bool {
+        match self {
+            Obstacle::Suspended { .. } | Obstacle::Alone | Obstacle::Drained(_) | Obstacle::Left(_) => true,
+            Obstacle::NoQuorum { cause, .. } => cause.as_ref().is_some_and(|cause| cause.is_planned()),
+            _ => false,
+        }
+    }
+
+    /// Returns what is wrong, as a clause.
+    pub(crate) fn clause(&self) -> String {
+        match self {
+            Obstacle::Suspended { is_pause: true } => "failover is paused".to_owned(),
+            Obstacle::Suspended { is_pause: false } => "maintenance mode is on".to_owned(),
+            Obstacle::Alone => "`nodes` lists no other node".to_owned(),
+            Obstacle::Drained(node) => format!("{node} is drained"),
+            Obstacle::Left(node) => format!("{node} is not in the cluster"),
+            Obstacle::Dead(node) => format!("{node} is dead"),
+            Obstacle::Ineligible { node, group, why, .. } => format!("{node} cannot take {group} ({why})"),
+            Obstacle::Outdated(node) => format!("{node} has another release"),
+            Obstacle::Lacks { node, group, what } => format!("{node} cannot start {group}: {what}"),
+            Obstacle::NoLink { node, device } => format!("{node} has no link on {device}"),
+            Obstacle::CannotFence { node, victim, why } => format!("{node} cannot fence {victim}: {why}"),
+            Obstacle::NoMemberLeft(node) => {
+                format!("{node} can use none of the etcd members that would remain")
+            }
+            Obstacle::NoQuorum { left, all, down, .. } => {
+                let quorum = format!("etcd would lose its quorum, with {left} of {all} members left");
+                if down.is_empty() { quorum } else { format!("{}, so {quorum}", unusable(down)) }
+            }
+            Obstacle::MembersDown(down) => unusable(down),
+            Obstacle::Separate([one, other]) => format!("{one} and {other} list different etcd members"),
+            Obstacle::NearlyFull(Usage { member, size, quota }) => {
+                let percent = u128::from(*size) * 100 / u128::from(*quota).max(1);
+                format!(
+                    "etcd is nearly full: {member} uses {percent} % of its quota of {}",
+                    show_size(*quota)
+                )
+            }
+            Obstacle::Certificate { node, warning } => format!("{warning}, and {node} needs it for etcd"),
+            Obstacle::CutOff(node) => format!("{node} has no contact with etcd"),
+            Obstacle::Overdue(node) => format!("{node} has missed its last heartbeats"),
+            Obstacle::Unchecked(node) => format!("{node} has not finished its checks"),
+            Obstacle::OlderWoodward(node) => {
+                format!("{node} runs an older woodward, which does not check its programs and certificates")
+            }
+        }
+    }
+
+    /// Returns what an operator should do, in whole sentences.
+    pub(crate) fn advice(&self) -> String {
+        match self {
+            Obstacle::Suspended { is_pause } => {
+                let mode = if *is_pause { "pause" } else { "maintenance" };
+                format!("When the work is done, run `woodward cluster {mode} off`.")
+            }
+            Obstacle::Alone => "Add a standby to `nodes`.".to_owned(),
+            Obstacle::Drained(node) => format!("When the work is done, run `woodward cluster undrain {node}`."),
+            Obstacle::Left(node) => format!("Start woodward on {node}, with the same `etcd` and `cluster` settings."),
+            Obstacle::Dead(node) | Obstacle::Overdue(node) => {
+                format!("Check the power and the network of {node}, and that woodward runs there.")
+            }
+            Obstacle::Ineligible { node, group, has_given_up: true, .. } => {
+                format!("Run `woodward why {group}` on {node}, fix the cause, and run `woodward cluster forgive {group}`.")
+            }
+            Obstacle::Ineligible { node, group, .. } => {
+                format!("Give {node} the tree file of {group}, or add another standby to `nodes`.")
+            }
+            Obstacle::Outdated(node) => format!("Run `woodward apply FILE -H {node}` with the current release."),
+            Obstacle::Lacks { node, .. } => format!("Install or create what is missing on {node}."),
+            Obstacle::NoLink { node, device } => format!("Check the cable and the switch port of {device} on {node}."),
+            Obstacle::CannotFence { node, victim, .. } => {
+                format!("Run `woodward cluster fence --test {victim}` on {node}, and fix the agent.")
+            }
+            Obstacle::NoMemberLeft(node) => {
+                format!("List all members in the `etcd` setting on {node}, and check that it can reach them.")
+            }
+            Obstacle::NoQuorum { cause: Some(cause), .. } => cause.advice(),
+            Obstacle::NoQuorum { down, .. } if down.is_empty() => {
+                "Run etcd with three members on three different hosts.".to_owned()
+            }
+            Obstacle::NoQuorum { .. } | Obstacle::MembersDown(_) => {
+                "Repair etcd (etcdctl endpoint health --cluster), and list all its members in the `etcd` setting."
+                    .to_owned()
+            }
+            Obstacle::Separate(_) => {
+                "Compare `etcdctl member list` on the members, and add the separate one to the cluster again."
+                    .to_owned()
+            }
+            Obstacle::NearlyFull(_) => {
+                "Set ETCD_AUTO_COMPACTION_RETENTION=1 on every member, and run `etcdctl compact REVISION` and \
+                 `etcdctl defrag --cluster`. A full etcd stops all failover groups."
+                    .to_owned()
+            }
+            Obstacle::Certificate { .. } => {
+                "Renew the certificate. Open connections keep working without it, but the next one fails.".to_owned()
+            }
+            Obstacle::CutOff(_) => "Repair etcd (etcdctl endpoint status) or the network to it.".to_owned(),
+            Obstacle::Unchecked(node) => {
+                format!("If this lasts, look for a file system or a name service that hangs on {node}.")
+            }
+            Obstacle::OlderWoodward(node) => format!("Install this woodward on {node}, and run `woodward upgrade` there."),
+        }
+    }
+}
+
+fn unusable(members: &[String]) -> String {
+    match members {
+        [member] => format!("the etcd member {member} is unreachable"),
+        _ => format!("the etcd members {} are unreachable", members.join(", ")),
+    }
+}

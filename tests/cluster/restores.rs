@@ -1,0 +1,126 @@
+//! Tests that a restored etcd is noticed and undoes no command, and that clocks do not order releases.
+
+use serde_json::Value;
+
+use crate::support::bed::{Bed, kill};
+use crate::support::daemon::daemon_pid;
+use crate::support::etcd::Etcd;
+
+const GROUP: &str = r#"id = "g"
+vars = { release = "1" }
+[failover]
+nodes = ["n0", "n1"]
+timing = { beat = "500ms", hold = "10s", wait = "11s" }
+gate = false
+failback = "manual"
+[[child]]
+id = "a"
+command = "sh -c 'echo $FENCING_TOKEN >>${dir}/tokens; exec sleep 100${release}'"
+[[child]]
+id = "motor"
+command = "sleep 1000"
+"#;
+
+fn node(name: &str, etcd: &Etcd) -> Bed {
+    let mut bed = Bed::new();
+    bed.settings(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()));
+    bed.write("g.toml", GROUP);
+    bed.write("tokens", "");
+    bed
+}
+
+fn wait_for_text(bed: &Bed, command: &[&str], text: &str) {
+    bed.wait(text, |bed| String::from_utf8_lossy(&bed.client(command).stdout).contains(text));
+}
+
+fn revision(etcd: &Etcd) -> u64 {
+    let status: Value = serde_json::from_str(&etcd.ctl(&["get", "/", "-w", "json"])).expect("it is JSON");
+    status["header"]["revision"].as_u64().expect("it has a revision")
+}
+
+fn tokens(bed: &Bed) -> Vec<u64> {
+    bed.read("tokens").lines().map(|token| token.parse().expect("a token is a number")).collect()
+}
+
+#[test]
+fn a_restore_after_a_power_cut_needs_a_confirmation_and_undoes_no_command() {
+    let mut etcd = Etcd::with_members(1);
+    let mut bed = node("n0", &etcd);
+    bed.run(&["g.toml"]);
+    bed.wait("the first start", |bed| tokens(bed).len() == 1);
+    let backup = etcd.file("backup");
+    etcd.ctl(&["snapshot", "save", &backup.display().to_string()]);
+
+    bed.wait("the group to be up", |bed| bed.client(&["is-up", "g"]).status.success());
+    bed.client_ok(&["stop", "--save", "g/motor"]);
+    bed.client_ok(&["cluster", "drain", "n1", "-m", "memory"]);
+    bed.client_ok(&["cluster", "stop", "g", "-m", "hands inside"]);
+    let memory = bed.find("n0.cluster-memory.json");
+    bed.wait("the stop to be on the disk", |_| {
+        std::fs::read_to_string(&memory).is_ok_and(|text| text.contains("stopped by"))
+    });
+
+    kill(daemon_pid(&bed).expect("it has a daemon"), libc::SIGKILL);
+    bed.kill_keeper();
+    let seen = revision(&etcd);
+    etcd.restore_as_documented(0, &backup);
+    // In an etcd without `--bump-revision`, other clients raise the revision.
+    while revision(&etcd) <= seen {
+        (0..10).for_each(|_| drop(etcd.ctl(&["put", "/other", "x"])));
+    }
+
+    bed.run(&["g.toml"]);
+    wait_for_text(&bed, &["cluster", "status"], "etcd has lost data");
+    bed.wait("the confirmation", |bed| {
+        bed.client(&["cluster", "confirm", "--etcd"]);
+        String::from_utf8_lossy(&bed.client(&["events"]).stdout).contains("still in effect after the restore")
+    });
+    wait_for_text(&bed, &["cluster", "status"], "unless a heartbeat renews it");
+
+    let status = bed.client_ok(&["cluster", "status", "--json"]);
+    assert!(status.contains("hands inside") && status.contains("memory"), "{status}");
+    assert_eq!(tokens(&bed).len(), 1);
+
+    bed.client_ok(&["cluster", "start", "g"]);
+    bed.wait("the second start", |bed| tokens(bed).len() == 2);
+    assert!(tokens(&bed)[1] > seen, "{:?} after {seen}", tokens(&bed));
+    assert_eq!(bed.state("g/motor"), "stopped");
+}
+
+/// Returns the key and the value of a node's membership record, and the time of its last deploy there.
+fn record(etcd: &Etcd, node: &str) -> (String, String, u64) {
+    let key = format!("/woodward/woodward/node/{node}/epoch");
+    let record = etcd.ctl(&["get", "--print-value-only", &key]);
+    let release = record.split_once("release/g\",\"").map_or("", |(_, release)| release);
+    let deployed = release.split([' ', '"']).nth(1).and_then(|time| time.parse().ok());
+
+    (key, record.trim().to_owned(), deployed.unwrap_or(0))
+}
+
+#[test]
+fn the_later_deploy_is_the_newer_release_whatever_the_clocks_say() {
+    let etcd = Etcd::with_members(1);
+    let [mut owner, mut standby] = ["n0", "n1"].map(|name| node(name, &etcd));
+    owner.run(&["g.toml"]);
+    owner.wait("the group to be up", |bed| bed.client(&["is-up", "g"]).status.success());
+    standby.run(&["g.toml"]);
+    wait_for_text(&standby, &["events"], "joined the cluster");
+    standby.client_ok(&["apply", "--var", "release=2"]);
+    standby.wait("the deploy to be published", |_| record(&etcd, "n1").2 > 0);
+    standby.stop();
+
+    // This is the record of a standby whose clock is two hours ahead.
+    let (key, value, deployed) = record(&etcd, "n1");
+    let ahead = deployed + 7_200_000;
+    etcd.ctl(&["put", &key, &value.replace(&deployed.to_string(), &ahead.to_string())]);
+    let written = revision(&etcd);
+    owner.wait("the owner to see it", |bed| {
+        let status: Value =
+            serde_json::from_str(&bed.client_ok(&["cluster", "status", "--json"])).expect("JSON");
+        status["revision"].as_u64() >= Some(written)
+    });
+
+    owner.client_ok(&["apply", "--var", "release=3"]);
+    owner.wait("the deploy to be published", |_| record(&etcd, "n0").2 > 0);
+    assert!(record(&etcd, "n0").2 > ahead);
+}
