@@ -81,6 +81,7 @@ class Site:
     """The files and hosts of one site. All hosts see the directory `work`."""
 
     hosts = tuple(MACHINES)
+    scheme = "http"
 
     def __init__(self, work: pathlib.Path, program: pathlib.Path, old_program: pathlib.Path | None) -> None:
         self.work, self.trees = work, work / "trees"
@@ -165,7 +166,7 @@ class Site:
             settings = f'ssh_command = "ssh -T -F {self.work}/ssh_config"\nhost_timeout = "{TIMEOUT / 4:.0f}s"\n'
             settings += f"[hosts]\ncentral = {json.dumps(CENTRAL)}\nantennas = {json.dumps(ANTENNAS)}\n"
         else:
-            members = [f"http://{MACHINES[member][1]}:2379" for member in [*CENTRAL, CONSOLE]]
+            members = [f"{self.scheme}://{MACHINES[member][1]}:2379" for member in [*CENTRAL, CONSOLE]]
             settings = "" if host == PROBING else f"etcd = {json.dumps(members)}\n"
             shutil.copytree(self.trees / host, etc / "woodward/trees")
             address = VIRTUAL_IP if host in CENTRAL else MACHINES[host][1]
