@@ -71,12 +71,21 @@ pub struct Daemon {
     pub pid: u32,
     /// The short host name.
     pub host: String,
-    /// The daemon's start time, in RFC 3339 format in UTC with milliseconds.
+    /// The daemon's start time, in RFC 3339 format in UTC with milliseconds. Native units have no daemon, so
+    /// the server that answers for them leaves it empty.
     pub started: String,
     /// The IDs of its trees. For a subtree that runs on its own, this is its path.
     pub trees: Vec<String>,
     /// The number of events and lines that slow followers have missed since the daemon started.
     pub dropped: u64,
+}
+
+impl Daemon {
+    /// Returns whether this server only reports the status of native systemd units.
+    #[cfg(feature = "full")]
+    pub(crate) fn is_for_units(&self) -> bool {
+        self.started.is_empty()
+    }
 }
 
 /// The result of resolving a PATH argument.

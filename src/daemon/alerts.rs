@@ -48,6 +48,16 @@ pub(crate) fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter
     Alerter::new(alert_settings(settings, settings.node(&host)), None).map_err(print_stderr).ok()
 }
 
+/// Returns a tester for a host without a daemon. It leaves out the dead man's switch, which only a daemon may
+/// call.
+pub(crate) fn tester_without_daemon(settings: &mut Settings) -> Result<Tester, String> {
+    let invalid = disable_invalid(settings);
+    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let channels = Alerter::new(alert_settings(settings, settings.node(&host)), None)?;
+
+    Ok(channels.tester(None, invalid, Monitor::prepare().0))
+}
+
 fn dead_man(settings: &Settings) -> Option<Result<DeadMan, String>> {
     settings.dead_man_url.0.first().map(|url| DeadMan::new(url, &settings.webhook_proxy))
 }
@@ -103,6 +113,7 @@ impl Channels {
             host: Some((runtime.clone(), run.to_owned())),
             repeat_every: settings.alert_repeat_every.0,
             flush_within: settings.alert_flush_within.0,
+            ..Options::default()
         };
 
         Alerts {

@@ -49,6 +49,29 @@ pub(crate) fn keeper_of(daemon: i32) -> i32 {
     }
 }
 
+/// Returns whether a process is in the cgroup of a systemd unit, or below it.
+pub(crate) fn is_in_unit(pid: i32, unit: &str) -> bool {
+    let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    // systemd puts an underscore before a name that could clash with a file of the cgroup.
+    cgroups.split(['/', '\n']).any(|name| name == unit || name.strip_prefix('_') == Some(unit))
+}
+
+/// Returns the systemd service that contains a process. The manager of a user does not count.
+pub(crate) fn unit_of_process(pid: i32) -> Option<String> {
+    let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let mut names = cgroups.split(['/', '\n']);
+
+    names.find(|name| name.ends_with(".service") && !name.starts_with("user@")).map(str::to_owned)
+}
+
+/// Returns the unit of which this process is a command, if systemd has started it directly.
+pub(crate) fn own_unit() -> Option<String> {
+    std::env::var_os("INVOCATION_ID")?;
+    let parent = std::fs::read(format!("/proc/{}/comm", nix::unistd::getppid())).ok()?;
+
+    unit_of_process(std::process::id().cast_signed()).filter(|_| parent == b"systemd\n")
+}
+
 /// Removes the ` (deleted)` suffix from the target of `/proc/PID/exe`. After a package upgrade, the keeper
 /// runs the deleted file while a restarted daemon runs the new one.
 fn without_deleted_suffix(exe: &Path) -> PathBuf {

@@ -17,6 +17,7 @@ mod decision_store;
 mod directory;
 mod drop_in;
 pub(crate) mod existing;
+pub(crate) mod left_out;
 pub(crate) mod lost_state;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
 mod member;

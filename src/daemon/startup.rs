@@ -214,9 +214,11 @@ fn check_on_this_host(plan: &Plan, settings: &Settings, saved: &Saved) -> Result
 fn start_command(args: &Args, settings: Option<&Settings>) -> StartCommand {
     let files: Vec<PathBuf> = args.trees.files.iter().map(|file| trees::absolute(file)).collect();
     let directory = settings.map(|settings| trees::absolute(&settings.trees));
+    let left_out = super::left_out::load(&args.run);
     let is_all = |directory: &PathBuf| {
         files.iter().all(|file| file.parent() == Some(directory))
-            && trees::installed_tree_files(directory).is_ok_and(|installed| installed == files)
+            && trees::installed_tree_files(directory)
+                .is_ok_and(|installed| installed.iter().filter(|file| !left_out.contains(file)).eq(&files))
     };
     StartCommand { directory: directory.filter(is_all), files, vars: args.trees.vars.clone() }
 }

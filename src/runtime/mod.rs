@@ -47,6 +47,7 @@ pub(crate) mod branch;
 pub(crate) mod busy;
 pub(crate) mod changed_code;
 pub(crate) mod changes;
+pub(crate) mod claim;
 pub(crate) mod command;
 mod compact_view;
 mod compat;

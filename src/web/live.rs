@@ -41,6 +41,7 @@ use crate::control::usage::ChildUsage;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::condition::{Condition, Report, Status};
+use crate::record::format::is_within;
 use crate::record::problems::ProblemList;
 use crate::record::view::{Health, Row};
 use crate::util::report::Code;
@@ -99,7 +100,12 @@ impl Live {
     /// Returns the rows of trees that failed and that none of the `endpoints` runs. If `is_in_doubt`, trees
     /// whose condition is unknown or that were stopped are included.
     pub(super) async fn absent_trees(&self, endpoints: &[Endpoint], is_in_doubt: bool) -> Report {
-        self.absent.report(&tree_ids(endpoints), is_in_doubt).await
+        let running = tree_ids(endpoints);
+        let mut absent = self.absent.report(&running, is_in_doubt).await;
+
+        // A supervised unit that has failed is reported by the tree that contains it.
+        absent.rows.retain(|row| !running.iter().any(|tree| is_within(&row.path, tree)));
+        absent
     }
 
     /// Returns those of the full `paths` that only a history knows, or `None` if there are none. Without
@@ -454,7 +460,8 @@ impl Live {
         let endpoints = self.endpoints().await.ok()?;
         let root = ChildPath::new(path).tree();
         let has = |endpoint: &&Endpoint| {
-            endpoint.daemon.trees.iter().any(|tree| ChildPath::new(tree).tree() == root)
+            !endpoint.daemon.is_for_units()
+                && endpoint.daemon.trees.iter().any(|tree| ChildPath::new(tree).tree() == root)
         };
         endpoints.iter().find(has).or(endpoints.first()).map(|endpoint| endpoint.socket.clone())
     }

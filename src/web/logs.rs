@@ -243,7 +243,7 @@ impl LogQuery {
 
         let (sender, mut received) = mpsc::channel(1024);
         let mut followers = JoinSet::new();
-        for (endpoint, paths) in sources {
+        for (endpoint, paths) in sources.into_iter().filter(|(endpoint, _)| !endpoint.daemon.is_for_units()) {
             // The stream begins with the lines in memory, so nothing that arrived during the search is
             // missed.
             let uri = format!("/v1/logs?path={paths}&n={ALL_LINES}&follow=true");

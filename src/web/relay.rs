@@ -139,9 +139,9 @@ pub async fn relay(
     let path = params.iter().find(|(name, _)| name == "path").map(|(_, path)| path.as_str());
     let about = below.or(path).or(tree.first().map(|(_, tree)| tree.as_str())).map(str::to_owned);
     let needs_tree = matches!(address, "apply" | "rollback" | "silence" | "unsilence");
-    if needs_tree && about.is_none() && endpoints.len() > 1 {
-        let trees: Vec<&str> =
-            endpoints.iter().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
+    let daemons = || endpoints.iter().filter(|endpoint| !endpoint.daemon.is_for_units());
+    if needs_tree && about.is_none() && daemons().count() > 1 {
+        let trees: Vec<&str> = daemons().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
         let error = format!("cannot tell which tree is meant: {}", trees.join(", "));
         return Err(Problem::with_code(Code::Usage, error)
             .hint(format!("name the tree, as in {address}?tree={}", trees.first().unwrap_or(&""))));
@@ -264,7 +264,9 @@ pub(super) fn runs_path(endpoint: &Endpoint, about: &str) -> bool {
 /// Previews an apply on every daemon, without changing anything.
 pub async fn changes(endpoints: &[Endpoint]) -> Value {
     let mut all = Vec::new();
-    let (there, away) = client::hear(&endpoints.iter().collect::<Vec<_>>()).await;
+    let daemons: Vec<&Endpoint> =
+        endpoints.iter().filter(|endpoint| !endpoint.daemon.is_for_units()).collect();
+    let (there, away) = client::hear(&daemons).await;
     for endpoint in &there {
         let trees = &endpoint.daemon.trees;
         let (forecasts, problem) = match dry_run(endpoint).await {

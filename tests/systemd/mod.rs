@@ -8,6 +8,7 @@ mod packages;
 mod sessions;
 mod supervised;
 mod unit_apply;
+mod unit_claim;
 mod unit_commands;
 mod unit_deploy;
 mod unit_explain;
@@ -15,6 +16,7 @@ mod unit_files;
 mod unit_generated;
 mod unit_generator;
 mod unit_install;
+mod unit_monitoring;
 mod unit_place;
 pub mod units;
 

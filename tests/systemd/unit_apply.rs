@@ -240,3 +240,85 @@ fn an_installation_keeps_its_mode_until_another_is_requested() {
     assert_eq!(install("", &[]), "supervised");
     assert_eq!(install("", &["--mode", "auto"]), "native");
 }
+
+#[test]
+fn an_apply_leaves_the_marked_units_of_others_alone() {
+    let release = |number: u32| {
+        let keys = format!("environment = {{ X = \"{number}\" }}");
+        [child("a", ""), child("b", &keys), child("c", &keys)]
+    };
+    let applied = ApplyFixture { bed: Systemd::with(&tree(&release(1)), |_, _| {}) };
+    applied.apply("--now");
+
+    applied
+        .bed
+        .sh("systemd-run -u other sleep 1000; systemctl set-property --runtime other Markers=+needs-restart");
+    let other = || applied.bed.sh("systemctl show -p InvocationID,Markers other");
+    let before = other();
+
+    applied.check(&release(2), "t-b t-c", "", "");
+    assert_eq!(other(), before);
+}
+
+#[test]
+fn a_new_schedule_does_not_run_a_job_for_a_time_that_has_passed() {
+    for late in ["", "schedule.late = \"1d\""] {
+        let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"touch /run/ran\"\nschedule.at = \"${at}\"";
+        let bed =
+            Systemd::with(&format!("id = \"t\"\nvars.at = \"2099-01-01 00:00\"\n{job}\n{late}"), |_, _| {});
+        bed.sh(&format!("{APPLY} --mode native --now"));
+
+        bed.sh(&format!("sleep 1; at=$(date +%T); sleep 1; {APPLY} --var at=$at"));
+        bed.wait("woodward status | grep -q 'next run in'");
+        assert_eq!(bed.sh("systemctl show -P InactiveExitTimestampMonotonic t-job.service"), "0", "{late}");
+    }
+}
+
+#[test]
+fn needrestart_is_told_to_skip_the_placeholders_and_not_the_services() {
+    let external = "[[child]]\nid = \"db\"\nkind = \"external\"\nready.file = \"/etc/passwd\"\n".to_owned();
+    let bed = Systemd::with(&tree(&[external, child("a", "")]), |_, _| {});
+    bed.sh(&format!("mkdir -p /etc/needrestart/conf.d; {APPLY} --mode native"));
+
+    // needrestart evaluates the file in the same way.
+    let skipped = r#"perl -e 'use strict; our %nrconf; eval do { local (@ARGV, $/) = "/etc/needrestart/conf.d/woodward.conf"; <> };
+        die $@ if $@; for my $unit (qw(t.service t-db.service t-a.service)) { print "$unit " if grep { $unit =~ $_ } @{ $nrconf{blacklist_rc} } }'"#;
+    assert_eq!(bed.sh(skipped), "t.service t-db.service");
+}
+
+#[test]
+fn a_program_that_a_services_user_cannot_execute_causes_a_warning() {
+    let bed = Systemd::with(&tree(&[child("a", "user = \"nobody\"\nready.file = \"/run/up\"")]), |_, _| {});
+    let apply = |flags: &str| bed.sh(&format!("{APPLY} --mode native --dry-run {flags} 2>&1"));
+    assert!(!apply("").contains("203"));
+
+    bed.sh("mkdir -m 700 /run/private; install /bin/true /run/private/woodward");
+    let output = apply("--program /run/private/woodward");
+    assert!(output.contains("as nobody, who has no access to /run/private"), "{output}");
+}
+
+#[test]
+fn a_package_that_is_rebuilt_with_another_variable_is_newer() {
+    let bed = Systemd::with(
+        "id = \"t\"\nvars.n = \"1\"\n[[child]]\nid = \"a\"\ncommand = \"sleep ${n}\"",
+        |_, _| {},
+    );
+    let build = |value: u32| {
+        let file =
+            format!("woodward units package /etc/woodward/trees/t.toml --deb -o /run/out --var n={value}");
+        bed.sh(&format!("dpkg-deb --field $({file} | tail -n 1) Version"))
+    };
+
+    let [first, second] = [2, 1].map(build);
+    bed.sh(&format!("dpkg --compare-versions {second} gt {first}"));
+}
+
+#[test]
+fn unrelated_imports_get_different_ids() {
+    let bed = crate::support::bed::Bed::new();
+    for name in ["mail", "wiki"] {
+        bed.write(&format!("{name}.service"), "[Service]\nExecStart=/bin/sleep 1000\n");
+        let tree = bed.client_ok(&["units", "import", &format!("./{name}.service")]);
+        assert!(tree.contains(&format!("\"{name}-units\"")), "{tree}");
+    }
+}

@@ -85,3 +85,63 @@ fn the_generator_is_repeatable_and_reports_broken_trees() {
     assert!(out.join("c.service").exists());
     assert!(!out.with_extension("early").exists() && !out.with_extension("late").exists());
 }
+
+fn with_generator(tree: &str) -> Systemd {
+    let bed = Systemd::up(tree, |_, text| text);
+    bed.sh(
+        "ln -s /usr/bin/woodward /etc/systemd/system-generators/woodward-generator; systemctl daemon-reload",
+    );
+    bed
+}
+
+#[test]
+fn a_renamed_service_runs_once_and_stops_with_its_tree() {
+    let bed = with_generator(&tree("t", 1001));
+    let rename = |from: &str, to: &str| {
+        bed.sh(&format!("sed -i 's/\"{from}\"/\"{to}\"/' /etc/woodward/trees/t.toml"));
+        bed.sh("systemctl daemon-reload; systemctl daemon-reload");
+    };
+    let runs_only_as = |id: &str| {
+        bed.wait(&format!("systemctl -q is-active t-{id} && [ -z \"$(systemctl list-jobs --no-legend)\" ]"));
+        assert_eq!(bed.sh("pgrep -cfx '/bin/sleep 1001'"), "1");
+    };
+    bed.sh("systemctl start t.target");
+
+    // Until the tree is told to change, the old unit is supervised as before.
+    rename("x", "y");
+    bed.sh("systemctl kill -s KILL t-x");
+    bed.wait("[ $(systemctl show -P NRestarts t-x) = 1 ]");
+    runs_only_as("x");
+    bed.sh("systemctl restart t");
+    runs_only_as("y");
+
+    rename("y", "z");
+    bed.sh("systemctl start t");
+    runs_only_as("z");
+
+    rename("z", "x");
+    bed.sh("systemctl stop t");
+    assert!(!bed.succeeds("pgrep -x sleep"));
+}
+
+#[test]
+fn a_running_tree_keeps_its_units_when_woodward_service_takes_over_the_directory() {
+    let bed = with_generator(&tree("t", 1001));
+    bed.sh("systemctl start t.target; systemctl enable woodward; systemctl daemon-reload; ! systemctl start woodward");
+    assert_eq!(bed.sh("pgrep -cfx '/bin/sleep 1001'"), "1");
+
+    bed.sh("systemctl stop t; ! pgrep -x sleep && systemctl daemon-reload && ! systemctl cat t.service");
+}
+
+#[test]
+fn a_tree_on_a_disk_that_is_mounted_later_starts() {
+    let bed = with_generator("include = '/srv/late/t.toml'");
+    let mount = "[Mount]\nWhat=/run/disk\nWhere=/srv/late\nOptions=bind";
+    bed.sh(&format!("mkdir /run/disk; echo '{}' >/run/disk/t.toml", tree("t", 1001)));
+    bed.sh(&format!("echo '{mount}' >/etc/systemd/system/srv-late.mount; systemctl daemon-reload"));
+    assert!(!bed.succeeds("systemctl cat t.service"));
+
+    bed.sh("systemctl start multi-user.target");
+    bed.wait("pgrep -fx '/bin/sleep 1001'");
+    bed.sh("systemctl show -P After t | grep -q srv-late.mount && ! systemctl is-failed woodward-late-t");
+}

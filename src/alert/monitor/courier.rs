@@ -8,6 +8,7 @@ use super::ledger::Item;
 use super::message;
 use super::state::State;
 use super::tracker::Label;
+use super::{Attachment, Options};
 use crate::alert::Alerter;
 use crate::alert::transport::DeliveryError;
 use crate::os::clock;
@@ -48,22 +49,23 @@ fn news_of(items: &[Item]) -> News {
 pub(super) struct Courier {
     post: Alerter,
     progress: Vec<Progress>,
+    attachment: Attachment,
     pub attempts: JoinSet<Attempt>,
 }
 
 impl Courier {
     /// Gives `state` a ledger for each channel, and drops those of channels that are no longer configured.
-    pub(super) fn new(post: Alerter, state: &mut State, repeat_every: Duration) -> Courier {
+    pub(super) fn new(post: Alerter, state: &mut State, options: &Options) -> Courier {
         let mut earlier = std::mem::take(&mut state.ledgers);
         for transport in post.channels.iter().map(|channel| &channel.transport) {
             let mut ledger = earlier.remove(transport.name()).unwrap_or_default();
             ledger.renews = transport.needs_reminders();
-            ledger.repeat_every = Some(repeat_every.as_millis() as u64).filter(|every| *every > 0);
+            ledger.repeat_every = Some(options.repeat_every.as_millis() as u64).filter(|every| *every > 0);
             state.ledgers.insert(transport.name().to_owned(), ledger);
         }
 
         let progress = vec![Progress::default(); post.channels.len()];
-        Courier { post, progress, attempts: JoinSet::new() }
+        Courier { post, progress, attachment: options.attachment.clone(), attempts: JoinSet::new() }
     }
 
     /// Counts one lost alert for each mention of a channel.
@@ -96,8 +98,10 @@ impl Courier {
                 node: &self.post.settings.node,
                 cluster: &self.post.settings.cluster,
                 wall: &|at| wall.saturating_sub(now.saturating_sub(at)),
-                lines: &|path| runtime.map(|runtime| last_lines(runtime, path)).unwrap_or_default(),
-                runbook: &|path| runbooks.get(path).cloned(),
+                lines: &|path| {
+                    runtime.map_or_else(|| self.attachment.lines.clone(), |it| last_lines(it, path))
+                },
+                runbook: &|path| runbooks.get(path).or(self.attachment.runbook.as_ref()).cloned(),
             };
             let mut notification = message::write(&items, now, &context);
             let lost = ledger.lost;

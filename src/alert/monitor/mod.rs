@@ -51,6 +51,16 @@ pub(crate) struct Options {
     pub repeat_every: Duration,
     /// How long an alert about a new critical problem is retried at exit.
     pub flush_within: Duration,
+    /// What the messages of a monitor without trees quote.
+    pub attachment: Attachment,
+}
+
+/// The details of the one service that a monitor without trees reports on.
+#[derive(Clone, Default)]
+pub(crate) struct Attachment {
+    /// Its last lines of output, without secrets.
+    pub lines: Vec<String>,
+    pub runbook: Option<String>,
 }
 
 enum Input {

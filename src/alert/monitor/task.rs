@@ -134,7 +134,7 @@ impl Task {
             events: EventReader::default(),
             cluster: Survey::default(),
             recorded: open.map(|(key, _)| key.clone()).collect(),
-            courier: Courier::new(post, &mut state, options.repeat_every),
+            courier: Courier::new(post, &mut state, options),
             state,
             next_survey: Some(Instant::now() + TICK),
         }

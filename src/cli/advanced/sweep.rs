@@ -48,6 +48,8 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
     if std::env::var("SERVICE_RESULT").is_ok_and(|result| result != "success" && result != "timeout") {
         if let Ok(places) =
             run::state_name(&mut args.trees, args.state.as_deref()).and_then(|name| places_of(&name, &args))
+            // A unit that was refused must not lift the limits of the woodward that runs its tree.
+            && woodward_keeper::served(&places.run).is_none()
         {
             os::make_room(&places.run);
         }

@@ -1,4 +1,5 @@
-//! `woodward test-alert`: has the daemon send a test alert, and prints the answer of each channel.
+//! `woodward test-alert`: has the daemon send a test alert, or sends it itself if no daemon runs. It prints
+//! the answer of each channel.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,7 +11,11 @@ use crate::alert::TestResult;
 use crate::control::client::{self, Endpoint};
 use crate::control::message::Problem;
 use crate::control::target::{Target, invalid_response};
+use crate::daemon::alerts::tester_without_daemon;
+use crate::daemon::trees::cannot_read_settings;
 use crate::net::http;
+use crate::plan::accounts;
+use crate::settings;
 use crate::util::report::{self, Code, Failure};
 
 /// How long to wait for a daemon, which gives each channel 30 seconds.
@@ -19,6 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 /// Send a test alert through every channel and show the answers
 ///
 /// The daemon sends the alert, with its own settings, user and environment.
+/// If no daemon runs, as on a host with native units, this command sends it.
 /// Each channel gets one attempt of at most 30 seconds. The exit code is 0 only
 /// if every channel has accepted the alert.
 #[derive(clap::Args)]
@@ -36,30 +42,56 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn send(args: &Args) -> Result<Code, Failure> {
-    let client = args.target.client()?;
-
-    let mut all = Vec::new();
-    let mut text = String::new();
-    let mut is_unconfigured = false;
-
-    for endpoint in client.endpoints() {
-        let results = client.wait(ask(endpoint))?;
-        if client.endpoints().len() > 1 {
-            let note = if results.is_empty() { " no alert channel is configured" } else { "" };
-            text += &format!("{}:{note}\n", endpoint.daemon.trees.join(", "));
+    // A daemon that was named with `--socket` must answer.
+    let may_send_here = args.target.socket() == Target::any().socket();
+    let client = match args.target.client() {
+        Err(failure) if failure.code == Code::NoDaemon && may_send_here => {
+            return print_results(args, vec![(String::new(), send_here()?)], "");
         }
-        for result in &results {
+        client => client?,
+    };
+
+    let mut senders = Vec::new();
+    for endpoint in client.endpoints() {
+        senders.push((endpoint.daemon.trees.join(", "), client.wait(ask(endpoint))?));
+    }
+
+    let code = print_results(args, senders, ", then run woodward upgrade")?;
+    client.silent().map_or(Ok(code), |silent| Err(silent.clone().into()))
+}
+
+/// Sends the alert with the settings of this process.
+fn send_here() -> Result<Vec<TestResult>, Failure> {
+    let cannot = |why: String| Failure::new(Code::Failed, format!("cannot send a test alert: {why}"));
+    let mut settings = settings::load(&[]).map_err(cannot_read_settings)?.settings;
+    let tester = tester_without_daemon(&mut settings).map_err(cannot)?;
+
+    let uid = nix::unistd::geteuid().as_raw();
+    let operator =
+        accounts::user_numbered(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+
+    Ok(runtime.map_err(|error| cannot(error.to_string()))?.block_on(tester.run(&operator)))
+}
+
+/// Prints the results of each sender, which is named by its trees. `then` is what makes new settings apply.
+fn print_results(args: &Args, senders: Vec<(String, Vec<TestResult>)>, then: &str) -> Result<Code, Failure> {
+    let all: Vec<&TestResult> = senders.iter().flat_map(|(_, results)| results).collect();
+    if all.is_empty() {
+        return Err(Failure::new(Code::Config, "cannot send a test alert: no alert channel is configured")
+            .hint(format!("set mail_to, webhook or alert_command in woodward.toml{then}")));
+    }
+
+    let mut text = String::new();
+    for (trees, results) in &senders {
+        if senders.len() > 1 {
+            let note = if results.is_empty() { " no alert channel is configured" } else { "" };
+            text += &format!("{trees}:{note}\n");
+        }
+        for result in results {
             let verdict = if result.accepted { "accepted" } else { "FAILED" };
             text += &format!("{:<13}  {verdict:<8}  {}\n", result.channel, result.answer);
         }
-
-        is_unconfigured |= results.is_empty();
-        all.extend(results);
-    }
-
-    if all.is_empty() {
-        return Err(Failure::new(Code::Config, "cannot send a test alert: no alert channel is configured")
-            .hint("set mail_to, webhook or alert_command in woodward.toml, then run woodward upgrade"));
     }
 
     if args.json {
@@ -67,10 +99,8 @@ fn send(args: &Args) -> Result<Code, Failure> {
     }
     report::print(&text);
 
-    if let Some(silent) = client.silent() {
-        return Err(silent.clone().into());
-    }
-    Ok(if !is_unconfigured && all.iter().all(|result| result.accepted) { Code::Done } else { Code::Failed })
+    let is_configured = senders.iter().all(|(_, results)| !results.is_empty());
+    Ok(if is_configured && all.iter().all(|result| result.accepted) { Code::Done } else { Code::Failed })
 }
 
 async fn ask(endpoint: &Endpoint) -> Result<Vec<TestResult>, Problem> {

@@ -50,6 +50,7 @@ pub fn run(_: &Args) -> ExitCode {
         let served = runtime.block_on(serve());
         // A survey may still be waiting for a daemon that hangs.
         runtime.shutdown_timeout(Duration::from_secs(1));
+        super::survey::clean_up();
         served.map(|()| Code::Done).map_err(|error| {
             Failure::usage(format!("cannot serve on standard input and output: {error}"))
                 .hint("woodward runs this command itself when it is given -H")

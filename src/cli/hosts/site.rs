@@ -92,7 +92,9 @@ impl Site {
 
     pub(super) fn query(&self, paths: &[String]) -> Query {
         let socket = self.invocation.values("socket").next().map(PathBuf::from);
-        Query { socket, paths: paths.to_vec(), ..Query::default() }
+        let with_units =
+            ["status", "is-up", "logs", "top", "web"].contains(&self.invocation.command.as_str());
+        Query { socket, paths: paths.to_vec(), with_units, ..Query::default() }
     }
 
     pub(super) fn command(&self, args: Vec<String>) -> Command {

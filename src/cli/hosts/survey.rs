@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::mem::take;
 use std::os::unix::net::UnixStream;
+use std::sync::Mutex;
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -22,9 +23,32 @@ use crate::record::condition::{Condition, Count, Report, Status, Verdict};
 use crate::record::format::is_within;
 use crate::record::problems::ProblemList;
 use crate::runtime::view::Kind;
+use crate::tools::systemd::installed::server::UnitServer;
 use crate::tree::Options;
 use crate::ui::page::clause;
 use crate::util::report::Code;
+use crate::util::sync::Locked;
+
+/// The server for the native units of this host. `top` and `web` connect to it after a survey.
+static UNITS: Mutex<Option<UnitServer>> = Mutex::new(None);
+
+/// Returns `places` with the server for native units, if the host has any.
+fn with_units(places: &Host) -> Result<Host, Problem> {
+    let mut units = UNITS.locked();
+    if units.is_none() {
+        *units = UnitServer::start(places, false).map_err(|failure| Problem {
+            hint: failure.hint,
+            ..Problem::with_code(failure.code, failure.message)
+        })?;
+    }
+    Ok(units.as_ref().map_or_else(|| places.clone(), |units| units.add_to(places)))
+}
+
+/// Removes what the surveys have left on this host.
+pub(super) fn clean_up() {
+    // A survey that waits for a hung daemon must not keep the bridge from exiting.
+    drop(UNITS.try_lock().map(|mut units| units.take()));
+}
 
 pub(super) fn survey(query: &Query) -> Survey {
     let mut survey = Survey { host: Options::of_this_process().host, ..Survey::default() };
@@ -33,7 +57,9 @@ pub(super) fn survey(query: &Query) -> Survey {
 
     let mut report = Report::default();
     let mut rows = Vec::new();
-    match Client::find(socket.as_deref(), &places) {
+    let searched =
+        if query.with_units && socket.is_none() { with_units(&places) } else { Ok(places.clone()) };
+    match searched.and_then(|places| Client::find(socket.as_deref(), &places)) {
         Ok(client) => {
             survey.problem = client.silent().cloned();
             if let Err(problem) = read_daemons(&client, &mut survey, &mut report, &mut rows) {
@@ -65,7 +91,9 @@ pub(super) fn survey(query: &Query) -> Survey {
     let running: Vec<String> =
         survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name)).cloned().collect();
     // A tree that gave up has no daemon any more, but it is the first thing that an operator must see.
-    let absent = offline::not_running(&places, None, socket.is_some(), &running);
+    let mut absent = offline::not_running(&places, None, socket.is_some(), &running);
+    // A supervised unit that has failed is reported by the tree that contains it.
+    absent.retain(|last| !last.rows.iter().any(|row| running.iter().any(|tree| is_within(&row.path, tree))));
     let failed = offline::failed(&absent);
     rows.extend(failed.iter().map(|status| serde_json::json!(status)));
     report.extend(failed);

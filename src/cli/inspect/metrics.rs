@@ -3,8 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use crate::control::client::Client;
 use crate::control::offline;
 use crate::control::target::{self, Target, warn_about_silent};
+use crate::record::format::is_within;
+use crate::tools::systemd::installed::server::UnitServer;
 use crate::util::report::{self, Code, Failure};
 use crate::web::metrics::{self, Format, Told};
 
@@ -29,16 +32,25 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn print(args: &Args) -> Result<Code, Failure> {
+    let host = target::host();
     let failed_trees = |running: &[String]| {
-        offline::failed(&offline::not_running(
-            &target::host(),
+        let mut failed = offline::failed(&offline::not_running(
+            &host,
             args.state.as_deref(),
             args.target.has_explicit_socket(),
             running,
-        ))
+        ));
+        // A supervised unit that has failed is reported by the tree that contains it.
+        failed.rows.retain(|row| !running.iter().any(|tree| is_within(&row.path, tree)));
+        failed
     };
 
-    let client = match args.target.client() {
+    let units = if args.target.has_explicit_socket() { None } else { UnitServer::start(&host, false)? };
+    let client = match &units {
+        Some(units) => Client::find(None, &units.add_to(&host)).map_err(Failure::from),
+        None => args.target.client(),
+    };
+    let client = match client {
         Ok(client) => client,
         Err(failure) => {
             let failed = failed_trees(&[]);

@@ -14,7 +14,7 @@ use crate::record::format::is_within;
 use crate::tools::systemd::installed::Installed;
 use crate::units::Scope;
 use crate::util::report::{Code, Failure};
-pub(super) use redirect::{refuse_command, refuse_second_copy};
+pub(super) use redirect::refuse_command;
 
 /// The paths of a command, of which at least one is in an installed tree.
 pub(super) struct Division {

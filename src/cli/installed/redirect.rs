@@ -4,10 +4,9 @@ use std::path::PathBuf;
 
 use clap::ArgMatches;
 
-use super::{Division, Selected, all_trees, quoted};
+use super::{Division, Selected, quoted};
 use crate::control::target::Target;
 use crate::daemon::trees::literal_tree_id;
-use crate::plan::ChildPath;
 use crate::tools::systemd::installed::Installed;
 use crate::units::Scope;
 use crate::util::report::{Code, Failure, print_stderr};
@@ -125,39 +124,4 @@ fn hint(command: &str, given: &ArgMatches, tree: &Selected) -> String {
         "exec" => format!("to enter its namespaces, run nsenter -a -t $({})", systemctl("show -P MainPID")),
         _ => format!("run {}", tree.journalctl(tops())),
     }
-}
-
-/// Fails if systemd already runs one of the trees or subtrees at `paths`. A copy that `is_deliberate`,
-/// because it has a socket of its own, only gets a warning.
-pub(in crate::cli) fn refuse_second_copy(paths: &[String], is_deliberate: bool) -> Result<(), Failure> {
-    let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    // systemd puts an underscore before a name that could clash with a file of the cgroup.
-    let is_own =
-        |unit: &str| cgroups.split(['/', '\n']).any(|name| name == unit || name == format!("_{unit}"));
-
-    let mut copies = all_trees();
-    copies.retain(|units| paths.iter().any(|path| ChildPath::new(path).tree() == units.tree));
-    // This is the command of a supervised unit.
-    if copies.iter().flat_map(|units| &units.nodes).any(|node| is_own(&node.unit)) {
-        return Ok(());
-    }
-
-    for units in copies.into_iter().filter(|units| units.is_running()) {
-        let id = &units.tree;
-        let unit = quoted(units.root_unit());
-        let scope = units.manager().scope_flag();
-
-        // The instances of a template differ in a variable, and this run may have yet another value.
-        if is_deliberate || units.unit_of(id).is_none() {
-            print_stderr(format_args!("warning: systemd already runs {id} as {unit}; this is a second copy"));
-            continue;
-        }
-
-        let message = format!("cannot run {id}: systemd already runs it as {unit}");
-        let option = scope_option(&units);
-        return Err(Failure::new(Code::TryAgain, message).hint(format!(
-            "change it with woodward units apply{option} FILE, or stop it with systemctl{scope} stop {unit}"
-        )));
-    }
-    Ok(())
 }

@@ -51,7 +51,7 @@ fn enable(args: &Args) -> Result<(), Failure> {
     let mut options = Options { vars: args.vars.clone(), ..Options::of_this_process() };
     let id = head::tree_id(&file, &options)
         .map_or_else(|| load(&file, &options).map(|it| it.tree.id.to_string()), Ok)?;
-    crate::cli::installed::refuse_second_copy(std::slice::from_ref(&id), false)?;
+    crate::tools::systemd::claim::Claims::read().take(&id, false)?;
     let entry = choose_entry(&file, &id)?;
 
     let client = match args.target.client() {

@@ -18,16 +18,18 @@ use crate::control::client::Client;
 use crate::control::places::{Host, Places, link_socket};
 use crate::control::{BindError, bind::check_available};
 use crate::daemon::existing::{
-    announce_other_trees, forget_killed_container, keeper_of, reject_copied_state,
+    announce_other_trees, forget_killed_container, is_in_unit, keeper_of, own_unit, reject_copied_state,
 };
-use crate::daemon::lost_state;
 use crate::daemon::trees::{Trees, absolute, cannot_run_with_settings, options, plans, through_links};
 #[cfg(feature = "full")]
 use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id};
+use crate::daemon::{left_out, lost_state};
 use crate::os;
 use crate::runtime::applied::Applied;
 use crate::settings::{self, Flag, Settings};
+#[cfg(feature = "full")]
+use crate::tools::systemd::claim::Claims;
 use crate::tree::{Options, head};
 use crate::util::report::{Code, Failure, end, print_stderr};
 
@@ -116,12 +118,15 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
     let settings = settings.settings;
 
-    let (id, ids) = identify(&mut args.trees, &settings, args.state.as_deref())?;
+    let is_deliberate = args.socket.is_some();
+    let Identity { id, ids, refused } =
+        identify(&mut args.trees, &settings, args.state.as_deref(), is_deliberate)?;
+    for (file, Failure { message, .. }) in &refused {
+        print_stderr(format_args!("warning: leaving out {}: {message}", file.display()));
+    }
     #[cfg(feature = "full")]
-    crate::cli::installed::refuse_second_copy(
-        ids.as_deref().unwrap_or(std::slice::from_ref(&id)),
-        args.socket.is_some(),
-    )?;
+    claim(&args.trees, &id, is_deliberate).map_err(without_restart)?;
+
     // Check an explicit socket before creating anything, so that a refused run leaves nothing behind.
     args.socket.as_deref().map_or(Ok(()), ensure_socket_is_free)?;
 
@@ -144,10 +149,14 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
         print_stderr(format_args!("woodward: the socket is {}", places.socket.display()));
     }
 
-    ensure_socket_is_free(&places.socket).map_err(|failure| match failure.code {
+    ensure_socket_is_free(&places.socket).map_err(|failure| match check_available(&places.socket) {
         // This socket is named after the tree, so the tree is running and another socket would not help.
-        Code::TryAgain if args.socket.is_none() => failure
-            .hint("the tree is already running; see woodward status, or change it with woodward apply FILE"),
+        Err(BindError::Running { pid, .. }) if args.socket.is_none() => refused_by(
+            pid,
+            failure.hint(
+                "the tree is already running; see woodward status, or change it with woodward apply FILE",
+            ),
+        ),
         _ => failure,
     })?;
     if args.socket.is_none() {
@@ -161,6 +170,7 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     ids.iter().for_each(|ids| announce_other_trees(&places.run, ids));
 
     if woodward_keeper::served(&places.run).is_none() {
+        left_out::save(&places.run, &Vec::from_iter(refused.into_iter().map(|(file, _)| file)));
         link_socket(
             &places.run,
             (is_in_any_session && args.socket.is_none()).then_some(places.socket.as_path()),
@@ -187,25 +197,93 @@ fn socket_from_environment() -> Option<PathBuf> {
     Some(socket)
 }
 
-/// Returns the results of [`first_id`] and [`tree_ids`], and usually reads each file only once. If no files
-/// were given, fills in those installed on this host, and prefers the result of [`name_in_use`].
+/// Claims the trees, so that their systemd units do not run them too. `name` is that of the first tree.
+#[cfg(feature = "full")]
+fn claim(trees: &Trees, name: &str, is_deliberate: bool) -> Result<(), Failure> {
+    let claims = Claims::read();
+    if claims.is_empty() {
+        return Ok(());
+    }
+
+    let first = trees.at.clone().unwrap_or_else(|| name.to_owned());
+    let mut ids = trees.files.iter().map(|file| id_in(file, trees).unwrap_or_else(|| first.clone()));
+    ids.try_for_each(|id| claims.take(&id, is_deliberate))
+}
+
+#[cfg(feature = "full")]
+fn id_in(file: &Path, trees: &Trees) -> Option<String> {
+    literal_tree_id(file)
+        .or_else(|| head::tree_id(file, &Options { vars: trees.vars.clone(), ..options(trees) }))
+}
+
+/// Takes the files whose trees already run out of those of the `trees` directory, so that the others start.
+/// If that would leave none, the command is refused as a whole.
+#[cfg(feature = "full")]
+fn leave_out_claimed(trees: &mut Trees, settings: &Settings) -> Vec<(PathBuf, Failure)> {
+    let claims = Claims::read();
+    let host = Host::here(settings);
+    let refusal =
+        |file: &PathBuf| Some((file.clone(), claims.take_installed(&id_in(file, trees)?, &host).err()?));
+
+    let refused: Vec<(PathBuf, Failure)> = trees.files.iter().filter_map(refusal).collect();
+    if refused.len() == trees.files.len() {
+        return Vec::new();
+    }
+    trees.files.retain(|file| refused.iter().all(|(other, _)| other != file));
+    refused
+}
+
+/// The small build knows nothing about units.
+#[cfg(not(feature = "full"))]
+fn leave_out_claimed(_: &mut Trees, _: &Settings) -> Vec<(PathBuf, Failure)> {
+    Vec::new()
+}
+
+/// Gives a refusal the exit code after which systemd does not restart woodward's units. They would be refused
+/// again at once, and the boot would wait for them for ever.
+fn without_restart(refusal: Failure) -> Failure {
+    let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some() && own_unit().is_some();
+    if is_supervised { Failure { code: Code::Config, ..refusal } } else { refusal }
+}
+
+/// Like [`without_restart`], unless the daemon `pid` belongs to this unit and is about to exit.
+fn refused_by(pid: i32, refusal: Failure) -> Failure {
+    if own_unit().is_some_and(|unit| is_in_unit(pid, &unit)) { refusal } else { without_restart(refusal) }
+}
+
+/// The trees that a command line stands for.
+struct Identity {
+    /// The result of [`first_id`], or of [`name_in_use`].
+    id: String,
+    /// The result of [`tree_ids`].
+    ids: Option<Vec<String>>,
+    /// The installed files that are left out, with the reasons.
+    refused: Vec<(PathBuf, Failure)>,
+}
+
+/// Identifies the trees, and usually reads each file only once. If no files were given, fills in those
+/// installed on this host. A copy that `is_deliberate` also gets those that already run.
 fn identify(
     trees: &mut Trees,
     settings: &Settings,
     state: Option<&Path>,
-) -> Result<(String, Option<Vec<String>>), Failure> {
+    is_deliberate: bool,
+) -> Result<Identity, Failure> {
     let is_directory = trees.files.is_empty() && trees.at.is_none();
     if trees.files.is_empty() {
         trees.files = installed_tree_files(&settings.trees)?;
     }
+    let refused =
+        if is_directory && !is_deliberate { leave_out_claimed(trees, settings) } else { Vec::new() };
+
     let ids = tree_ids(trees);
     let id = match ids.iter().flatten().next() {
         Some(first) if trees.at.is_none() => first.clone(),
         _ => first_id(trees, settings)?,
     };
 
-    let name = if is_directory { name_in_use(id, settings, state) } else { id };
-    Ok((name, ids))
+    let id = if is_directory { name_in_use(id, settings, state) } else { id };
+    Ok(Identity { id, ids, refused })
 }
 
 /// Returns the name under which services of the `trees` directory are still running, and otherwise `first`.
@@ -262,7 +340,8 @@ pub(in crate::cli) fn tree_ids(trees: &Trees) -> Option<Vec<String>> {
 /// Returns the name under which `woodward run` stores the state of these trees.
 #[cfg(feature = "full")]
 pub(in crate::cli) fn state_name(trees: &mut Trees, state: Option<&Path>) -> Result<String, Failure> {
-    identify(trees, &settings::load(&[]).map_err(cannot_read_settings)?.settings, state).map(|(id, _)| id)
+    let settings = settings::load(&[]).map_err(cannot_read_settings)?.settings;
+    identify(trees, &settings, state, false).map(|identity| identity.id)
 }
 
 /// Fails if a daemon of this user already runs one of the trees. Its socket may be in the directory of
@@ -276,9 +355,9 @@ fn ensure_trees_are_not_running(ids: &[String], host: &Host) -> Result<(), Failu
                 let pid = keeper_of(pid);
                 let socket = socket.display();
                 let message = format!("cannot run {id}: it is already running (pid {pid}, socket {socket})");
-                return Err(Failure::new(Code::TryAgain, message).hint(format!(
-                    "change it with woodward apply FILE, or stop it with woodward shutdown {id}"
-                )));
+                let hint =
+                    format!("change it with woodward apply FILE, or stop it with woodward shutdown {id}");
+                return Err(refused_by(pid, Failure::new(Code::TryAgain, message).hint(hint)));
             }
         }
     }

@@ -115,7 +115,7 @@ impl Drop for Gateway {
 }
 
 /// Creates a directory with mode 0700, and removes those of clients that were killed.
-fn create_directory() -> std::io::Result<PathBuf> {
+pub(crate) fn create_directory() -> std::io::Result<PathBuf> {
     let parent = std::env::temp_dir();
     for entry in fs::read_dir(&parent)?.flatten() {
         let name = entry.file_name();

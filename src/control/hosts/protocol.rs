@@ -127,6 +127,8 @@ pub(crate) struct Query {
     pub only_groups: bool,
     pub with_rows: bool,
     pub with_revisions: bool,
+    /// Whether native systemd units count as running trees. Only queries work on them.
+    pub with_units: bool,
     /// The configurations to describe in [`Survey::planned`].
     pub previews: Vec<Preview>,
 }

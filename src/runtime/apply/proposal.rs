@@ -377,6 +377,10 @@ fn read_proposal(
             running,
         }));
     }
+    if of_tree.is_none() {
+        crate::runtime::claim::check_unclaimed(&id)
+            .map_err(|failure| Unreadable::Invalid { error: failure.message, hint: failure.hint })?;
+    }
 
     let source = Source { id, file: file.clone(), vars: options.vars.clone() };
     let mut warnings: Vec<String> = reading.diagnostics.iter().map(boot::one_line).collect();

@@ -6,6 +6,7 @@
 pub mod admission;
 pub mod attend;
 pub(crate) mod boot_unit;
+pub(crate) mod claim;
 pub(crate) mod credentials;
 pub mod directories;
 pub(crate) mod environment;
@@ -13,8 +14,10 @@ pub mod exec;
 pub mod generator;
 pub(crate) mod installed;
 pub(crate) mod log_file;
+pub(crate) mod needrestart;
 pub mod package;
 pub(crate) mod pipe;
+pub(crate) mod program;
 pub mod ready;
 pub(crate) mod root_environment;
 pub mod search_path;

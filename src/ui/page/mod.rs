@@ -140,11 +140,13 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
         State::Up | State::Done if row.schedule().is_some() => {
             parts.extend((row.state == State::Up).then(|| "running".to_owned()));
             parts.extend(row.reason.clone());
-            parts.push(match left() {
-                Some(0) => "next run is due".to_owned(),
-                Some(left) => format!("next run in {}", remaining(left)),
-                None => "no more runs".to_owned(),
-            });
+            match left() {
+                Some(0) => parts.push("next run is due".to_owned()),
+                Some(left) => parts.push(format!("next run in {}", remaining(left))),
+                // A systemd timer has no due time while its job runs.
+                None if row.state == State::Up => {}
+                None => parts.push("no more runs".to_owned()),
+            }
         }
         State::Parked => match left() {
             Some(left) => {

@@ -132,6 +132,11 @@ pub fn of_anchor(place: &Node<'_>, supervisor: &Supervisor, options: &Options, u
         "",
         "the supervisor waits for its children, each of which has its own stop timeout",
     );
+    if place.parent.is_none() {
+        let command = verb("claim", place, &format!("%n {}", escape::word(&place.path)), options);
+        let rule = "the tree does not start while woodward or another unit already runs it";
+        unit.set(Section::Service, "ExecCondition", command, "id", rule);
+    }
     if place.parent.is_none() || supervisor.exhausted == Exhausted::Park {
         let rule = "a supervisor that gave up stays down until an operator starts it";
         unit.set(Section::Service, "RestartPreventExitStatus", GAVE_UP, "exhausted", rule);

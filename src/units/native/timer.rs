@@ -74,6 +74,10 @@ pub fn render(
         "a frequent job is not a crash loop",
     );
 
+    let command = gate::verb("ran", &layout.nodes[parent], "%n", options);
+    let rule = "records the result of the run, and sends the configured alerts if it has failed";
+    service.set(Section::Service, "ExecStopPost", format!("-{command}"), "schedule", rule);
+
     let mut timer = Unit::new(place.wanted_unit(), place.path.clone());
     common::add_description(&mut timer, &format!("{}: {schedule}", place.path), options);
     timer.set(
@@ -108,7 +112,7 @@ fn add_timer_lines(
     deviates: &mut impl FnMut(Deviation, &str),
 ) {
     let mut set = |key, value: &str, tree_key, rule| timer.set(Section::Timer, key, value, tree_key, rule);
-    let mut differences = vec!["no event or alert reports a missed or failed run"];
+    let mut differences = vec!["no event or alert reports a missed run"];
     match &schedule.times {
         Times::At(calendars) => {
             for calendar in calendars {

@@ -135,6 +135,10 @@ impl Writer<'_> {
             let rule = "Lets systemctl report that the tree file has changed.";
             self.unit.set(Section::Unit, "SourcePath", escape::specifiers(&source), "", rule);
         }
+        if let Some(link) = &plan.runbook {
+            let rule = "Alerts, status and the web console link to these instructions.";
+            self.unit.set(Section::Woodward, "Runbook", escape::text(link), "runbook", rule);
+        }
         let slice = slices::of_worker(&plan.path, self.options);
         self.set("Slice", escape::specifiers(&slice), "", "The cgroup of the service's supervisor.");
     }

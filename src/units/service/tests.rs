@@ -3,7 +3,7 @@
 use crate::tree::{self, keys::samples};
 use crate::units::{self, Mode, Options};
 
-/// The keys that do not affect how a unit runs. Only woodward shows a `runbook`.
+/// The keys that do not affect how a unit runs.
 /// The digest of `files` is added by the commands that install units.
 /// A unit writes to its destination itself, so it always waits for it.
 /// External children, `health.memory` and `limit.min_uptime` are refused as native units,
@@ -14,7 +14,6 @@ const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "only",
     "enabled",
     "files",
-    "runbook",
     "lost_timeout",
     "ready.service",
     "ready.device",

@@ -136,8 +136,9 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
     let missing = silent.as_ref().map_or(0, |silent| silent.error.lines().count());
     page.sample("", &[], missing as f64);
 
+    let daemons = || all.iter().filter(|reading| !reading.daemon.is_for_units());
     page.family("woodward_daemon", MetricType::Info, "Information about the daemon that runs a tree.");
-    for reading in all {
+    for reading in daemons() {
         for tree in &reading.daemon.trees {
             page.sample("_info", &[("tree", tree), ("version", &reading.daemon.woodward)], 1.0);
         }
@@ -148,7 +149,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
         MetricType::Gauge,
         "Start time of the daemon that runs a tree.",
     );
-    for reading in all {
+    for reading in daemons() {
         let started = from_rfc3339(&reading.daemon.started).unwrap_or(0) as f64 / 1000.0;
         reading.daemon.trees.iter().for_each(|tree| page.sample("", &[("tree", tree)], started));
     }
@@ -158,7 +159,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
         MetricType::Counter,
         "Events and log lines dropped because a client read too slowly.",
     );
-    for reading in all {
+    for reading in daemons() {
         if let Some(tree) = reading.daemon.trees.first() {
             page.sample("_total", &[("tree", tree)], reading.daemon.dropped as f64);
         }

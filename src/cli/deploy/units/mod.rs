@@ -30,7 +30,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::tools::systemd::{
-    admission, credentials, directories, environment, exec, log_file, pipe, root_environment, started,
+    admission, credentials, directories, environment, exec, generator, log_file, pipe, root_environment,
+    started,
 };
 use crate::util::report;
 
@@ -107,6 +108,14 @@ enum UnitsCommand {
     /// Report a failed service that is not restarted
     #[command(hide = true)]
     Parked(admission::Args),
+    /// Record how a run of a job has ended
+    #[command(hide = true)]
+    Ran(admission::Args),
+    /// Refuse to start a tree that already runs on this host
+    #[command(hide = true)]
+    Claim(admission::Args),
+    #[command(hide = true)]
+    StartLate(generator::late::Args),
     #[command(hide = true)]
     Alert(admission::alerts::AlertArgs),
 }
@@ -115,7 +124,7 @@ impl UnitsCommand {
     /// Returns whether a service's unit runs this command with the prefix `+`.
     fn runs_as_root_beside_service(&self) -> bool {
         use UnitsCommand::{
-            Admit, Close, Directories, Ended, Environment, Failed, Needs, Parked, Started, Unlisten, Up,
+            Admit, Close, Directories, Ended, Environment, Failed, Needs, Parked, Ran, Started, Unlisten, Up,
         };
 
         matches!(
@@ -128,6 +137,7 @@ impl UnitsCommand {
                 | Failed(_)
                 | Needs(_)
                 | Parked(_)
+                | Ran(_)
                 | Started(_)
                 | Unlisten(_)
                 | Up(_)
@@ -173,6 +183,9 @@ pub fn run(args: Args) -> ExitCode {
         UnitsCommand::Retry(args) => return admission::launch::retry(&args),
         UnitsCommand::Unlisten(args) => return admission::sockets::unlisten(&args),
         UnitsCommand::Parked(args) => return admission::alerts::parked(&args),
+        UnitsCommand::Ran(args) => return admission::runs::ran(&args),
+        UnitsCommand::Claim(args) => return admission::root::claim(&args),
+        UnitsCommand::StartLate(args) => generator::late::run(&args),
         UnitsCommand::Alert(args) => admission::alerts::run(&args),
     })
 }

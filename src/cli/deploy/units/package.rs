@@ -38,7 +38,7 @@ pub struct Args {
     /// Package name [default: woodward-tree-ID]
     #[arg(long, value_name = "NAME", value_parser = parse_package_name)]
     name: Option<String>,
-    /// Package version [default: time of the last change]
+    /// Package version [default: time of the build]
     #[arg(long, value_name = "VERSION", value_parser = parse_package_version)]
     package_version: Option<String>,
     /// Package maintainer

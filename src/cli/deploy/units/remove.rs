@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::change::Progress;
+use crate::tools::systemd::claim;
+use crate::tools::systemd::installed::forget_units;
 use crate::tools::systemd::systemctl::slices_of;
 use crate::tools::systemd::systemctl::{Manager, unit_patterns};
 use crate::tools::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
@@ -78,10 +80,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 
     if manager.is_running() {
         Progress::load(scope, &id).discard();
-        // `reset-failed` fails for a unit that is not loaded, which is harmless.
-        unit_patterns(&names)
-            .iter()
-            .for_each(|name| drop(manager.systemctl(&["reset-failed"], [name.as_str()])));
+        forget_units(scope, &names);
+        claim::forget(scope, &id);
         for slice in &slices {
             if manager.systemctl(&["show", "--value", "--property=RequiredBy"], [slice.as_str()])?.is_empty()
             {

@@ -9,7 +9,7 @@ use crate::daemon::trees::variable;
 use crate::plan::files::add_digest_variable;
 use crate::tools::systemd::systemctl::{self, Manager};
 use crate::tools::systemd::unit_dir::UnitDir;
-use crate::tools::systemd::{Rendered, this_program};
+use crate::tools::systemd::{Rendered, program, this_program};
 use crate::tree::named_files::Hashing;
 use crate::tree::packaged::Packaged;
 use crate::tree::{self};
@@ -164,6 +164,9 @@ impl RenderArgs {
         let mut warnings = reading.diagnostics;
         if self.host.is_some() || self.dir.is_some() {
             warnings.retain(|warning| warning.severity != Severity::Host);
+        }
+        if self.host.is_none() {
+            warnings.extend(program::warning(&rendering, &options));
         }
         Ok(Rendered { plan, options, rendering, misfits: Vec::new(), warnings })
     }

@@ -11,7 +11,6 @@ use crate::cli::installed::{Division, Selected};
 use crate::control::target::invalid_response;
 use crate::os::clock;
 use crate::record::condition::Report;
-use crate::record::problems::ProblemList;
 use crate::ui::page::{Page, columns, page};
 use crate::ui::style::Style;
 use crate::util::report::{Code, Failure};
@@ -24,7 +23,7 @@ pub(super) fn show(args: &Args, division: &Division) -> Result<StatusOutput, Fai
 
     for tree in &division.trees {
         let whole = match tree.units.records() {
-            Ok(records) => Report::of(records, clock::wall()),
+            Ok(records) => tree.units.report(records),
             Err(unreadable) => {
                 failure.get_or_insert(unreadable);
                 continue;
@@ -39,7 +38,7 @@ pub(super) fn show(args: &Args, division: &Division) -> Result<StatusOutput, Fai
             });
         }
         if !args.json {
-            parts.extend(draw_problems(args, &problems(tree, &whole)));
+            parts.extend(draw_problems(args, &tree.units.problems(&whole).about(&tree.tops)));
         }
     }
 
@@ -110,14 +109,6 @@ fn draw(args: &Args, tree: &Selected, top: &str, report: &Report, has_other_tree
     });
 
     if args.paths.is_empty() { text } else { format!("{text}details: {}\n", tree.systemctl("status", [top])) }
-}
-
-fn problems(tree: &Selected, whole: &Report) -> ProblemList {
-    let mut list = ProblemList::derive(whole, clock::wall()).about(&tree.tops);
-    for problem in list.problems.iter_mut().filter(|problem| !tree.units.is_supervised(&problem.root)) {
-        problem.next_step = tree.journalctl([problem.root.as_str()]);
-    }
-    list
 }
 
 /// Joins JSON arrays of rows. A pattern can select a row both through a unit and through its daemon.

@@ -14,6 +14,7 @@ use crate::control::target::{self, Target};
 use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::net::renewed::Reloadable;
 use crate::settings::{self, Flag, Settings};
+use crate::tools::systemd::installed::server::UnitServer;
 use crate::util::report::{self, Code, Failure, print_stderr};
 use crate::web::access::{Access, Entry, Proxy, new_key};
 use crate::web::accounts::{self, Accounts, Role};
@@ -110,6 +111,15 @@ fn serve(
     let has_history = socket.is_none() || state.is_some();
     let history =
         has_history.then(|| Arc::new(Histories { host: host.clone(), state, socket: socket.clone() }));
+
+    let is_local = socket.is_none() && target::redirection().is_none();
+    let units = if is_local { UnitServer::start(&host, true) } else { Ok(None) };
+    // The trees of the daemons can be shown even so.
+    let units = units.unwrap_or_else(|failure| {
+        print_stderr(format_args!("warning: {}; native units are not shown", failure.message));
+        None
+    });
+    let host = units.as_ref().map(|units| units.add_to(&host)).unwrap_or(host);
 
     runtime.block_on(async {
         // The limits on connections are fractions of this limit. If it cannot be raised, they are lower.

@@ -1,4 +1,4 @@
-//! Sends the configured alerts when a native unit stays down.
+//! Sends the configured alerts when a native unit stays down, or a run of a job fails.
 //!
 //! The helper that parks a service, or closes a supervisor that gave up, starts the transient unit
 //! `woodward-alert-UNIT`. It runs `woodward units alert` outside the service's cgroup and environment, feeds
@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use super::{Args, SYSTEMD_RUN, Supervisor, env_var, has_run_failed, outlast_stop_timeout};
 use crate::alert::monitor::finding::{Advice, Finding, Survey};
-use crate::alert::monitor::{Monitor, Options};
+use crate::alert::monitor::{Attachment, Monitor, Options};
 use crate::alert::{Alerter, ChannelStatus};
 use crate::daemon::alerts::channels_without_daemon;
 use crate::record::condition::{Condition, Fault, ProblemKind};
+use crate::record::state::LastRun;
 use crate::settings::{self, Settings, Sources};
+use crate::tools::systemd::installed::{Installed, Node, Role, exits};
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::tools::systemd::this_program;
 use crate::util::report::{Code, Failure, print_stderr};
@@ -91,13 +93,14 @@ fn load_channels() -> Option<(Settings, Alerter)> {
 /// Announces the problem, and then its end.
 async fn follow(args: &AlertArgs, settings: &Settings, channels: Alerter) -> Code {
     let supervisor = Supervisor::from_state_dir(&args.state);
-    let finding = describe(&supervisor, args);
+    let (finding, attachment) = describe(&supervisor, args);
 
     let (monitor, task) = Monitor::prepare();
     let tester = channels.tester(None, Vec::new(), monitor.clone());
     let options = Options {
         repeat_every: settings.alert_repeat_every.0,
         flush_within: settings.alert_flush_within.0,
+        attachment,
         ..Options::default()
     };
     let task = task.start(channels, options);
@@ -110,10 +113,12 @@ async fn follow(args: &AlertArgs, settings: &Settings, channels: Alerter) -> Cod
     };
 
     let mut condition = Condition::Failed;
+    let mut exists = true;
     loop {
         monitor.report_cluster(Survey {
             faults: (condition == Condition::Failed).then(|| finding.clone()).into_iter().collect(),
-            conditions: [(finding.path.clone(), condition)].into(),
+            // A path without a condition is announced as removed.
+            conditions: exists.then(|| (finding.path.clone(), condition)).into_iter().collect(),
             ..Survey::default()
         });
         if monitor.list().await.is_none_or(|list| list.problems.is_empty()) || args.once {
@@ -122,7 +127,12 @@ async fn follow(args: &AlertArgs, settings: &Settings, channels: Alerter) -> Cod
 
         tokio::time::sleep(SURVEY_INTERVAL).await;
         report_channels();
-        condition = supervisor.condition_of(&args.unit);
+        exists = supervisor.property_of(&args.unit, "LoadState") != "not-found";
+        condition = match finding.kind {
+            _ if !exists => Condition::Stopped,
+            ProblemKind::JobFailed => supervisor.condition_of_job(&args.unit),
+            _ => supervisor.condition_of(&args.unit),
+        };
     }
 
     monitor.finish();
@@ -132,15 +142,33 @@ async fn follow(args: &AlertArgs, settings: &Settings, channels: Alerter) -> Cod
     if has_finished && warnings.is_empty() { Code::Done } else { Code::Failed }
 }
 
-fn describe(supervisor: &Supervisor, AlertArgs { unit, reason, .. }: &AlertArgs) -> Finding {
-    let text = std::fs::read_to_string(supervisor.property_of(unit, "FragmentPath")).unwrap_or_default();
-    let mut path = text.lines().rev().find_map(|line| line.strip_prefix("Path=")).unwrap_or(unit).to_owned();
-    if let Some((_, instance)) = unit.trim_end_matches(".service").split_once('@') {
-        path += &format!("@{instance}");
-    }
+/// Returns the problem, and what its alerts quote of the service that has caused it.
+fn describe(supervisor: &Supervisor, AlertArgs { unit, reason, .. }: &AlertArgs) -> (Finding, Attachment) {
+    // The journal may not have stored the failure yet. Only root can wait for that.
+    let _ = Command::new("journalctl").arg("--sync").output();
 
-    let kind = if *unit == supervisor.unit { ProblemKind::TreeEnded } else { ProblemKind::Parked };
-    let fault = Fault::new(&path, kind, true, format!("{unit} stays down: {reason}."));
+    let trees = Installed::all(supervisor.scope());
+    let is_its = |node: &&Node| node.unit == *unit || node.auxiliaries.contains(unit);
+    let found = trees.iter().find_map(|tree| Some((tree, tree.nodes.iter().find(is_its)?)));
+    let path = found.map_or(unit, |(_, node)| &node.path);
+    let is_job = found.is_some_and(|(_, node)| node.role == Role::Job);
+
+    let mut fault = if is_job {
+        Fault::new(path, ProblemKind::JobFailed, true, format!("Its last run failed: {reason}."))
+    } else {
+        let kind = if *unit == supervisor.unit { ProblemKind::TreeEnded } else { ProblemKind::Parked };
+        Fault::new(path, kind, true, format!("{unit} stays down: {reason}."))
+    };
+
+    let mut attachment = Attachment::default();
+    if let Some((tree, culprit)) = found.and_then(|(tree, node)| Some((tree, culprit(tree, node)?))) {
+        // A job has its cause already, and the last exit of a service does not explain a failed socket or setup.
+        let has_exited = !is_job && unit.ends_with(".service") && !supervisor.has_failed_launch(unit);
+        if let Some(cause) = has_exited.then(|| exits::last_exit(tree.scope, &culprit.unit)).flatten() {
+            fault.cause += &format!(" The last failure of {}: {cause}.", culprit.path);
+        }
+        attachment = Attachment { lines: tree.last_lines(culprit), runbook: tree.runbook(culprit) };
+    }
 
     let scope = if supervisor.user_scope { " --user" } else { "" };
     let unit = crate::units::escape::shell(unit);
@@ -148,7 +176,24 @@ fn describe(supervisor: &Supervisor, AlertArgs { unit, reason, .. }: &AlertArgs)
     let text =
         format!("To find the cause, run: {command}\nTo start it now, run: systemctl{scope} start {unit}");
 
-    Finding { advice: Some(Advice { command, text }), opens_after: Some(0), ..Finding::from(fault) }
+    let advice = Some(Advice { command, text });
+    (Finding { advice, opens_after: Some(0), ..Finding::from(fault) }, attachment)
+}
+
+/// Returns `node`, or for a supervisor that gave up, the service below it that has failed last.
+fn culprit<'t>(tree: &'t Installed, node: &'t Node) -> Option<&'t Node> {
+    if !node.is_supervisor() {
+        return Some(node);
+    }
+
+    let below = tree.units_below(&node.path);
+    let services = || tree.nodes.iter().filter(|it| !it.is_supervisor() && below.contains(&it.unit.as_str()));
+    let properties = "ActiveState,InactiveEnterTimestampMonotonic";
+    let states = tree.manager().properties(properties, services().map(|it| it.unit.as_str())).ok()?;
+
+    let failed = states.iter().filter(|state| state.get("ActiveState") == "failed");
+    let last = failed.max_by_key(|state| state.number("InactiveEnterTimestampMonotonic"))?;
+    services().find(|it| it.unit == last.get("Id"))
 }
 
 impl Supervisor {
@@ -191,6 +236,15 @@ impl Supervisor {
         command.arg(this_program()).args(["units", "alert"]).arg(&self.state_dir).arg(unit);
         command.arg(format!("--reason={reason}")).args(once.then_some("--once"));
         self.run(&mut command);
+    }
+
+    /// Returns the condition of a job whose run has failed. It stays failed until a run succeeds.
+    fn condition_of_job(&self, unit: &str) -> Condition {
+        match self.last_run(unit) {
+            Some(LastRun::Succeeded) => Condition::Healthy,
+            _ if !self.state_dir.exists() => Condition::Stopped,
+            _ => Condition::Failed,
+        }
     }
 
     /// Returns the condition of a child, or of this supervisor if it is the root.

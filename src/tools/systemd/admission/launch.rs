@@ -19,6 +19,7 @@ use woodward_engine::account::{Answer, Terms};
 
 use super::{Args, Supervisor, describe_limit, fail_first_start, sleep_until_signal};
 use crate::os::clock;
+use crate::record::state::{Cause, LastRun};
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::units::native::gate::Admission;
 use crate::util::report::print_stderr;
@@ -139,6 +140,10 @@ pub(super) fn arguments_of(state: &UnitProperties, key: &str, command: &str) -> 
 /// Handles one failure as the admission would, and returns whether the unit is to be started again.
 fn wait_for_next_attempt(unit: &str, state: &UnitProperties, reason: &str) -> bool {
     // A job has no admission, and runs again at its next due time.
+    if let Some(call) = arguments_of(state, "ExecStopPost", "ran") {
+        let cause = Cause::StartFailed { detail: reason.to_owned() };
+        Supervisor::from_state_dir(&call.state).record_run(unit, LastRun::Failed { cause });
+    }
     let Some(call) = arguments_of(state, "ExecCondition", "admit") else { return false };
     let Ok(Admission { terms, .. }) = Admission::parse(call.words.iter().skip(1).map(String::as_str)) else {
         return false;

@@ -3,6 +3,8 @@
 //! | unit line | command | effect |
 //! |---|---|---|
 //! | `ExecCondition=` of a child | `admit` | Exits 0 to start (after any backoff and [`waiting`]), 1 to skip, 255 to fail. |
+//! | `ExecCondition=` of the root | `claim` | Fails the start if the tree already runs ([`root`]). |
+//! | `ExecStopPost=` of a job | `ran` | Records the result of a run, and sends alerts if it has failed ([`runs`]). |
 //! | `ExecCondition=` of a job | `needs` | Skips a run while another unit is down. |
 //! | `OnSuccess=` | `retry` | Takes the place of an `admit` that systemd could not execute ([`launch`]). |
 //! | `ExecStopPost=` | `parked` | Sends [`alerts`] after a failure that causes no restart. |
@@ -29,6 +31,8 @@ mod job;
 pub(crate) mod kept_down;
 pub(crate) mod launch;
 pub(crate) mod parking;
+pub(crate) mod root;
+pub(crate) mod runs;
 pub(crate) mod sockets;
 mod start;
 pub(crate) mod trial;
@@ -55,6 +59,7 @@ use woodward_engine::spec::Restart;
 use crate::os::clock;
 use crate::os::sidecar::Manager;
 use crate::tools::systemd::systemctl::UnitProperties;
+use crate::units::Scope;
 use crate::units::native::gate::{Admission, GAVE_UP};
 use crate::units::service::COPIES_PREFIX;
 use crate::util::report::{print_stderr, print_stderr_raw};
@@ -488,6 +493,10 @@ impl Supervisor {
                 String::new()
             }
         }
+    }
+
+    fn scope(&self) -> Scope {
+        if self.user_scope { Scope::User } else { Scope::System }
     }
 
     fn scope_flag(&self) -> Option<&'static str> {

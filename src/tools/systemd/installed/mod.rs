@@ -4,8 +4,12 @@
 //! The tree's structure comes from the markers in its unit files, because units from a package or from the
 //! generator have no manifest, and the tree file may have changed since.
 
+pub(crate) mod exits;
+mod jobs;
 mod nodes;
+mod quotes;
 mod records;
+pub(crate) mod server;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,13 +17,17 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::search_path::unit_directories;
-use super::systemctl::{Manager, unit_patterns};
+use super::systemctl::{Manager, UnitProperties, unit_patterns};
 use crate::control::client::{Client, Endpoint};
 use crate::control::target;
 use crate::daemon::existing::keeper_of;
+use crate::os::clock;
+use crate::record::condition::Report;
 use crate::record::format::is_within;
+use crate::record::problems::ProblemList;
+use crate::record::state::ChildState;
 use crate::units::forecast::Model;
-use crate::units::{Scope, manifest};
+use crate::units::{Scope, escape, manifest};
 use crate::util::input;
 use crate::util::report::{Code, Failure};
 pub(crate) use nodes::{Node, Role};
@@ -113,10 +121,45 @@ impl Installed {
 
     /// Returns whether the tree is up, starting or stopping.
     pub(crate) fn is_running(&self) -> bool {
-        let roots = self.nodes.iter().filter(|node| node.is_root()).map(|node| node.unit.as_str());
-        let states = self.manager().properties("ActiveState", roots).unwrap_or_default();
-        states.iter().any(|root| !matches!(root.get("ActiveState"), "inactive" | "failed"))
+        self.roots().iter().any(|root| !is_down(root))
     }
+
+    /// Like [`Installed::is_running`], but a start that systemd has queued counts too.
+    pub(crate) fn is_running_or_queued(&self) -> bool {
+        self.roots().iter().any(|root| !is_down(root) || root.has_job())
+    }
+
+    fn roots(&self) -> Vec<UnitProperties> {
+        let roots = self.nodes.iter().filter(|node| node.is_root()).map(|node| node.unit.as_str());
+        self.manager().properties("ActiveState,Job", roots).unwrap_or_default()
+    }
+
+    /// Adds the conditions and the runbooks to the records of this tree.
+    pub(crate) fn report(&self, records: Vec<ChildState>) -> Report {
+        let mut report = Report::of(records, clock::wall());
+        for node in &self.nodes {
+            if let Some(link) = self.runbook(node) {
+                report.externals.entry(node.path.clone()).or_default().runbook = Some(link);
+            }
+        }
+        report
+    }
+
+    /// Returns the problems in a report of this tree, each with a command that works on units.
+    pub(crate) fn problems(&self, report: &Report) -> ProblemList {
+        let mut list = ProblemList::derive(report, clock::wall());
+        for problem in list.problems.iter_mut().filter(|problem| !self.is_supervised(&problem.root)) {
+            let units: Vec<String> = self.units_below(&problem.root).into_iter().map(escape::shell).collect();
+            problem.next_step =
+                format!("journalctl{} -u {}", self.manager().scope_flag(), units.join(" -u "));
+            problem.runbook = self.node_of(&problem.root).and_then(|node| self.runbook(node));
+        }
+        list
+    }
+}
+
+fn is_down(unit: &UnitProperties) -> bool {
+    matches!(unit.get("ActiveState"), "inactive" | "failed")
 }
 
 /// Returns the loaded instances of the templates among `names`.
@@ -132,6 +175,16 @@ pub(crate) fn instances<'n>(
     let list = ["list-units", "--all", "--plain", "--full", "--no-legend", "--no-pager"];
     let listed = manager.systemctl(&list, unit_patterns(&templates).iter().map(String::as_str))?;
     Ok(listed.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
+}
+
+/// Clears the failures and the records of units whose files have been removed.
+pub(crate) fn forget_units(scope: Scope, names: &[&str]) {
+    let manager = Manager::new(scope, None);
+    for (name, pattern) in names.iter().zip(unit_patterns(names)) {
+        // A retry unit fails in the place of its service. The command fails for a unit that is not loaded.
+        let _ = manager.systemctl(&["reset-failed"], [&*format!("*.retry@{name}"), &*pattern]);
+        super::admission::runs::forget(&runtime_directory(scope), name);
+    }
 }
 
 /// Returns the directory that contains the state directories of the anchors.

@@ -4,10 +4,11 @@ use std::collections::HashMap;
 
 use woodward_engine::Time;
 
-use super::{Installed, Node, Role, daemon_of, runtime_directory};
+use super::jobs::timer_of;
+use super::{Installed, Node, Role, daemon_of, exits, runtime_directory};
 use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent, rfc3339};
-use crate::record::state::{Cause, ChildState, JobState, LastRun, Moment, Wanted};
+use crate::record::state::{Cause, ChildState, LastRun, Moment, STEADY_AFTER, Wanted};
 use crate::record::view::{Kind, State, blank};
 use crate::tools::systemd::admission::{kept_down, launch, parking};
 use crate::tools::systemd::systemctl::UnitProperties;
@@ -17,6 +18,9 @@ const PROPERTIES: &str = "ActiveState,SubState,Job,Result,NRestarts,Restart,Rema
     ExecMainCode,ExecMainStatus,ExecMainExitTimestampMonotonic,InactiveExitTimestampMonotonic,\
     ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,InactiveEnterTimestampMonotonic,\
     ExecCondition,OnSuccess";
+
+/// The number of failures that one reading looks up in the journal, which takes a process for each.
+const MAX_JOURNAL_QUERIES: usize = 10;
 
 type States<'s> = HashMap<&'s str, &'s UnitProperties>;
 
@@ -43,8 +47,10 @@ impl Installed {
         let shown = self.manager().properties(PROPERTIES, names.map(String::as_str))?;
         let states: States<'_> = shown.iter().map(|unit| (unit.get("Id"), unit)).collect();
         let paths: HashMap<&str, &str> = self.nodes.iter().map(|node| (&*node.unit, &*node.path)).collect();
+        let due_times = self.due_times();
         let now = Moment::now();
 
+        let mut journal_queries = 0..MAX_JOURNAL_QUERIES;
         let mut records = Vec::new();
         let mut down: HashMap<&str, Wanted> = HashMap::new();
         let mut awaited: HashMap<&str, &str> = HashMap::new();
@@ -53,6 +59,19 @@ impl Installed {
             let mut child = record(node, unit, now);
             self.add_failed_launch(node, unit, &mut child)?;
             self.add_auxiliaries(node, &states, &mut child);
+            if let Some(timer) = timer_of(node) {
+                child.row.next = due_times.get(timer).cloned();
+            }
+
+            if child.cause() == Some(&exits::unknown()) {
+                if child.state == State::Up && child.age(now) >= STEADY_AFTER {
+                    child.set_cause(None);
+                } else if let Some(cause) =
+                    journal_queries.next().and_then(|_| exits::last_exit(self.scope, &node.unit))
+                {
+                    child.set_cause(Some(cause));
+                }
+            }
 
             let directory = runtime_directory(self.scope).join(&node.state_directory);
             if child.state == State::Stopped && kept_down::has_finished(&directory, &node.unit) {
@@ -182,12 +201,9 @@ impl Installed {
                 State::Parked => Some(LastRun::Failed { cause: failure(unit) }),
                 _ => (unit.number("ExecMainExitTimestampMonotonic") > 0).then_some(LastRun::Succeeded),
             };
-            let timer = trigger.and_then(|name| self.model.unit(name));
-            let description = timer.map(|timer| timer.text("Unit", "Description", "")).unwrap_or_default();
-            let schedule = description.split_once(": ").map_or("", |(_, schedule)| schedule).to_owned();
 
             child.row.state = if is_down { State::Done } else { State::Up };
-            child.set_job(JobState { schedule, last_run, ..JobState::default() });
+            child.set_job(self.job_state(node, last_run));
         } else if child.state == State::Stopped && is_armed {
             child.row.state = State::Up;
             child.wanted = Wanted::Idle;
@@ -305,15 +321,8 @@ fn standing(node: &Node, unit: &UnitProperties) -> (State, Option<Wanted>, Optio
 
 /// Returns how the unit's last run ended. systemd forgets that as soon as it begins a restart.
 fn failure(unit: &UnitProperties) -> Cause {
-    let status = unit.get("ExecMainStatus").parse().unwrap_or_default();
+    let number = |name| unit.get(name).parse().unwrap_or_default();
 
-    match (unit.get("Result"), unit.get("ExecMainCode").parse().unwrap_or_default()) {
-        ("timeout", _) => Cause::NotReady { detail: None },
-        ("watchdog", _) => Cause::Unhealthy { detail: None },
-        ("oom-kill", _) => Cause::OutOfMemory { detail: "out of memory".to_owned() },
-        ("resources", _) => Cause::StartFailed { detail: "systemd cannot create its process".to_owned() },
-        (_, libc::CLD_EXITED) => Cause::Exited { code: status },
-        (_, libc::CLD_KILLED | libc::CLD_DUMPED) => Cause::Killed { signal: status },
-        _ => Cause::Ended { detail: "it exited or could not start".to_owned() },
-    }
+    exits::cause_of(unit.get("Result"), number("ExecMainCode"), number("ExecMainStatus"))
+        .unwrap_or_else(exits::unknown)
 }

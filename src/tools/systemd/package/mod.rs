@@ -52,7 +52,7 @@ pub struct Package {
     /// `deb` or `rpm`.
     pub kind: &'static str,
     pub name: String,
-    /// `None` derives the version from the time of the last change.
+    /// `None` derives the version from the time of the build.
     pub version: Option<String>,
     pub maintainer: String,
     pub dependencies: Vec<String>,
@@ -108,7 +108,7 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     fs::write(&description, format!("{:#}\n", serde_json::json!(packaged))).map_err(cannot)?;
     fs::set_permissions(description, std::os::unix::fs::PermissionsExt::from_mode(0o644)).map_err(cannot)?;
 
-    let version = version.unwrap_or_else(|| version_from_mtime(&here, &files));
+    let version = version.unwrap_or_else(|| version_at(SystemTime::now()));
     let own = rendered.options.program == Path::new(PROGRAM);
     let own = own.then_some(env!("CARGO_PKG_VERSION"));
     let list = |lines: Vec<String>| lines.iter().map(|line| format!("{line}\n")).collect::<String>();
@@ -198,33 +198,13 @@ fn copy(from: &Path, files: &[&PathBuf], to: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Returns a version that increases with every change: the latest modification time of a file, a subdirectory
-/// or a layer directory. The directories cover the removal of a file.
-fn version_from_mtime(here: &Path, files: &BTreeSet<PathBuf>) -> String {
-    let trees = files.iter().filter(|file| file.extension().is_some_and(|end| end == "toml"));
-    let layers = trees.map(|file| here.join(file.with_extension("d")));
-    let directories =
-        files.iter().flat_map(|file| file.ancestors().skip(1)).filter(|path| *path != Path::new(""));
-    let emptied = directories.filter_map(|path| here.join(path).metadata().ok()?.modified().ok());
-    let written = files
-        .iter()
-        .map(|file| here.join(file))
-        .chain(layers)
-        .filter_map(|path| latest_mtime(&path))
-        .chain(emptied)
-        .max();
-    let since_epoch = written.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-    let time = timestamps::format(since_epoch.unwrap_or_default(), 0);
+/// Returns the version of a package that is built at `time`. Only the clock makes every change newer, because
+/// options, the environment and woodward itself also determine the contents.
+fn version_at(time: SystemTime) -> String {
+    let time = timestamps::format(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(), 3);
     let digits: String = time.chars().filter(char::is_ascii_digit).collect();
-    format!("{}.{}", &digits[..8], &digits[8..])
-}
 
-/// Returns the latest modification time of a file, or of a directory and its contents.
-fn latest_mtime(path: &Path) -> Option<SystemTime> {
-    let own = path.metadata().ok()?.modified().ok();
-    // Do not follow symbolic links, which may form a cycle.
-    let below = fs::read_dir(path).into_iter().flatten().flatten().filter(|_| !path.is_symlink());
-    below.filter_map(|entry| latest_mtime(&entry.path())).chain(own).max()
+    format!("{}.{}.{}", &digits[..8], &digits[8..14], &digits[14..])
 }
 
 /// Returns the programs that the services execute and that are not part of the package.
@@ -347,25 +327,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_change_makes_a_newer_version() {
-        let here = tempfile::tempdir().unwrap();
-        fs::create_dir_all(here.path().join("bin/deep")).unwrap();
-        fs::create_dir(here.path().join("site.d")).unwrap();
-        for file in ["site.toml", "bin/deep/run"] {
-            fs::write(here.path().join(file), "").unwrap();
-        }
-        let touch = |path: &str, second: u64| {
-            let time = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000_000 + second);
-            fs::File::open(here.path().join(path)).unwrap().set_modified(time).unwrap();
-        };
-        ["site.toml", "bin/deep/run", "bin/deep", "bin", "site.d"].iter().for_each(|path| touch(path, 0));
-        let files = BTreeSet::from(["site.toml".into(), "bin".into()]);
-        let version = || version_from_mtime(here.path(), &files);
-        assert_eq!(version(), "20010909.014640");
-        touch("bin/deep/run", 1);
-        assert_eq!(version(), "20010909.014641", "a file in a directory that the tree names");
-        touch("site.d", 2);
-        assert_eq!(version(), "20010909.014642", "a layer that was taken away");
+    fn the_version_is_the_time_of_the_build() {
+        let version = |milliseconds| version_at(SystemTime::UNIX_EPOCH + Duration::from_millis(milliseconds));
+
+        assert_eq!(version(1_000_000_000_000), "20010909.014640.000");
+        assert_eq!(version(1_000_000_000_042), "20010909.014640.042");
     }
 
     #[test]

@@ -434,7 +434,8 @@ fn stem(graph: &UnitGraph, at: usize) -> String {
     write::id(name.strip_suffix(".service").unwrap_or(name))
 }
 
-/// Returns the id for the root: the requested target's name, or the common prefix of the unit names.
+/// Returns the id for the root: the requested target's name, the common prefix of the unit names, or a name
+/// made from the first unit.
 fn root_id(graph: &UnitGraph, members: &[usize]) -> String {
     let target = graph.units.iter().find(|unit| unit.asked && unit.loaded.name.kind == "target");
     if let Some(target) = target {
@@ -448,5 +449,11 @@ fn root_id(graph: &UnitGraph, members: &[usize]) -> String {
         .last()
         .unwrap_or_default();
     let common = common.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
-    if common.is_empty() || names.len() == 1 { "units".to_owned() } else { common.to_owned() }
+    if !common.is_empty() && names.len() > 1 {
+        return common.to_owned();
+    }
+
+    // The id names the history, so it must differ between imports. A bare name would clash with the unit.
+    let asked = members.iter().zip(&names).filter(|(at, _)| graph.units[**at].asked).map(|(_, name)| name);
+    format!("{}-units", asked.min().unwrap_or(first))
 }

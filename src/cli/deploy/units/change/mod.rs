@@ -23,6 +23,7 @@ use woodward_engine::spec::Tree;
 
 use crate::record::state::ChildState;
 use crate::record::view::State;
+use crate::tools::systemd::claim;
 use crate::tools::systemd::installed::{Installed, Node, Role, UnitTexts, instances};
 use crate::tools::systemd::systemctl::Manager;
 use crate::units::Scope;
@@ -122,7 +123,19 @@ impl<'r> Change<'r> {
 
         let marked = running.iter().filter(|unit| unit.get("Markers").contains("needs-restart"));
         change.plan(marked.map(|unit| unit.get("Id").to_owned()).collect())?;
+        change.check_claim()?;
         Ok(change)
+    }
+
+    /// Fails if the change would start a tree that a woodward already runs.
+    fn check_claim(&self) -> Result<(), Failure> {
+        let starts = self.forecast.of(What::Start);
+        match self.new.nodes.iter().find(|node| node.is_root() && starts.contains(&node.unit.as_str())) {
+            Some(root) if self.manager.is_running() && !root.unit.contains('@') => {
+                claim::check_for_units(self.new.scope, &self.new.tree, root.role == Role::Supervised)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Decides what happens to each unit. systemd has the `marked` units down for a restart.

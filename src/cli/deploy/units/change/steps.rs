@@ -2,7 +2,8 @@
 //!
 //! 1. Wait for the dependencies of the services that have to restart, so that none is stopped in vain.
 //! 2. Have supervised units apply the tree file, if nothing else changes or a migration must run first.
-//! 3. Record what remains to be done, and stop the removed units with their old files.
+//! 3. Record what remains to be done, and stop the removed units with their old files. Timers with a new
+//!    schedule stop too, and start again after step 4.
 //! 4. The caller puts the new files into place.
 //! 5. Enqueue the restarts at once, so that systemd orders them as one transaction, and get the verdict.
 //! 6. Restart the members of pools in turn.
@@ -11,17 +12,17 @@
 use super::{Change, Extent, Names};
 use crate::record::format::is_within;
 use crate::runtime::verdict::Proof;
-use crate::tools::systemd::environment;
-use crate::tools::systemd::installed::{Node, Role};
+use crate::tools::systemd::installed::{Node, Role, forget_units};
+use crate::tools::systemd::{environment, needrestart};
 use crate::ui::wait::WaitMonitor;
-use crate::units::forecast::What;
+use crate::units::forecast::{What, differing};
 use crate::util::report::Failure;
 
 impl Change<'_> {
     /// Records what has to be done. From then on, the old files are no longer needed for a comparison.
     pub(in crate::cli::deploy::units) fn record(&mut self) -> Result<(), Failure> {
         let starts = self.forecast.of(What::Start).into_iter().map(str::to_owned);
-        self.progress.unstarted = starts.chain(self.changing_mode()).collect();
+        self.progress.unstarted = starts.chain(self.changing_mode()).chain(self.rescheduled()).collect();
 
         if !self.recovery.is_only_retry {
             let launched = self.launched();
@@ -43,8 +44,13 @@ impl Change<'_> {
             stops.extend(self.changing_mode());
         }
 
+        let timers = self.rescheduled();
+        stops.extend(timers.iter().cloned());
+
         self.record()?;
-        self.systemctl(&["stop", "--job-mode=ignore-requirements"], &stops)
+        self.systemctl(&["stop", "--job-mode=ignore-requirements"], &stops)?;
+        self.forget_last_triggers(&timers);
+        Ok(())
     }
 
     /// Performs the steps that need the new files, and waits until the services are up.
@@ -53,9 +59,16 @@ impl Change<'_> {
             return Ok(());
         }
 
+        needrestart::exempt_placeholders(&self.new);
         environment::add_missing_copies(&self.new.model, self.new.scope);
         self.manager.daemon_reload().map_err(with_recovery_hint)?;
         self.progress.is_loaded = true;
+        self.forget_removed();
+
+        let timers = self.rescheduled();
+        self.forget_last_triggers(&timers);
+        self.systemctl(&["start", "--no-block"], &timers).map_err(with_recovery_hint)?;
+        self.progress.unstarted.retain(|unit| !timers.contains(unit));
         self.progress.save()?;
         if self.request.extent == Extent::FilesOnly {
             return Ok(());
@@ -85,6 +98,30 @@ impl Change<'_> {
         self.progress.discard();
         self.warn_about_the_rest();
         Ok(())
+    }
+
+    /// Returns the armed timers whose schedule changes. systemd would apply the new one from the timer's start
+    /// or last trigger, and run the job at once for a due time in the past.
+    fn rescheduled(&self) -> Vec<String> {
+        let has_new_schedule = |name: &&String| {
+            let pair = self.old.model.unit(name).zip(self.new.model.unit(name));
+            pair.is_some_and(|(old, new)| differing(old, new).iter().any(|(section, _)| section == "Timer"))
+        };
+        self.active.iter().filter(has_new_schedule).cloned().collect()
+    }
+
+    /// Removes what stopped timers with `Persistent=` have stored.
+    fn forget_last_triggers(&self, timers: &[String]) {
+        // This fails for the other timers, which store nothing.
+        timers
+            .iter()
+            .for_each(|timer| drop(self.manager.systemctl(&["clean", "--what=state"], [timer.as_str()])));
+    }
+
+    /// Clears the failures of the units that are no longer in the tree. Nothing else would ever do that.
+    fn forget_removed(&self) {
+        let removed = self.request.old.keys().filter(|name| !self.request.new.contains_key(*name));
+        forget_units(self.new.scope, &removed.map(String::as_str).collect::<Vec<_>>());
     }
 
     /// Returns the running units that change between native and supervised. Only their old files can stop
@@ -159,7 +196,20 @@ impl Change<'_> {
 
     fn restart(&self, mut units: Vec<String>) -> Result<(), Failure> {
         // A mark has no effect on a unit that was stopped, and an old systemd has no marks.
-        if units.len() > 1 && self.new.nodes.iter().any(|node| node.role == Role::Anchor) {
+        let is_native = self.new.nodes.iter().any(|node| node.role == Role::Anchor);
+        if units.len() > 1 && is_native && self.has_foreign_marks(&units)? {
+            // Each restart is then a transaction of its own. Dependents go first, so that they stop first.
+            let followers =
+                |unit: &String| self.new.model.restarted(&Names::from([unit.clone()]), &self.active);
+            let follows = |unit: &String| {
+                units.iter().any(|other| {
+                    other != unit
+                        && followers(other).contains_key(unit)
+                        && !followers(unit).contains_key(other)
+                })
+            };
+            units = units.iter().rev().filter(|unit| !follows(unit)).cloned().collect();
+        } else if units.len() > 1 && is_native {
             let stopped = self.changing_mode();
             for unit in units.iter().filter(|unit| !stopped.contains(unit)) {
                 self.manager
@@ -170,6 +220,14 @@ impl Change<'_> {
             units.retain(|unit| stopped.contains(unit));
         }
         self.systemctl(&["restart", "--no-block"], &units)
+    }
+
+    /// Returns whether a unit of the host other than these is marked. `--marked` would restart it too.
+    fn has_foreign_marks(&self, units: &[String]) -> Result<bool, Failure> {
+        let all = self.manager.properties("Markers", ["*"])?;
+        Ok(all
+            .iter()
+            .any(|unit| !unit.get("Markers").is_empty() && !units.iter().any(|own| own == unit.get("Id"))))
     }
 
     /// Returns whether services start on trial. The start of a whole tree follows the usual restart rules.

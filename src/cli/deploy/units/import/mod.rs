@@ -29,7 +29,7 @@ pub struct Args {
     /// Tree file to write [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Id of the tree [default: the units' common prefix]
+    /// Id of the tree [default: the units' common prefix, or UNIT-units]
     #[arg(long, value_name = "ID")]
     id: Option<String>,
 }

@@ -8,6 +8,11 @@
 //! * A tree that cannot be read is reported, and the others are still generated. It keeps the units of its
 //!   last valid version since the boot, because systemd does not restart a service whose unit is gone.
 //! * A tree that already runs under `woodward.service` is skipped.
+//! * A reload never takes its units away from a running tree ([`retired`]).
+//! * A tree that cannot be read at boot gets a second chance when the file systems are mounted ([`late`]).
+
+pub(crate) mod late;
+mod retired;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -60,32 +65,34 @@ pub fn run(args: &Args) -> ExitCode {
     if settings.is_none() {
         log_message("cannot read the settings; run woodward settings for details");
     }
-    if is_enabled("woodward.service") {
+    let is_left_to_woodward = is_enabled("woodward.service");
+    if is_left_to_woodward {
         log_message("woodward.service runs the trees, so no units are generated for them");
-        return Code::Done.into();
     }
 
     let saved_file = args.normal.with_file_name(SAVED_FILE);
-    let saved = fs::read(&saved_file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    let mut saved: BTreeMap<PathBuf, Vec<GeneratedUnit>> = saved.unwrap_or_default();
+    let mut saved = read_saved(&saved_file);
     let mut trees = match settings {
+        _ if is_left_to_woodward => Vec::new(),
         None if !saved.is_empty() => saved.keys().cloned().collect(),
         settings => installed_tree_files(&settings.unwrap_or_default().trees).unwrap_or_default(),
     };
+    trees.retain(|file| {
+        !is_enabled(&format!("woodward@{}.service", file.file_stem().unwrap_or_default().to_string_lossy()))
+    });
     // A new file, such as a copy, must not take the unit names of a tree that may be running.
     trees.stable_sort_by_key(|file| !saved.contains_key(file));
 
-    let release = systemctl::host_release();
-    let mut code = Code::Done;
-    let mut taken = BTreeSet::new();
-    let mut generated = BTreeMap::new();
-    for file in trees {
-        let of_its_own =
-            format!("woodward@{}.service", file.file_stem().unwrap_or_default().to_string_lossy());
-        if is_enabled(&of_its_own) {
-            continue;
-        }
+    let mut output =
+        Output { directory: &args.normal, taken: BTreeSet::new(), trees: Saved::new(), code: Code::Done };
+    for (file, units) in
+        saved.iter().filter(|(file, units)| !trees.contains(file) && retired::is_running(units))
+    {
+        output.add(file, retired::until_stopped(units));
+    }
 
+    let release = if trees.is_empty() { units::Release::OLDEST } else { systemctl::host_release() };
+    for file in trees {
         let options = Options {
             mode: Mode::Auto,
             release,
@@ -97,39 +104,73 @@ pub fn run(args: &Args) -> ExitCode {
             environment: Vec::new(),
             vars: Vec::new(),
         };
-        let last = saved.get(&file).map_or(&[][..], Vec::as_slice);
-        let made =
-            catch_unwind(AssertUnwindSafe(|| generate_tree(&file, &options, &args.normal, &taken, last)));
-        let units =
-            made.unwrap_or_else(|_| Err("internal error in woodward".to_owned())).unwrap_or_else(|why| {
-                let last =
-                    saved.remove(&file).filter(|units| units.iter().all(|unit| !taken.contains(&unit.name)));
-                let outcome = if last.is_some() { "; its previous units stay in effect" } else { "" };
-                log_message(&format!("cannot generate units for {}: {why}{outcome}", file.display()));
-                code = Code::Failed;
-                last.unwrap_or_default()
-            });
+        let last =
+            saved.remove(&file).filter(|units| units.iter().all(|unit| !output.taken.contains(&unit.name)));
+        let last = last.unwrap_or_default();
 
-        if let Err(error) = units.iter().try_for_each(|unit| unit.write(&args.normal)) {
-            units.iter().for_each(|unit| drop(fs::remove_file(args.normal.join(&unit.name))));
-            log_message(&format!("cannot write the units of {}: {error}", file.display()));
-            code = Code::Failed;
-        }
-        if !units.is_empty() {
-            let texts = units.iter().map(|unit| (unit.name.as_str(), unit.text.as_str()));
-            super::environment::add_missing_copies(&Model::of(texts, &BTreeSet::new()), Scope::System);
+        let made = catch_unwind(AssertUnwindSafe(|| {
+            generate_tree(&file, &options, &args.normal, &output.taken, &last)
+        }));
+        let made = made.unwrap_or_else(|_| Err("internal error in woodward".to_owned()));
+        let units = made.and_then(|units| retired::carry_over(&last, units)).unwrap_or_else(|why| {
+            let outcome = if last.is_empty() { "" } else { "; its previous units stay in effect" };
+            log_message(&format!("cannot generate units for {}: {why}{outcome}", file.display()));
+            output.code = Code::Failed;
+            last
+        });
 
-            taken.extend(units.iter().map(|unit| unit.name.clone()));
-            generated.insert(file, units);
+        if let Some(unit) = late::unit(&file, units.is_empty()) {
+            output.write(&file, &[unit]);
         }
+        output.add(&file, units);
     }
 
+    let Output { trees: generated, code, .. } = output;
     let bytes = serde_json::to_vec(&generated).map_err(io::Error::from);
     if let Err(error) = bytes.and_then(|bytes| atomic_file::replace_unsynced(&saved_file, bytes, PRIVATE)) {
         log_message(&format!("cannot write {}: {error}", saved_file.display()));
     }
 
     code.into()
+}
+
+/// The units of each tree file.
+type Saved = BTreeMap<PathBuf, Vec<GeneratedUnit>>;
+
+fn read_saved(file: &Path) -> Saved {
+    fs::read(file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+/// What the generator has written so far.
+struct Output<'d> {
+    directory: &'d Path,
+    /// The names of the units.
+    taken: BTreeSet<String>,
+    trees: Saved,
+    code: Code,
+}
+
+impl Output<'_> {
+    fn add(&mut self, file: &Path, units: Vec<GeneratedUnit>) {
+        if units.is_empty() {
+            return;
+        }
+        self.write(file, &units);
+
+        let texts = units.iter().map(|unit| (unit.name.as_str(), unit.text.as_str()));
+        super::environment::add_missing_copies(&Model::of(texts, &BTreeSet::new()), Scope::System);
+
+        self.taken.extend(units.iter().map(|unit| unit.name.clone()));
+        self.trees.insert(file.to_owned(), units);
+    }
+
+    fn write(&mut self, file: &Path, units: &[GeneratedUnit]) {
+        if let Err(error) = units.iter().try_for_each(|unit| unit.write(self.directory)) {
+            units.iter().for_each(|unit| drop(fs::remove_file(self.directory.join(&unit.name))));
+            log_message(&format!("cannot write the units of {}: {error}", file.display()));
+            self.code = Code::Failed;
+        }
+    }
 }
 
 /// Renders the units of one tree, unless one of their names is in use.
@@ -174,17 +215,27 @@ fn generate_tree(
         text: file.text,
         mode: file.mode,
         wanted_by: unit.values(Section::Install, "WantedBy").map(str::to_owned).collect(),
+        ..GeneratedUnit::default()
     });
-    Ok(units.collect())
+
+    let mut units: Vec<GeneratedUnit> = units.collect();
+    if let Some(root) = units.first_mut() {
+        root.drop_in = late::mount_dependency(tree).map(|line| format!("[Unit]\n{line}"));
+    }
+    Ok(units)
 }
 
 /// A unit file, with the targets that start it.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 struct GeneratedUnit {
     name: String,
     text: String,
     mode: u32,
     wanted_by: Vec<String>,
+    /// The lines that only the generator adds.
+    drop_in: Option<String>,
+    transition: Option<retired::Transition>,
 }
 
 impl GeneratedUnit {
@@ -193,6 +244,12 @@ impl GeneratedUnit {
         let mut options = fs::OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(self.mode);
         options.open(dir.join(&self.name))?.write_all(self.text.as_bytes())?;
+
+        if let Some(text) = &self.drop_in {
+            let directory = dir.join(format!("{}.d", self.name));
+            fs::create_dir_all(&directory)?;
+            fs::write(directory.join("woodward-generator.conf"), text)?;
+        }
 
         for target in &self.wanted_by {
             let wants = dir.join(format!("{target}.wants"));

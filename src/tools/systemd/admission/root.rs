@@ -1,0 +1,19 @@
+//! Admits the anchor of a root, which must not start while its tree runs elsewhere on the host.
+
+use std::process::ExitCode;
+
+use super::{Args, FAILED, Supervisor, block_signals, fail_when_stopped};
+use crate::tools::systemd::claim::take_for_unit;
+
+/// Runs `units claim`. Its arguments are the root's state directory, its unit and the id of the tree.
+pub(crate) fn claim(args: &Args) -> ExitCode {
+    let [unit, tree] = &args.words[..] else { return ExitCode::from(FAILED) };
+    let root = Supervisor::from_state_dir(&args.state);
+    let Err(refusal) = take_for_unit(root.scope(), tree, unit, false) else { return ExitCode::SUCCESS };
+    refusal.report();
+
+    // The stop also cancels the starts of the children, and keeps systemd from restarting the failed unit.
+    let signals = block_signals();
+    root.systemctl(&["stop", "--no-block"], &[unit]);
+    fail_when_stopped(signals.as_ref())
+}

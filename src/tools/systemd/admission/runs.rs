@@ -1,0 +1,80 @@
+//! Records how the runs of a scheduled job end, and sends an alert when one fails.
+//!
+//! systemd forgets a result when it skips the next run. The file `UNIT.last-run`, beside the state
+//! directories, keeps it until the next boot.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use super::{Args, Supervisor, env_var, has_run_failed, outlast_stop_timeout};
+use crate::os::clock;
+use crate::record::format::rfc3339;
+use crate::record::state::{Cause, JobState, LastRun};
+use crate::tools::systemd::installed::exits::cause_of;
+use crate::util::atomic_file;
+use crate::util::report::print_stderr;
+
+/// Runs `units ran`, the last command of each run of a job.
+pub(crate) fn ran(args: &Args) -> ExitCode {
+    let result = env_var("SERVICE_RESULT");
+    let Some(unit) = args.words.first().filter(|_| result != "exec-condition") else {
+        return ExitCode::SUCCESS;
+    };
+    outlast_stop_timeout();
+
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    let run = if !has_run_failed() {
+        LastRun::Succeeded
+    } else if supervisor.is_being_stopped(unit) {
+        LastRun::Stopped
+    } else {
+        let number = |property| supervisor.property_of(unit, property).parse().unwrap_or_default();
+        let cause = cause_of(&result, number("ExecMainCode"), number("ExecMainStatus"));
+        let detail = "a command that prepares it has failed".to_owned();
+        LastRun::Failed { cause: cause.unwrap_or(Cause::StartFailed { detail }) }
+    };
+
+    supervisor.record_run(unit, run);
+    ExitCode::SUCCESS
+}
+
+/// Returns what is known about the runs of a job. `directory` contains the state directories.
+pub(crate) fn recorded(directory: &Path, unit: &str) -> Option<JobState> {
+    serde_json::from_slice(&fs::read(file(directory, unit)).ok()?).ok()
+}
+
+/// Removes the record of a unit that is gone.
+pub(crate) fn forget(directory: &Path, unit: &str) {
+    // Most units have no such file.
+    let _ = fs::remove_file(file(directory, unit));
+}
+
+fn file(directory: &Path, unit: &str) -> PathBuf {
+    directory.join(format!("{unit}.last-run"))
+}
+
+impl Supervisor {
+    /// Returns how the last run of a job has ended.
+    pub(super) fn last_run(&self, unit: &str) -> Option<LastRun> {
+        recorded(self.state_dir.parent()?, unit)?.last_run
+    }
+
+    pub(super) fn record_run(&self, unit: &str, run: LastRun) {
+        let Some(directory) = self.state_dir.parent() else { return };
+        let mut job = recorded(directory, unit).unwrap_or_default();
+        if run == LastRun::Succeeded {
+            job.last_success = Some(rfc3339(clock::wall()));
+        }
+        job.last_run = Some(run);
+
+        let bytes = serde_json::to_vec(&job).unwrap_or_default();
+        if let Err(error) = atomic_file::replace_unsynced(&file(directory, unit), bytes, 0o644) {
+            print_stderr(format_args!("cannot record the result of {unit}: {error}"));
+        }
+
+        if let Some(LastRun::Failed { cause }) = &job.last_run {
+            self.alert(unit, &cause.to_string());
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Finds out how a service has failed. systemd forgets that as soon as it begins a restart, but has written it
+//! to the journal.
+#![allow(clippy::disallowed_methods, reason = "a client runs journalctl and waits for it")]
+
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::record::state::Cause;
+use crate::units::Scope;
+
+/// The IDs of systemd's messages about the exit of a unit's process, and about the end of a unit's run.
+const PROCESS_EXITED: &str = "98e322203f7a4ed290d09fe03c09fe15";
+const UNIT_FAILED: &str = "d9b373ed55a64feb8242e02dbe79a49c";
+const UNIT_SUCCEEDED: &str = "7ad2d189f7e94e70a38c781354912448";
+
+/// Returns the cause that stands in for an exit which only the journal knows.
+pub(super) fn unknown() -> Cause {
+    Cause::Ended { detail: "it has failed; its journal has the cause".to_owned() }
+}
+
+/// Translates the `Result=` of a unit, and the `si_code` and the status of its main process.
+pub(crate) fn cause_of(result: &str, code: i32, status: i32) -> Option<Cause> {
+    Some(match (result, code) {
+        ("timeout", _) => Cause::NotReady { detail: None },
+        ("watchdog", _) => Cause::Unhealthy { detail: None },
+        ("oom-kill", _) => Cause::OutOfMemory { detail: "out of memory".to_owned() },
+        ("resources", _) => Cause::StartFailed { detail: "systemd cannot create its process".to_owned() },
+        (_, libc::CLD_EXITED) => Cause::Exited { code: status },
+        (_, libc::CLD_KILLED | libc::CLD_DUMPED) => Cause::Killed { signal: status },
+        _ => return None,
+    })
+}
+
+/// Returns how the last run of a unit has ended, if this user can read that in the journal.
+pub(crate) fn last_exit(scope: Scope, unit: &str) -> Option<Cause> {
+    let (field, sender) = match scope {
+        Scope::System => ("UNIT", "_PID=1".to_owned()),
+        Scope::User => ("USER_UNIT", format!("_UID={}", nix::unistd::geteuid())),
+    };
+
+    let mut command = Command::new("journalctl");
+    command.args(["--quiet", "--boot", "--reverse", "--lines=12", "--output=json"]);
+    command.args([sender, format!("{field}={unit}")]);
+    command.args([PROCESS_EXITED, UNIT_FAILED, UNIT_SUCCEEDED].map(|id| format!("MESSAGE_ID={id}")));
+
+    let output = String::from_utf8_lossy(&command.output().ok()?.stdout).into_owned();
+    let messages: Vec<Value> = output.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    explain(&messages)
+}
+
+/// Reads systemd's messages about one unit, which are newest first.
+fn explain(messages: &[Value]) -> Option<Cause> {
+    let is_same_run = |one: &Value, other: &Value| {
+        ["INVOCATION_ID", "USER_INVOCATION_ID"].iter().all(|field| one[field] == other[field])
+    };
+    // The admission parks a service by failing a start of its own.
+    let has_started = |run: &&[Value]| run.iter().all(|message| message["COMMAND"] != "ExecCondition");
+    let run = messages.chunk_by(is_same_run).find(has_started)?;
+
+    let result = run.iter().find_map(|message| message["UNIT_RESULT"].as_str()).unwrap_or_default();
+    // The first process to fail is the cause. systemd then stops the others.
+    let exit = run.iter().rfind(|message| message["MESSAGE_ID"] == PROCESS_EXITED).unwrap_or(&Value::Null);
+    let status = exit["EXIT_STATUS"].as_str().and_then(|status| status.parse().ok()).unwrap_or_default();
+    let code = match exit["EXIT_CODE"].as_str() {
+        Some("exited") => libc::CLD_EXITED,
+        Some(_) => libc::CLD_KILLED,
+        None => 0,
+    };
+
+    match exit["COMMAND"].as_str() {
+        Some(key @ ("ExecStartPre" | "ExecStartPost")) if result == "exit-code" => {
+            Some(Cause::StartFailed { detail: format!("a command in {key}= exited with {status}") })
+        }
+        // systemd logs no status for an exit that it considers clean.
+        None if result.is_empty() => {
+            Some(Cause::Ended { detail: "it exited normally or was terminated".to_owned() })
+        }
+        _ => cause_of(result, code, status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn run(id: &str, command: &str, code: &str, status: &str, result: &str) -> Vec<Value> {
+        vec![
+            json!({"INVOCATION_ID": id, "MESSAGE_ID": UNIT_FAILED, "UNIT_RESULT": result}),
+            json!({"INVOCATION_ID": id, "MESSAGE_ID": PROCESS_EXITED, "COMMAND": command, "EXIT_CODE": code, "EXIT_STATUS": status}),
+        ]
+    }
+
+    #[test]
+    fn the_last_run_that_was_admitted_gives_the_cause() {
+        let parked = run("c", "ExecCondition", "exited", "255", "exit-code");
+        let crash = run("b", "ExecStart", "exited", "3", "exit-code");
+        let earlier = run("a", "ExecStart", "killed", "9", "signal");
+
+        assert_eq!(explain(&[&parked[..], &crash, &earlier].concat()), Some(Cause::Exited { code: 3 }));
+        assert_eq!(explain(&earlier), Some(Cause::Killed { signal: 9 }));
+        assert_eq!(explain(&parked), None);
+
+        let slow = run("d", "ExecStart", "killed", "9", "timeout");
+        assert_eq!(explain(&slow), Some(Cause::NotReady { detail: None }));
+    }
+}
