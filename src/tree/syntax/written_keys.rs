@@ -128,6 +128,7 @@ impl ChildKeys {
                 (_, TypedValue::Off, _) | (Proof::Unneeded, ..) => continue,
                 _ if is_default => continue,
                 (Proof::Differs(deviation), ..) => (name, Some(deviation)),
+                (Proof::None, ..) if !matches!(key.kind, Kind::Table(_) | Kind::Tables(_)) => (name, None),
                 (_, _, Some(tables)) => {
                     for table in tables {
                         self.push_unproved(into, table, key.kind.inner_keys(), &format!("{name}."));

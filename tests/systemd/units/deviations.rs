@@ -54,7 +54,7 @@ fn every_deviation_has_a_row_and_a_test() {
         assert!(readme.contains(&row), "docs/reference/unit-deviations.md has no row\n{row}");
         assert!(tests.contains(&format!("fn {test}()")), "no test {test}");
     }
-    let tested_elsewhere = ["no-busy", "fewer-alerts", "stop-while-waiting"];
+    let tested_elsewhere = ["no-busy", "fewer-alerts", "stop-while-waiting", "start-does-not-wait"];
     for name in WITHOUT_VARIANT.into_iter().chain(tested_elsewhere) {
         assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");
     }
@@ -83,8 +83,7 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
     let bed = crate::support::bed::Bed::new();
     let reported = |tree: &str, mode: &str| {
         bed.write("t.toml", tree);
-        let accept =
-            "--accept=stop-does-not-last,start-reaches-below,no-generation,own-variables,leftovers-asked";
+        let accept = "--accept=stop-does-not-last,start-reaches-below,no-generation,own-variables,leftovers-asked,stop-takes-along";
         let args =
             ["units", "generate", "t.toml", "--json", "--systemd=252", "--strict", accept, "--mode", mode];
         let report: serde_json::Value =
@@ -93,9 +92,11 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
         WITHOUT_VARIANT
             .map(|name| deviations.iter().any(|found| found["name"] == name && found["path"] == "t"))
     };
-    let tree = without_restarts();
+    assert_eq!(reported(&without_restarts(), "auto"), [false, true, true]);
+
+    let tree = format!("strategy = \"one_for_all\"\n{}", without_restarts());
     assert_eq!(reported(&tree, "native"), [true; 3]);
-    assert_eq!(reported(&tree, "auto"), [true; 3]);
+    assert_eq!(reported(&tree, "auto"), [false; 3]);
     assert_eq!(reported(&tree, "supervised"), [false; 3]);
     assert_eq!(reported(&format!("semantics = \"otp\"\n{tree}"), "native"), [false, true, true]);
     bed.client_ok(&["units", "generate", "t.toml", "--accept", &WITHOUT_VARIANT.join(",")]);
@@ -103,10 +104,23 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
 
 #[test]
 fn deviation_dependents_count() {
-    let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &without_restarts());
-    bed.wait("systemctl -q is-active t-b && systemctl -q is-active t-c");
-    bed.sh("systemctl stop t-a; systemctl kill -s KILL t-b");
-    bed.wait("! systemctl -q is-active t-c");
+    let pool =
+        "[[child]]\nid = \"s\"\n[[child.child]]\neach.n = 2\nid = \"a${n}\"\ncommand = \"sleep infinity\"\n";
+    let tree = format!(
+        "id = \"t\"\norder = \"dependencies\"\nintensity = 0\n{pool}{}",
+        sleeper("b", "after = [\"s\"]")
+    );
+    let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &tree);
+    bed.wait("systemctl -q is-active t-b");
+    bed.sh("systemctl stop 't-s-a*'; systemctl kill -s KILL t-b");
+    bed.wait("systemctl -q is-failed t");
+}
+
+#[test]
+fn deviation_start_does_not_wait() {
+    let tree = script("exec sleep infinity", "ready = { file = \"/run/ready\", within = \"1h\" }");
+    let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &tree);
+    assert_eq!(bed.sh("systemctl is-active t t.target | xargs"), "active inactive");
 }
 
 #[test]
@@ -548,8 +562,7 @@ fn deviation_no_dev_stdout() {
 
 #[test]
 fn deviation_failed_after_stop() {
-    let tree =
-        script("trap 'exit 143' TERM; touch /run/up; while :; do sleep 0.05; done", "shutdown = \"5m\"");
+    let tree = script("trap 'exit 1' TERM; touch /run/up; while :; do sleep 0.05; done", "shutdown = \"5m\"");
     let mut bed = start_with_deviation(Deviation::FailedAfterStop, "t", &tree);
     bed.wait("systemctl -q is-active t-a && [ -e /run/up ]");
     assert_eq!(bed.sh("systemctl stop t-a 2>/dev/null; systemctl is-failed t-a"), "failed");

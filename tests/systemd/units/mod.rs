@@ -5,6 +5,9 @@
 //! tree ─┬─ woodward run ──── processes ── log ─┐
 //!       └─ units ─ systemd ─ processes ── log ─┴─ equal, or a named deviation
 //! ```
+//!
+//! The trees in `random_tree` have OTP's semantics, and the order of their events is compared. Those in `ordinary`
+//! have the default semantics and the keys of real sites, and an administrator works on them.
 
 mod acs;
 mod applies;
@@ -20,14 +23,17 @@ mod failures;
 mod field;
 mod followers;
 mod incident;
+mod keys;
 mod output;
 mod process;
 pub mod random_tree;
 mod ready;
 mod releases;
+mod restarts;
 mod shape;
 mod shutdown;
 mod sides;
+mod sockets;
 mod stack;
 mod stand_ins;
 mod trace;
@@ -35,13 +41,15 @@ mod user;
 mod verbs;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
 
 use woodward::tree::{self, Plan};
 use woodward::units::{self, Mode, Options, Release, Rendering, Scope};
 
 use self::bed::Bed;
 use self::field::{Against, Case, Verdict};
-use crate::support::bed::repository;
+use crate::support::bed::{program, repository};
 use crate::support::random::Random;
 
 fn wait(what: &str, condition: impl FnMut() -> bool) {
@@ -138,6 +146,27 @@ fn realistic_random_trees_behave_the_same_as_units() {
 fn random_trees_with_followers_behave_the_same_as_units() {
     let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 24));
     check(&random_trees(random_tree::tree_with_followers, seed, count, Against::Units(|_, text| text)));
+}
+
+#[test]
+fn ordinary_random_trees_behave_the_same_as_units() {
+    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 24));
+    let scripts = format!("{}:/opt/compare", repository("tests/systemd/units/ordinary").display());
+    let scale =
+        format!("WOODWARD_TEST_SCALE={}", crate::support::wait::scaled(Duration::from_secs(1)).as_secs_f64());
+
+    for first in (seed..seed + count).step_by(12) {
+        let mut bed = Command::new(repository("tests/beds/systemd/systemd-bed"));
+        bed.args(["run", "-n", &format!("ordinary-{}-{first}", std::process::id()), "--bind-ro", &scripts]);
+        bed.args(["-b", &format!("{}:/usr/bin/woodward", program().display())]);
+        bed.args(["--", "env", &scale, "python3", "-B", "/opt/compare/compare.py"]);
+        bed.args([first, (seed + count - first).min(12)].map(|number| number.to_string()));
+
+        let output = bed.output().expect("the bed can be started");
+        let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{text}");
+        println!("{text}");
+    }
 }
 
 /// Runs each tree in `supervisors/` several times, with different incidents each time.

@@ -42,7 +42,6 @@ user = "nobody"
 command = "java -XX:TieredStopAtLevel=1 -XX:-UsePerfData /srv/shop/Prices.java"
 credentials = { price = "/srv/shop/secret" }
 ready = { log = "listening" }
-success_exit_status = [143]
 
 [[child]]
 id = "web"
@@ -122,7 +121,7 @@ fn a_real_stack_runs_as_units_and_waits_for_its_migration() {
             ln -s $(ls -d /usr/lib/postgresql/*/bin | tail -n 1) /usr/local/postgres
             ln -s $(ls /usr/sbin/php-fpm* | tail -n 1) /usr/local/sbin/php-fpm");
     let report = bed
-        .sh("woodward units generate /srv/shop/shop.toml -o /etc/systemd/system && systemctl daemon-reload");
+        .sh("woodward units generate /srv/shop/shop.toml -o /etc/systemd/system --mode native && systemctl daemon-reload");
     assert_eq!(bed.sh("ls /etc/systemd/system/shop-web.service | wc -w"), "1", "{report}");
     let states = "systemctl is-active shop-db shop-migrate shop-php shop-java shop-web | xargs";
     let check = |bed: &mut Bed, script: &str, expected: &str| {

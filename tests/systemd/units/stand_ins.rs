@@ -11,7 +11,7 @@ use super::random_tree::command;
 
 /// Returns the text of the rewritten tree.
 pub fn text(tree: &Tree, id: &str) -> String {
-    // Units do not contain failures as `semantics = "services"` does, which `deviations.rs` shows.
+    // The trees in `ordinary` cover the default semantics, whose outcomes depend on the time between incidents.
     let mut text = format!("id = {id:?}\nsemantics = \"otp\"\n");
     supervisor(&mut text, &tree.root, "child");
     text

@@ -1,0 +1,157 @@
+//! Tests the column of the table of keys that says what is proved under systemd, and the choice of `auto`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::random_tree;
+use crate::config::key_table::{self, Key, Keys, Kind, Proof};
+use crate::support::bed::{Bed, repository};
+use crate::support::random::Random;
+
+/// The keywords that each key is used with. A key is identified by its dotted name and its description.
+type Used = BTreeMap<(String, &'static str), BTreeSet<String>>;
+
+/// Returns the texts of the first trees of each generator.
+fn random_trees() -> Vec<String> {
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let mut python = Command::new("python3");
+    python.arg("-B").arg(repository("tests/systemd/units/ordinary/trees.py")).arg(dir.path()).arg("150");
+    let files = String::from_utf8(python.output().expect("Python is installed").stdout).expect("it is text");
+
+    let mut texts: Vec<String> = files.lines().map(|file| fs::read_to_string(file).expect(file)).collect();
+    for tree in [random_tree::tree, random_tree::realistic_tree, random_tree::tree_with_followers] {
+        texts.extend((1..=50).map(|seed| tree("t", &mut Random::new(seed))));
+    }
+    texts
+}
+
+fn collect(table: &toml::Table, at: Keys, prefix: &str, used: &mut Used) {
+    for (name, value) in table {
+        let key = key_table::find(at, name).unwrap_or_else(|| panic!("{prefix}{name} is not a key"));
+        let words = used.entry((format!("{prefix}{name}"), key.about)).or_default();
+        words.extend(value.as_str().map(str::to_owned));
+
+        let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        for inner in values.iter().filter_map(toml::Value::as_table) {
+            match key.kind {
+                Kind::Children if inner.contains_key("child") => {
+                    collect(inner, key_table::AT_INNER, "", used)
+                }
+                Kind::Children => collect(inner, key_table::AT_WORKER, "", used),
+                Kind::Defaults => collect(inner, key_table::AT_DEFAULTS, "", used),
+                kind if kind.inner_keys().is_empty() => {}
+                kind => collect(inner, kind.inner_keys(), &format!("{name}."), used),
+            }
+        }
+    }
+}
+
+/// Returns what is wrong with the proof of a key, if anything is.
+fn complaint(key: &Key, words: Option<&BTreeSet<String>>) -> Option<String> {
+    let is_table = matches!(key.kind, Kind::Table(_) | Kind::Tables(_));
+    let page = || fs::read_to_string(repository("docs/reference/unit-deviations.md")).expect("it is there");
+
+    match (key.proof, words) {
+        (Proof::Equal | Proof::EqualFor(_), None) => {
+            Some("is marked as proved, but no tree has it".to_owned())
+        }
+        (Proof::None, Some(_)) if !is_table => Some("is exercised, so mark it as proved".to_owned()),
+        (Proof::EqualFor(proved), Some(words)) => {
+            let unused = proved.iter().find(|word| **word != key.default && !words.contains(**word))?;
+            Some(format!("is marked as proved for {unused}, but no tree has that value"))
+        }
+        (Proof::Differs(name), _) if !page().contains(&format!("| `{name}` |")) => {
+            Some(format!("names {name}"))
+        }
+        _ => None,
+    }
+}
+
+#[test]
+fn the_random_trees_have_exactly_the_keys_that_are_marked_as_proved() {
+    let mut used = Used::new();
+    for text in random_trees() {
+        collect(&text.parse().expect(&text), key_table::AT_ROOT, "", &mut used);
+    }
+
+    let mut wrong = BTreeSet::new();
+    for key in [key_table::AT_ROOT, key_table::AT_INNER, key_table::AT_WORKER].concat().into_iter().flatten()
+    {
+        // Standard error has no proof of its own, so the keys in its table do not matter.
+        let is_excluded = matches!(key.proof, Proof::Differs(_)) || key.name == "stderr";
+        let inner = key.kind.inner_keys().iter().copied().flatten().filter(|_| !is_excluded);
+        let inner = inner.map(|inner| (format!("{}.{}", key.name, inner.name), inner));
+
+        for (name, key) in inner.chain([(key.name.to_owned(), key)]) {
+            wrong.extend(
+                complaint(key, used.get(&(name.clone(), key.about))).map(|why| format!("{name} {why}")),
+            );
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Returns the supervised subtrees of a tree file, each as its path and its reason.
+fn supervised(bed: &Bed, file: &str, flags: &[&str]) -> Vec<String> {
+    let args = [&["units", "generate", file, "--json", "--systemd=252"], flags].concat();
+    let report: Value = serde_json::from_str(&bed.client_ok(&args)).expect("the report is JSON");
+
+    let choices = report["choices"].as_array().expect("an array").iter();
+    let text = |value: &Value| value.as_str().expect("a string").to_owned();
+    let describe = |choice: &Value| format!("{}: {}", text(&choice["path"]), text(&choice["reason"]));
+    choices.filter(|choice| choice["mode"] == "supervised").map(describe).collect()
+}
+
+fn nested(keys: &str) -> String {
+    format!("id = 't'\n[[child]]\nid = 's'\n[[child.child]]\nid = 'a'\ncommand = 'sleep infinity'\n{keys}\n")
+}
+
+#[test]
+fn auto_supervises_the_smallest_subtree_with_a_key_that_is_not_proved() {
+    let bed = Bed::new();
+    let check = |keys: &str, flags: &[&str], expected: &[&str]| {
+        bed.write("t.toml", &nested(keys));
+        assert_eq!(supervised(&bed, "t.toml", flags), expected, "{keys}");
+    };
+
+    check("user = 'nobody'\nstdin = 'null'\nconsole = false\nready.tcp = '127.0.0.1:7'", &[], &[]);
+    let reason = "t/s: `tasks_max` of t/s/a is not proved to work in plain units";
+    check("tasks_max = 9", &[], &[reason]);
+    check("tasks_max = 9\nready.fd = 3", &[], &[&format!("{reason}; further keys: ready.fd")]);
+    check("tasks_max = 9", &["--mode=native"], &[]);
+    check("output = 'raw'", &[], &["t/s: `output = \"raw\"` of t/s/a is not proved to work in plain units"]);
+
+    let limited = "log_rate_limit.lines = 9";
+    check(
+        limited,
+        &[],
+        &["t/s: with plain units, `log_rate_limit` of t/s/a would have the deviation log-rate"],
+    );
+    check(limited, &["--accept=log-rate"], &[]);
+    check("output = { file = '/var/log/a', max_size = '1M' }", &["--accept=log-rotation"], &[]);
+}
+
+#[test]
+fn the_acs_trees_stay_native() {
+    let bed = Bed::new();
+    let imported =
+        ["gas01", "dome01"].map(|host| format!("tests/config/acs-cdb/sample/expected/{host}/acs.toml"));
+
+    for file in
+        imported.iter().map(String::as_str).chain(["supervisors/acs.toml", "supervisors/acs-real.toml"])
+    {
+        assert_eq!(supervised(&bed, &repository(file).to_string_lossy(), &[]), [""; 0], "{file}");
+    }
+}
+
+#[test]
+fn an_installed_native_tree_stays_native_with_a_key_that_is_not_proved() {
+    let mut bed =
+        super::bed::Bed::with_tree("", "[[child]]\nid = 'a'\ncommand = 'sleep infinity'\n", "--now");
+
+    let output = bed.sh("echo 'cpu_weight = 50' >>/proof/t.toml; woodward units apply /proof/t.toml");
+    assert_eq!(bed.sh("systemctl show -P CPUWeight t-a"), "50", "{output}");
+}
