@@ -286,6 +286,12 @@ impl TreeUnderTest {
             // A difference of two workers is one of their order.
             found.retain(|difference| difference.paths.len() == 1);
         }
+        // woodward parks a service whose manual start fails, and the units retry it.
+        if matches!(incident, Incident::Start(_)) && woodward.failed().is_some() {
+            *self.verdict.deviations.entry("manual-start-counts").or_default() += 1;
+            self.diverged = true;
+            self.story.require_reset();
+        }
         let at_root = matches!(incident, Incident::Stop(path) if *path == self.case.id);
         if self.diverged {
             // The sides have diverged, so only check that stopping the whole tree makes them the same again.

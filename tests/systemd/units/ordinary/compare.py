@@ -339,6 +339,7 @@ class Comparison:
 
     def run(self) -> None:
         self.begin("begin")
+        self.before = {}
         self.native.command("start", self.root)
         self.settle()
 
@@ -391,7 +392,7 @@ def main(seed: int, count: int) -> int:
     Path("/srv/idle.toml").write_text('id = "idle"\n[[child]]\nid = "a"\ncommand = "sleep infinity"\n')
     daemon = ["woodward", "run", "--socket", SOCKET, "--state", "/run/compared", "/srv/idle.toml", *files]
     check("systemd-run", "--unit=compared", "--property=Delegate=yes", "--setenv=INHERITED=yes", *daemon)
-    check("woodward", "is-up", "--socket", SOCKET, "--wait", "idle")
+    check("woodward", "is-up", "--socket", SOCKET, "--wait=10m", "idle")
 
     with ThreadPoolExecutor(count) as pool:
         results = list(pool.map(Comparison.report, comparisons))

@@ -112,7 +112,7 @@ static void answer(int listener) {
         int is_call = request[7] == 0;
         send(client, is_call ? returned : located, (is_call ? sizeof returned : sizeof located) - 1, MSG_NOSIGNAL);
     } else if (!strncmp(request, "GET", 3)) {
-        dprintf(client, "HTTP/1.1 %d Fine\r\nContent-Length: 0\r\n\r\n", strcasestr(request, "x-colour: red") ? 202 : 500);
+        dprintf(client, "HTTP/1.1 %d Fine\r\nContent-Length: 0\r\n\r\n", strcasestr(request, "accept: red") ? 202 : 500);
     } else {
         note("served");
     }

@@ -6,7 +6,9 @@ import os
 import socket
 import struct
 import subprocess
+import time
 from abc import ABC, abstractmethod
+from functools import lru_cache
 from pathlib import Path
 
 from trees import HOST, RUN, Child, write
@@ -32,6 +34,16 @@ def read(file: Path) -> str:
         return file.read_text()
     except OSError:
         return ""
+
+
+@lru_cache(maxsize=1)
+def daemon_states(_tick: int) -> dict[str, str]:
+    """Returns the state of every path. All trees share the answer until the next tick."""
+    with socket.socket(socket.AF_UNIX) as client:
+        client.connect(SOCKET)
+        client.sendall(b"GET /v1/status HTTP/1.1\r\nHost: w\r\nConnection: close\r\n\r\n")
+        rows = json.loads(client.makefile("rb").read().split(b"\r\n\r\n", 1)[1])
+    return {row["path"]: row["state"] for row in rows}
 
 
 class Side(ABC):
@@ -108,13 +120,9 @@ class Woodward(Side):
         return result.stdout if result.returncode else ""
 
     def states(self) -> dict[str, str]:
-        with socket.socket(socket.AF_UNIX) as client:
-            client.connect(SOCKET)
-            client.sendall(f"GET /v1/status?path={self.root.id} HTTP/1.0\r\n\r\n".encode())
-            body = json.loads(client.makefile("rb").read().split(b"\r\n\r\n", 1)[1])
-
         names = {"starting": "changing", "stopping": "changing", "stopped": "down", "done": "up"}
-        return {row["path"]: names.get(row["state"], row["state"]) for row in body["rows"]}
+        states = daemon_states(int(time.monotonic() * 4)).items()
+        return {path: names.get(state, state) for path, state in states if path.split("/")[0] == self.root.id}
 
 
 class Native(Side):

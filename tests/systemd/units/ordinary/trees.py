@@ -228,7 +228,7 @@ class Generator:
         return child
 
     def add_probes(self, child: Child, address: str, is_plain: bool) -> None:
-        http = {"http": f"http://{address}/", "status": 202, "headers": {"X-Colour": "red"}}
+        http = {"http": f"http://{address}/", "status": 202, "headers": {"Accept": "red"}}
         corba = {"corbaloc": f"corbaloc::{address}/Manager"}
         repeatable: list[Keys] = [{"tcp": address}, {"unix": f"{RUN}/{child.id}.probe"}, http, corba]
         repeatable += [corba | {"operation": "_non_existent"}, {"exec": command("check")}]
