@@ -199,8 +199,8 @@ impl Supervisor {
         if fs::remove_file(launch_file(&self.state_dir, unit)).is_ok() {
             let stem = unit.trim_end_matches(".service");
             let patterns = [format!("*.retry@{unit}"), format!("*.retry@{stem}.log.service")];
-            let sockets = self.property_of(unit, "TriggeredBy");
-            let of_sockets = sockets.split_whitespace().filter_map(|name| name.strip_suffix(".socket"));
+            let sockets = self.sockets_of(&[unit]);
+            let of_sockets = sockets.iter().filter_map(|name| name.strip_suffix(".socket"));
             let patterns: Vec<String> =
                 of_sockets.map(|stem| format!("*.retry@{stem}.service")).chain(patterns).collect();
             self.systemctl(&["reset-failed"], &patterns);

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::{Args, Supervisor, env_var, is_final, outlast_stop_timeout};
-use crate::tools::systemd::systemctl::UnitProperties;
+use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
 
 /// A unit that starts this soon after it became inactive was started by a client that was already waiting.
 const AT_ONCE: Duration = Duration::from_millis(50);
@@ -31,24 +31,33 @@ pub(crate) fn unlisten(args: &Args) -> ExitCode {
 impl Supervisor {
     /// Closes the sockets of these services, without stopping the services.
     pub(super) fn close_sockets(&self, services: &[&str]) {
+        self.systemctl(&["stop", "--job-mode=ignore-dependencies"], &self.sockets_of(services));
+    }
+
+    pub(super) fn sockets_of(&self, services: &[&str]) -> Vec<String> {
         if services.is_empty() {
-            return;
+            return Vec::new();
         }
 
         let shown = UnitProperties(self.show(services, &["TriggeredBy"]));
         let triggers = shown.all("TriggeredBy").flat_map(str::split_whitespace);
-        let sockets: Vec<&str> = triggers.filter(|name| name.ends_with(".socket")).collect();
-        self.systemctl(&["stop", "--job-mode=ignore-dependencies"], &sockets);
+        triggers.filter(|name| name.ends_with(".socket")).map(str::to_owned).collect()
     }
 
-    /// Returns whether the start that is being admitted is for a client that the last start has left waiting.
-    pub(super) fn has_left_client_waiting(&self, unit: &str) -> bool {
-        let properties = "TriggeredBy,InactiveEnterTimestampMonotonic,InactiveExitTimestampMonotonic";
-        let run = UnitProperties(self.show(&[unit], &[properties]));
-        let [down, again] =
-            ["Enter", "Exit"].map(|edge| run.number(&format!("Inactive{edge}TimestampMonotonic")));
+    /// Returns whether a child has been up in this run of the supervisor.
+    pub(super) fn has_been_up(&self, unit: &str) -> bool {
+        let ready =
+            |unit: &str| self.property_of(unit, "ActiveEnterTimestampMonotonic").parse::<u64>().unwrap_or(0);
 
-        run.get("TriggeredBy").contains(".socket")
-            && Duration::from_micros(again.saturating_sub(down)) < AT_ONCE
+        ready(unit) > ready(&self.unit)
+    }
+
+    /// Returns whether the start that is being admitted is for a client that the last run has left waiting.
+    pub(super) fn has_left_client_waiting(&self, unit: &str) -> bool {
+        let run = UnitProperties(self.show(&[unit], &[RUN_PROPERTIES, "InactiveEnterTimestampMonotonic"]));
+        let (down, again) =
+            (run.number("InactiveEnterTimestampMonotonic"), run.number("InactiveExitTimestampMonotonic"));
+
+        Duration::from_micros(again.saturating_sub(down)) < AT_ONCE
     }
 }

@@ -31,8 +31,8 @@ pub fn admit(args: &Args) -> ExitCode {
         }
     };
 
-    let has_client = supervisor.is_waiting(unit) && supervisor.has_left_client_waiting(unit);
-    let status = Start { supervisor, unit, settings, signals, has_client }.decide();
+    let status =
+        Start { supervisor, unit, settings, signals, was_waiting: supervisor.is_waiting(unit) }.decide();
     if status == ExitCode::SUCCESS {
         supervisor.hand_down_notes(unit);
         supervisor.resume_following(unit, words);
@@ -46,8 +46,8 @@ struct Start<'a> {
     unit: &'a str,
     settings: Admission,
     signals: Option<SignalFd>,
-    /// Whether a client has caused this start, right after the last one was skipped for a sibling.
-    has_client: bool,
+    /// Whether the last start was skipped for a sibling.
+    was_waiting: bool,
 }
 
 impl Start<'_> {
@@ -83,6 +83,11 @@ impl Start<'_> {
     fn first(mut self) -> ExitCode {
         let (supervisor, unit) = (self.supervisor, self.unit);
         self.settings.waits.retain(|wait| wait.rule != Rule::Blame);
+        if self.settings.is_lazy {
+            // woodward would have begun to listen when the siblings were up, and would not look at them again.
+            self.settings.waits.retain(|wait| !supervisor.has_been_up(&wait.unit));
+        }
+
         match self.wait_for_siblings(&mut StartJob::new(supervisor, unit, false)) {
             Outcome::Start => {}
             Outcome::Skip => return self.skipped(),
@@ -197,6 +202,9 @@ impl Start<'_> {
         let (supervisor, waits) = (self.supervisor, &mut self.settings.waits);
         waits
             .retain(|wait| wait.rule != Rule::First && (wait.rule != Rule::Blame || origin == Origin::Crash));
+        if self.settings.is_lazy && origin == Origin::Request && !self.was_waiting {
+            waits.clear();
+        }
         // A failed release must not keep down a sibling that the apply has left alone.
         if !supervisor.is_on_trial(self.unit) {
             waits.retain(|wait| wait.rule != Rule::Behind || !supervisor.is_on_trial(&wait.unit));
@@ -238,9 +246,10 @@ impl Start<'_> {
     }
 
     fn wait_for_siblings(&self, job: &mut StartJob<'_>) -> Outcome {
-        let signals = self.signals.as_ref();
+        let (supervisor, unit) = (self.supervisor, self.unit);
+        let may_have_client = self.was_waiting && !supervisor.sockets_of(&[unit]).is_empty();
 
-        self.supervisor.wait_for_siblings(self.unit, &self.settings.waits, job, self.has_client, signals)
+        supervisor.wait_for_siblings(unit, &self.settings.waits, job, may_have_client, self.signals.as_ref())
     }
 
     fn skipped(&self) -> ExitCode {

@@ -4,8 +4,8 @@
 //! start is skipped, so that no job is left that would hang a boot or a `systemctl start`. The unit then
 //! leaves a note, and the sibling's next admission starts it again.
 //!
-//! Two kinds of unit *linger* instead: they stay activating without a [job](super::job). One has a waiting client,
-//! for which systemd would repeat a skipped start at once. The other waits for a child of another supervisor, whose
+//! Two kinds of unit *linger* instead: they stay activating without a [job](super::job). One has a socket and is
+//! started a second time, as systemd does for as long as a client waits. The other waits for a child of another supervisor, whose
 //! admission would not find the note.
 //!
 //! | file | meaning |
@@ -88,7 +88,7 @@ impl Supervisor {
         unit: &str,
         waits: &[Wait],
         job: &mut StartJob<'_>,
-        has_client: bool,
+        may_have_client: bool,
         signals: Option<&SignalFd>,
     ) -> Outcome {
         let is_sibling = |other: &str| {
@@ -99,8 +99,8 @@ impl Supervisor {
         let mut interval = FIRST_INTERVAL;
         loop {
             let unready = self.first_unready(waits);
-            let lingers =
-                unready.is_some_and(|(it, state)| state == Sibling::Down && (has_client || !is_sibling(it)));
+            let lingers = unready
+                .is_some_and(|(it, state)| state == Sibling::Down && (may_have_client || !is_sibling(it)));
             self.set_lingering(unit, lingers);
             job.is_automatic |= lingers;
 

@@ -225,6 +225,7 @@ class Comparison:
         self.held = child = self.random.choice(slow)
         self.begin("backoff", child)
         self.signal([child], signal.SIGUSR2)
+        self.wait("the backoff", lambda side: side.states().get(child.path) == "backoff" or side.states().get(self.root.id) != "up")
         self.settle()
 
         self.crash_one()
