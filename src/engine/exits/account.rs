@@ -187,9 +187,9 @@ impl Account {
         let mut crashed = Vec::new();
         for (name, member) in &mut self.members {
             let Some(look) = looks.get(name) else { continue };
-            let new = member.new_restarts(look, name == asked);
+            let has_crashed = member.has_new_crash(look, name == asked);
             member.counted = look.restarts;
-            if new == 0 {
+            if !has_crashed {
                 continue;
             }
 
@@ -198,7 +198,7 @@ impl Account {
             if excused.contains(name) {
                 (member.crashed_at, member.backoff_until) = (look.left.max(member.started_at), now);
             } else {
-                self.over |= member.record_crash(name, new, look, &mut self.restarts, now);
+                self.over |= member.record_crash(name, look, &mut self.restarts, now);
             }
             member.last_crash = self.crashes;
         }
@@ -222,7 +222,7 @@ impl Account {
     #[doc(hidden)]
     pub fn unnoticed(&self, asked: &str, looks: &BTreeMap<String, Look>) -> Vec<String> {
         let has_crashed = |(name, member): &(&String, &ChildRecord)| {
-            looks.get(*name).is_some_and(|look| member.new_restarts(look, *name == asked) > 0)
+            looks.get(*name).is_some_and(|look| member.has_new_crash(look, *name == asked))
         };
         self.members.iter().filter(has_crashed).map(|(name, _)| name.clone()).collect()
     }
@@ -268,7 +268,7 @@ impl Account {
         };
         let is_new = |other: &ChildRecord| other.last_crash > member.crashes_seen;
 
-        if is_new(member) || member.new_restarts(look, true) > 0 {
+        if is_new(member) || member.has_new_crash(look, true) {
             Origin::Crash
         } else if look.with.iter().filter_map(|with| self.members.get(with)).any(is_new) {
             Origin::Group
@@ -368,20 +368,22 @@ impl Account {
 }
 
 impl ChildRecord {
-    /// Returns the number of automatic restarts that have not been recorded yet.
-    fn new_restarts(&self, look: &Look, is_asking: bool) -> u32 {
-        let new = look.restarts.checked_sub(self.counted).unwrap_or(look.restarts);
-
+    /// Returns whether the child has crashed since its restarts were last recorded.
+    ///
+    /// A child asks before each start, so it crashes at most once in between. systemd's counter can advance further,
+    /// because a `daemon-reload` counts a pending restart again.
+    fn has_new_crash(&self, look: &Look, is_asking: bool) -> bool {
         // The counter may have been reset in between. If it is not zero when the child asks to start, this
         // start is an automatic restart.
-        new.max(u32::from(is_asking && look.restarts > 0 && self.last_crash <= self.crashes_seen))
+        self.last_crash <= self.crashes_seen
+            && look.restarts > 0
+            && (is_asking || look.restarts != self.counted)
     }
 
-    /// Counts `new` restarts and updates the backoff. Returns whether the supervisor must give up.
+    /// Counts a restart and updates the backoff. Returns whether the supervisor must give up.
     fn record_crash(
         &mut self,
         name: &str,
-        new: u32,
         look: &Look,
         supervisor_restarts: &mut RestartCounts,
         now: Time,
@@ -402,14 +404,13 @@ impl ChildRecord {
 
         match &self.terms.limit {
             Some(limit) => {
-                let many = count_exceeds_limit(&mut self.restarts, new, (limit.intensity, limit.period), now);
+                let many = count_exceeds_limit(&mut self.restarts, (limit.intensity, limit.period), now);
                 self.parked |= many && limit.exhausted == Exhausted::Park;
                 many && limit.exhausted != Exhausted::Park
             }
-            None => self
-                .terms
-                .intensity
-                .is_some_and(|most| count_exceeds_limit(supervisor_restarts, new, most, now)),
+            None => {
+                self.terms.intensity.is_some_and(|most| count_exceeds_limit(supervisor_restarts, most, now))
+            }
         }
     }
 }
@@ -427,15 +428,10 @@ impl Terms {
     }
 }
 
-/// Adds `new` restarts to `runs`. Returns whether there are now more than `intensity` within `period`.
-fn count_exceeds_limit(
-    runs: &mut RestartCounts,
-    new: u32,
-    (intensity, period): (u32, u32),
-    now: Time,
-) -> bool {
+/// Adds a restart to `runs`. Returns whether there are now more than `intensity` within `period`.
+fn count_exceeds_limit(runs: &mut RestartCounts, (intensity, period): (u32, u32), now: Time) -> bool {
     let mut window = RestartWindow::from_runs(runs.iter().copied());
-    let many = (0..new).fold(0, |_, _| window.add(now, period));
+    let many = window.add(now, period);
     *runs = window.runs().collect();
     many > intensity
 }
@@ -674,6 +670,16 @@ mod tests {
         account.notice_excusing("a", &looks, &excused, Time(2001));
         assert_eq!(account.origin("a", &looks), Origin::Crash);
         assert_eq!(account.answer("a", &looks, Time(2001)).0, Answer::Start(Time(2001)));
+    }
+
+    #[test]
+    fn a_restart_that_a_daemon_reload_counts_again_is_one_crash() {
+        let mut account = account(&["a", "b"], "intensity=1/10s");
+        let counted = |n| unit_states(&[("a", unit_state(Restart::Permanent, n, &[], (1000, 1999, 2000)))]);
+
+        account.notice("b", &counted(2), Time(2001));
+        account.notice("a", &counted(3), Time(2002));
+        assert_eq!(account.answer("a", &counted(3), Time(2002)).0, Answer::Start(Time(2002)));
     }
 
     #[test]
