@@ -39,7 +39,7 @@ impl Site {
         self.hosts[0].wait(&format!("[ $({}) = 2 ]", count_logins_command()));
         let mut programs = Vec::new();
         for (host, seen) in self.hosts.iter_mut().zip(&mut self.seen) {
-            host.wait("[ -z \"$(systemctl list-jobs --no-legend | grep -v report)\" ] && { [ -e /etc/systemd/system/acs.target ] || woodward is-up; }");
+            host.wait("[ -z \"$({ systemctl list-jobs --no-legend; systemctl list-units --no-legend --state=activating; } | grep -v report)\" ] && { [ -e /etc/systemd/system/acs.target ] || woodward is-up; }");
             let lines = host.sh("cut -d' ' -f1,2 /run/ACS_INSTANCE.0/starts");
             programs.extend(lines.lines().skip(*seen).map(str::to_owned));
             *seen = lines.lines().count();

@@ -37,7 +37,10 @@ fn start(children: &str) -> Bed {
 fn trace_of(bed: &mut Bed, command: &str, last: &str) -> String {
     bed.sh(command);
     bed.wait(&format!("grep -qx -- '{last}' /run/trace"));
-    bed.wait("[ -z \"$(systemctl list-jobs --no-legend; systemctl list-units --no-legend '*.follow*')\" ]");
+    bed.wait(
+        "[ -z \"$(systemctl list-jobs --no-legend; systemctl list-units --no-legend '*.follow*'
+                  systemctl list-units --no-legend --state=activating)\" ]",
+    );
 
     bed.sh("echo $(cat /run/trace); : >/run/trace")
 }
