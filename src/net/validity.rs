@@ -1,6 +1,6 @@
 //! Reads the end of a certificate's validity period. `rustls` checks that date, but does not expose it.
 
-use crate::record::format::from_rfc3339;
+use crate::util::values::timestamps;
 
 /// The tag of the optional version, with which the signed part of a certificate begins.
 const VERSION: u8 = 0xa0;
@@ -40,7 +40,7 @@ pub(super) fn not_after(certificate: &[u8]) -> Option<u64> {
     let time = format!("{century}{}", str::from_utf8(time).ok()?);
     let part = |at: usize| time.get(at..at + 2);
     let date = format!("{}-{}-{}", time.get(..4)?, part(4)?, part(6)?);
-    from_rfc3339(&format!("{date}T{}:{}:{}.000Z", part(8)?, part(10)?, part(12)?))
+    timestamps::parse(&format!("{date}T{}:{}:{}.000Z", part(8)?, part(10)?, part(12)?))
 }
 
 #[cfg(test)]
@@ -61,7 +61,7 @@ mod tests {
             let fields = [version, vec![2, 1, 7, 0x30, 0, 0x30, 0], period].concat();
             let certificate = value(0x30, &value(0x30, &fields));
 
-            assert_eq!(not_after(&certificate), Some(from_rfc3339(expected).unwrap()));
+            assert_eq!(not_after(&certificate), Some(timestamps::parse(expected).unwrap()));
             assert!((0..certificate.len()).all(|cut| not_after(&certificate[..cut]).is_none()));
         }
     }

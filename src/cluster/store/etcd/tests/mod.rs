@@ -355,6 +355,29 @@ async fn a_login_that_outlasts_its_request_serves_the_next_one() {
     assert!(busy.count(LOGIN) == 1 || begun.elapsed() >= LOGIN_TIMEOUT, "{} logins", busy.count(LOGIN));
 }
 
+#[tokio::test]
+async fn an_idle_client_uses_a_simple_token_and_replaces_a_jwt() {
+    const LOGIN: &str = "/v3/auth/authenticate";
+    for (token, new_logins) in [("simple.7", 0), ("head.claims.signature", 1)] {
+        let member = Fake::new(move |path, _, _| match path {
+            LOGIN => Reply::Json(format!(r#"{{"token":"{token}"}}"#)),
+            _ => healthy_reply(path),
+        });
+        let member = member.await;
+        let user = Some(User { name: "woodward".to_owned(), password: "secret".to_owned() });
+        let members = vec![member.url.clone()];
+        let beat = Timing::CALM.beat;
+        let store = Etcd::open(Settings { members, cluster: "c".into(), beat, user, tls: None });
+        let store = store.expect("it can be opened");
+        store.use_for_keys_below("/services/");
+        store.read().await.expect("it can be read");
+
+        let (logins, reads) = (member.count(LOGIN), member.count(RANGE));
+        store.keep_logged_in().await;
+        assert_eq!((member.count(LOGIN), member.count(RANGE)), (logins + new_logins, reads + 1), "{token}");
+    }
+}
+
 /// Returns a watch event in etcd's format.
 fn change(key: &str, value: &str, revision: u64) -> String {
     let (key, value) = (base64(key.as_bytes()), base64(value.as_bytes()));
