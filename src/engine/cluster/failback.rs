@@ -69,7 +69,7 @@ impl Cluster {
     /// not to fail back.
     fn failback_target(&self, i: usize, epoch: Epoch) -> Option<Name> {
         let group = &self.config.groups[i];
-        if group.failback == Failback::Never {
+        if group.failback == Failback::Never || self.has_returned_to_drained_node(i) {
             return None;
         }
         let (_, owner) = self.register.owner(&group.name).filter(|(own, _)| *own == epoch)?;

@@ -16,6 +16,7 @@ use super::outage::stopped_by_an_operator;
 use super::prepare::Preparation;
 use super::register::{State, Why};
 use super::term::Membership;
+use super::trial::Trial;
 use super::{Down, Effect, Epoch, Fact, Fencing, Held, Name};
 use crate::time::Time;
 
@@ -46,6 +47,8 @@ pub(super) struct LocalGroup {
     pub can_be_busy: bool,
     /// The latest run of the `before_move` command.
     pub preparation: Option<Preparation>,
+    /// The trial after a move or a drain.
+    pub trial: Option<Trial>,
     /// The epoch of a probe that the owner has requested from this node, and its result once it has finished.
     pub probing: Option<(Epoch, Option<Result<(), String>>)>,
     /// The duration of the group's last start on this node, in milliseconds.
@@ -305,12 +308,12 @@ impl Cluster {
         self.dirty = true;
     }
 
-    /// Returns the handover for a group that failed on this node. After a failback, the group returns to its
-    /// previous node.
+    /// Returns the handover for a group that failed on this node. After a failback or during a trial, the
+    /// group returns to its previous node.
     pub(super) fn handover_after_failure(&self, i: usize, reason: String) -> Handover {
         let owner = self.register.owner(&self.config.groups[i].name).map(|(_, owner)| owner);
         match owner {
-            Some(owner) if owner.why == Why::Failback => {
+            Some(owner) if owner.why == Why::Failback || self.is_on_trial(i) => {
                 Handover { why: Why::Rollback(reason.clone()), to: owner.from.clone(), failed: Some(reason) }
             }
             _ => Handover { why: Why::GaveUp(reason.clone()), to: None, failed: Some(reason) },

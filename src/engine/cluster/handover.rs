@@ -5,7 +5,7 @@
 //! * An operator moves or stops it.
 //! * The node is drained or shuts down.
 //! * An interface of its addresses has lost its link.
-//! * The group is not ready in time.
+//! * The group is not ready in time, or its services fail after a move.
 //! * The group follows a colocated group.
 //! * The group fails back to a preferred node.
 //!
@@ -57,7 +57,7 @@ impl Cluster {
         if let Some(then) = self.requested_move(i) {
             return Some(then);
         }
-        if let Some(then) = self.leave_lost_link(i) {
+        if let Some(then) = self.leave_after_trial(i).or_else(|| self.leave_lost_link(i)) {
             return Some(then);
         }
 
@@ -65,6 +65,7 @@ impl Cluster {
             return None;
         }
         if let Some(order) = self.register.drained(&self.config.me)
+            && !self.has_returned_to_drained_node(i)
             && self.alternative_node(i, &self.placement()).is_some()
         {
             return Some(Handover::because(Why::Drained(order.clone())));

@@ -21,6 +21,8 @@
 //! | the state of each group on this node | `groups` |
 //! | why a group leaves this node | `handover` |
 //! | the `before_move` command | `prepare` |
+//! | returning a group after a failed move | `trial` |
+//! | finishing a stop when hosts shut down with the store | `shutdown` |
 //! | returning to a preferred node | `failback` |
 //! | assigning owners, taking over from dead nodes, and fencing | `owners`, `fencing` |
 //! | transactions in flight and their results | `transactions` |
@@ -39,6 +41,7 @@ use super::outage::Outage;
 use super::pause::ObservedPause;
 use super::place::sort_into_start_order;
 use super::scope::Scope;
+use super::shutdown::Shutdown;
 use super::term::Membership;
 use super::transactions::{PendingTransaction, SlotState};
 use super::watch::WatchState;
@@ -89,6 +92,7 @@ pub struct Cluster {
     pub(super) pause: Option<ObservedPause>,
     pub(super) failsafe: Failsafe,
     pub(super) outage: Outage,
+    pub(super) shutdown: Shutdown,
     pub(super) peers: BTreeMap<Name, Peer>,
     /// The local state of each group, in the same order as `config.groups`.
     pub(super) local_groups: Vec<LocalGroup>,
@@ -159,6 +163,7 @@ impl Cluster {
             pause: None,
             failsafe: Failsafe::default(),
             outage: Outage::default(),
+            shutdown: Shutdown::default(),
             peers: BTreeMap::new(),
             local_groups,
             fences: BTreeMap::new(),
@@ -204,6 +209,7 @@ impl Cluster {
             self.update_standbys();
             self.start_assigned_groups(effects);
             self.stop_departing_groups(effects);
+            self.follow_shutdown(effects);
             self.run_probes(effects);
             self.fence_dead_nodes(effects);
             self.drop_impossible_moves(effects);

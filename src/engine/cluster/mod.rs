@@ -61,11 +61,13 @@ pub mod release;
 mod requests;
 mod retiming;
 mod scope;
+mod shutdown;
 mod status_writer;
 mod stop;
 mod term;
 pub mod timing;
 mod transactions;
+mod trial;
 mod watch;
 
 pub use config::{Absence, Config, Fenced, Held, Saved, Sight, View};

@@ -185,7 +185,9 @@ impl Cluster {
                 GroupState::Released { .. } if self.is_retained(&self.config.groups[i].name) => {}
                 GroupState::Released { epoch, then } if self.owned_epoch(i) == Some(*epoch) => {
                     let by_person = matches!(then.why, Why::Moved(_) | Why::Stopped(_) | Why::Left);
-                    if by_person || stops || !maintenance {
+                    let goes_back =
+                        matches!(then.why, Why::Rollback(_)) && self.way_back(i, placement).is_some();
+                    if by_person || goes_back || stops || !maintenance {
                         self.reassign_released(i, *epoch, then, placement, draft);
                     }
                 }
@@ -232,9 +234,14 @@ impl Cluster {
             draft.put(Key::State(group.name.clone()), Value::State(state));
         }
 
+        let way_back = self.way_back(i, placement).filter(|_| matches!(then.why, Why::Rollback(_)));
+        if way_back.is_some() {
+            return self.assign(i, way_back, then.why.clone(), placement, draft);
+        }
+
         let requested = self.register.wish(&group.name).and_then(|request| request.to.as_ref());
-        let elsewhere =
-            PlacementOptions { prefer: then.to.as_ref().or(requested), except: Some(me), patient: false };
+        let except = Some(me).filter(|me| then.to.as_ref() != Some(*me));
+        let elsewhere = PlacementOptions { prefer: then.to.as_ref().or(requested), except, patient: false };
         match placement.place(group, elsewhere) {
             // The target may have died or have got another release while the group was stopping.
             PlacementResult::On(node)

@@ -85,7 +85,7 @@ impl Cluster {
         }
 
         let leaves = self.leaving.is_some();
-        let paused = self.current_pause().filter(|_| self.config.lasting);
+        let paused = self.longer_lease();
         let now = self.now;
         let hold = self.config.timing.hold;
         // Shortening the lease before a heartbeat gets through would make it expire at once. No node could
@@ -105,7 +105,7 @@ impl Cluster {
         };
         let usual = self.timing_to_publish();
         let timing = match standing.lease_mode {
-            _ if leaves => known.timing,
+            _ if leaves && !self.wants_long_lease() => known.timing,
             LeaseMode::Normal => paused.map_or(usual, |(lasts, _)| usual.lasting(lasts)),
             LeaseMode::Shortened { number } if standing.answered >= number => usual,
             // Another pause has begun, which may be a longer one.
@@ -192,12 +192,15 @@ impl Cluster {
         let usual = self.timing_to_publish().hold;
         let in_effect = self.config.timing.hold;
         let may_lengthen = self.wants_longer_hold() && timing == self.wanted_timing;
-        let until = self.current_pause().filter(|_| self.config.lasting).map(|(_, until)| until);
+        let until = self.longer_lease().map(|(_, until)| until);
+        // During a shutdown, the store may be gone before the next heartbeat is due.
+        let urgent_beat = self.wants_long_lease().then_some(self.now);
 
         let Some(standing) = self.active_term_mut() else { return };
         standing.revision = revision;
         standing.rewriting_since = None;
         standing.may_lengthen = may_lengthen;
+        standing.next_beat = urgent_beat.unwrap_or(standing.next_beat);
 
         let longer = timing.hold > usual;
         standing.lease_mode = match (&standing.lease_mode, until) {

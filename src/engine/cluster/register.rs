@@ -135,7 +135,7 @@ pub enum Why {
     Left,
     /// The group returned to a preferred node.
     Failback,
-    /// A failback failed for this reason, so the group returned to its previous node.
+    /// A failback, a move or a drain failed for this reason, so the group returned to its previous node.
     Rollback(String),
     /// The group followed this colocated group.
     Follows(Name),

@@ -195,6 +195,7 @@ impl Cluster {
     pub(super) fn term_deadline(&self) -> Option<Time> {
         let timing = self.config.timing;
         match &self.membership {
+            Membership::Outside { .. } if self.announces_departure() => None,
             Membership::Outside { again } => self
                 .watch
                 .is_known()
@@ -220,7 +221,10 @@ impl Cluster {
     pub(super) fn join_if_needed(&mut self, effects: &mut Vec<Effect>) {
         let Membership::Outside { again } = self.membership else { return };
         if self.leaving.is_some() {
-            return self.finish_leaving(effects);
+            if !self.stays_for_an_owner() {
+                self.finish_leaving(effects);
+            }
+            return;
         }
         if !self.watch.is_known() {
             return;
@@ -301,7 +305,8 @@ impl Cluster {
         let me = &self.config.me;
         self.register
             .member(me)
-            .filter(|member| member.fenced.is_none() && member.term > self.last_own_term)?;
+            .filter(|member| member.fenced.is_none() && member.term > self.last_own_term)
+            .filter(|member| !self.has_ended(member))?;
         let until = self.own_keys_changed_at + self.register.wait_for(me)?;
         (until > self.now).then_some(until)
     }
@@ -460,6 +465,7 @@ impl Cluster {
         };
         self.reset_groups();
         self.reset_failsafe_term();
+        self.end_long_lease(term);
         self.release_retained_groups(self.now);
         self.decision_slot = super::transactions::SlotState::Free;
         self.status_slot = super::transactions::SlotState::Free;
@@ -509,7 +515,7 @@ impl Cluster {
 
     /// If this node is leaving and has handed over all its groups, ends its term in the cluster state.
     pub(super) fn leave_if_ready(&mut self, effects: &mut Vec<Effect>) {
-        if self.leaving.is_none() {
+        if self.leaving.is_none() || self.stays_for_an_owner() {
             return;
         }
 

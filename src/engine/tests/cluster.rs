@@ -29,11 +29,15 @@ mod release;
 mod requests;
 #[path = "cluster/rules/scope.rs"]
 mod scope;
+#[path = "cluster/rules/shutdown.rs"]
+mod shutdown;
 #[path = "cluster/rules/stop.rs"]
 mod stop;
 #[path = "cluster/rules/takeover.rs"]
 mod takeover;
 #[path = "cluster/rules/total.rs"]
 mod total;
+#[path = "cluster/rules/trial.rs"]
+mod trial;
 #[path = "cluster/rules/unknown.rs"]
 mod unknown;

@@ -166,3 +166,8 @@ fn failsafe_mode_is_safe_and_recovers_under_all_faults() {
 fn flapping_links_cause_only_bounded_moves() {
     check("flapping", FaultMix::Flapping);
 }
+
+#[test]
+fn the_longer_leases_of_shutdowns_are_safe() {
+    check("shutdowns", FaultMix::Shutdowns);
+}

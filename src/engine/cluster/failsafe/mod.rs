@@ -77,6 +77,8 @@ pub struct Message {
     pub wait: Duration,
     /// The phase of the group on its owner. An earlier release sends none.
     pub phase: Option<Phase>,
+    /// The standby is shutting down, and promises only until the owner has stopped its groups.
+    pub is_leaving: bool,
 }
 
 /// The state that the next daemon needs to stay in failsafe mode. It is saved together with [`super::Saved`].

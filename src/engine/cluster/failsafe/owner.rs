@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     pub(super) fn handle_promise(&mut self, message: Message, effects: &mut Vec<Effect>) {
-        let Message { owner, standby, group, epoch, term, sent, hold, .. } = message;
+        let Message { owner, standby, group, epoch, term, sent, hold, is_leaving, .. } = message;
         let is_own =
             owner == self.config.me && self.active_term().is_some_and(|standing| standing.term == term);
         if !is_own || sent > self.now || !self.running_groups().any(|running| running == (&group, epoch)) {
@@ -206,6 +206,9 @@ impl Cluster {
         let is_newer =
             self.failsafe.received.get(&key).is_none_or(|last| (last.epoch, last.sent) < (epoch, sent));
         if is_newer && !hold.is_zero() {
+            if is_leaving {
+                self.note_departing_standby(&key.1);
+            }
             self.failsafe.received.insert(key, Promise { epoch, sent, until: sent + hold });
             self.extend_lease_by_promises(effects);
         }

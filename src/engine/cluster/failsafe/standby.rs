@@ -31,7 +31,18 @@ impl Cluster {
             // otherwise.
             self.observe_revision(epoch.0);
         }
-        self.failsafe.outbox.push((question.address.clone(), Message { is_promise: true, ..question }));
+        let promise = Message { is_promise: true, is_leaving: self.announces_departure(), ..question };
+        self.failsafe.outbox.push((promise.address.clone(), promise));
+    }
+
+    /// Returns whether the owner of a group is running it on the promises of this node.
+    pub(in crate::cluster) fn is_asked_for_promises(&self, group: &Name) -> bool {
+        let silence = self.config.timing.hold / 2;
+        let is_asking = |owner| self.failsafe.contacts.get(owner).is_some_and(|at| self.now < *at + silence);
+        let mut given = self.failsafe.given.iter();
+
+        given.any(|((of, owner), promise)| of == group && promise.until > self.now && is_asking(owner))
+            && !self.owner_has_store(group)
     }
 
     fn may_promise(&self, question: &Message) -> bool {

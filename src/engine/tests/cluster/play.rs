@@ -98,6 +98,8 @@ pub struct World {
     pub register: Register,
     log: Vec<(u64, Changes)>,
     pub trees: BTreeMap<(Name, Name), Tree>,
+    /// How many milliseconds a tree takes to stop.
+    pub stop_takes: u64,
     /// If set, this overrides the response to every transaction.
     pub forced_answer: Option<Answer>,
     /// The result of every fencing attempt.
@@ -126,6 +128,7 @@ impl World {
             register: Register { revision: 1, ..Register::default() },
             log: Vec::new(),
             trees: BTreeMap::new(),
+            stop_takes: 50,
             forced_answer: None,
             fence: Ok(()),
             probe: Some(Ok(())),
@@ -397,7 +400,8 @@ impl World {
             }
             Effect::Stop { group, epoch } => {
                 let how = Down::Asked;
-                self.node(me).inbox.push((Time(now.0 + 50), Event::Down { group, epoch, how }));
+                let stop_takes = self.stop_takes;
+                self.node(me).inbox.push((Time(now.0 + stop_takes), Event::Down { group, epoch, how }));
             }
             Effect::Probe { group } => {
                 if let Some(result) = self.probe.clone() {

@@ -73,7 +73,7 @@ impl World {
         let host = &mut self.hosts[n];
         let found = (host.keeper.term, host.keeper.deadline);
         let mut kept = false;
-        let cluster = match (host.saved.take(), found) {
+        let mut cluster = match (host.saved.take(), found) {
             (Some(mut saved), (Some(term), Some(deadline))) if saved.term == term && now < deadline => {
                 saved.deadline = deadline;
                 kept = true;
@@ -83,6 +83,10 @@ impl World {
             }
             _ => Cluster::new(config, now),
         };
+
+        if let Some(time) = self.plan.stop_time {
+            cluster.set_stop_times(self.plan.groups.iter().map(|group| (group.name.clone(), time)).collect());
+        }
 
         host.daemon = Some(cluster);
         host.started = now;

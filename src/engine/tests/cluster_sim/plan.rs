@@ -28,6 +28,8 @@ pub struct Plan {
     /// The length of the whole run in milliseconds.
     pub end: u64,
     pub failsafe: failsafe::Setup,
+    /// The stop time that leases cover at a shutdown, if they do.
+    pub stop_time: Option<Duration>,
 }
 
 /// A fault or an operator's request, with its time.
@@ -114,6 +116,8 @@ pub enum FaultMix {
     Flapping,
     /// Faults of all kinds, in failsafe mode.
     Failsafe,
+    /// Faults of all kinds, and shutdowns that take the store away.
+    Shutdowns,
 }
 
 impl Plan {
@@ -121,6 +125,10 @@ impl Plan {
     pub fn new(seed: u64, mix: FaultMix) -> Plan {
         if mix == FaultMix::Failsafe {
             return failsafe::random_plan(seed);
+        }
+        if mix == FaultMix::Shutdowns {
+            let base = if seed.is_multiple_of(2) { FaultMix::Awake } else { FaultMix::Failsafe };
+            return Plan::new(seed, base).with_shutdowns();
         }
 
         let mut r = Random::new(seed);
@@ -155,7 +163,26 @@ impl Plan {
             heal,
             end: heal + 70_000,
             failsafe: failsafe::Setup::default(),
+            stop_time: None,
         }
+    }
+
+    /// Makes most nodes shut down at about the time at which the store, or one node's link to it, fails.
+    fn with_shutdowns(mut self) -> Plan {
+        let r = &mut Random::new(self.seed);
+        let at = 4000 + r.below(5000) as u64;
+
+        for n in 0..self.nodes.len() {
+            let leave =
+                Fault { at: at + r.below(600) as u64, lasts: 0, what: FaultKind::Ask(n, Request::Leave) };
+            self.faults.extend((r.below(3) > 0).then_some(leave));
+        }
+        let what =
+            if r.below(2) == 0 { FaultKind::StoreAway } else { FaultKind::Away(r.below(self.nodes.len())) };
+        self.faults.push(Fault { at: at + r.below(600) as u64, lasts: 5000, what });
+
+        self.faults.sort_by_key(|fault| fault.at);
+        Plan { stop_time: Some(Duration::from_secs(3)), ..self }
     }
 }
 
@@ -233,7 +260,7 @@ fn random_fault(
         };
 
         let fits = match mix {
-            FaultMix::All | FaultMix::Failsafe => true,
+            FaultMix::All | FaultMix::Failsafe | FaultMix::Shutdowns => true,
             FaultMix::Awake => {
                 !matches!(what, FaultKind::Freeze(_) | FaultKind::Nap(_) | FaultKind::KeeperNap(_))
             }
