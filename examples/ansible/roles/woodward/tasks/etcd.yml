@@ -3,6 +3,18 @@
     name: [etcd-server, etcd-client]
     policy_rc_d: 101
 
+- name: Look up the version of etcd
+  ansible.builtin.command: etcd --version
+  register: woodward_etcd_version
+  changed_when: false
+  check_mode: false
+
+- name: Require etcd 3.4 or later
+  ansible.builtin.assert:
+    that: woodward_etcd_version.stdout.split()[2] is version('3.4', '>=')
+    fail_msg: "cannot use {{ woodward_etcd_version.stdout_lines[0] }}: woodward needs 3.4, as in Debian 12 and Ubuntu 24.04"
+    quiet: true
+
 - name: Copy etcd's certificates
   ansible.builtin.copy:
     src: "{{ woodward_secrets }}/{{ item }}"
