@@ -1,4 +1,5 @@
-//! No decision depends on it. A healthy group publishes nothing, so an idle cluster causes no extra writes.
+//! Publishes the condition of each group that runs here, and the verdict on its start, as a note in the
+//! cluster state. No decision depends on the note. An idle cluster causes no extra writes.
 
 use std::time::Duration;
 
@@ -6,15 +7,23 @@ use woodward_engine::cluster::register::Phase;
 use woodward_engine::cluster::{Condition as Requires, Key, Name, Transaction, Value, Write};
 
 use super::Handle;
+use super::starts::Start;
 use crate::record::condition::{Condition, Verdict};
 
 /// Health results change without an event, so the conditions are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval while a command may be waiting for a verdict that is not in the cluster state yet.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The field of a note that has the [`Start`]. Earlier releases ignore it.
+const START: &str = "start";
 
 /// Runs until the cluster task has exited.
 pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle) {
+    let mut interval = POLL_INTERVAL;
     while !cluster.requests.is_closed() {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        // Either a verdict or the timeout calls for another look.
+        let _ = tokio::time::timeout(interval, cluster.starts.changed()).await;
+        interval = POLL_INTERVAL;
         if cluster.is_cut_off() {
             continue;
         }
@@ -23,6 +32,11 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
         let mut conditions = None;
         for group in view.groups.iter().map(|group| &group.name).filter(|_| view.term.is_some()) {
             let Some((epoch, owner)) = view.register.owner(group) else { continue };
+            let start = cluster.starts.get(group).filter(|start| start.epoch == epoch.0);
+            if start.is_some() && cluster.start(group) != start {
+                interval = RETRY_INTERVAL;
+            }
+
             let key = Key::State(group.clone());
             let Some((revision, Value::State(state))) = view.register.entries.get(&key) else { continue };
             if owner.node.as_ref() != Some(&view.me) || state.epoch != epoch || state.phase != Phase::Active {
@@ -34,8 +48,13 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
                 .filter(|verdict| !matches!(verdict.condition, Condition::Healthy | Condition::Starting))
                 // The root cause is not published, so it must not make the verdicts differ.
                 .map(|verdict| Verdict { root: None, ..verdict.clone() });
-            if cluster.trouble(group) == trouble {
+            if cluster.trouble(group) == trouble && cluster.start(group) == start {
                 continue;
+            }
+
+            let mut note = serde_json::json!(trouble);
+            if let Some(start) = start {
+                note[START] = serde_json::json!(start);
             }
 
             // The requirements keep this write from undoing a newer state. If it fails, the next poll tries
@@ -47,7 +66,7 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
                 ],
                 writes: vec![Write::Put(key, Value::State(state.clone()))],
             };
-            cluster.store.commit_with_note(transaction, serde_json::json!(trouble)).await;
+            cluster.store.commit_with_note(transaction, note).await;
         }
     }
 }
@@ -65,6 +84,15 @@ impl Handle {
 
     /// Returns the verdict that the owner of `group` has published, if the group is unhealthy.
     pub(crate) fn trouble(&self, group: &str) -> Option<Verdict> {
-        serde_json::from_value(self.store.note(group)?).ok()
+        trouble_in(self.store.note(group)?)
     }
+
+    /// Returns the verdict on the start of `group` that its owner has published.
+    pub(crate) fn start(&self, group: &str) -> Option<Start> {
+        serde_json::from_value(self.store.note(group)?.get(START)?.clone()).ok()
+    }
+}
+
+pub(super) fn trouble_in(note: serde_json::Value) -> Option<Verdict> {
+    serde_json::from_value(note).ok()
 }

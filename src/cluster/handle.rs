@@ -28,6 +28,7 @@ pub struct Handle {
     pub(super) refreshes: UnboundedSender<oneshot::Sender<()>>,
     pub(super) view: Arc<ArcSwap<View>>,
     pub(super) failsafe: Statuses,
+    pub(super) starts: super::starts::Starts,
     pub(super) is_cut_off: Arc<AtomicBool>,
     pub(super) store: Arc<dyn Store>,
     pub(super) agent_checks: AgentChecks,

@@ -28,6 +28,8 @@
 //! * [`messages`]: the texts and fields of cluster events.
 //! * [`failsafe`]: the port through which nodes keep their leases without etcd.
 //! * [`stops`] and [`deaths`]: what an outage of etcd keeps this node from storing or from knowing.
+//! * [`starts`]: the verdict on the services of a group that an operator has started or moved.
+//! * [`shutdown`]: the stop times that a lease has to cover when hosts shut down.
 //! * [`fence`]: power fencing with fence agents.
 //! * [`looks`]: periodic checks that the fence agents work.
 //! * [`memory`]: what this node has seen in etcd, from which it notices a restore.
@@ -60,6 +62,8 @@ mod network;
 mod older;
 mod problems;
 mod saved;
+mod shutdown;
+pub(crate) mod starts;
 mod state_watch;
 mod stops;
 pub(crate) mod survival;
@@ -308,6 +312,7 @@ impl Prepared {
             refreshes,
             view,
             failsafe,
+            starts: task.starts(),
             is_cut_off: task.is_cut_off.clone(),
             store: members,
             inspector: task.inspector.clone(),

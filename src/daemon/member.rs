@@ -57,26 +57,9 @@ pub(super) async fn prepare(
             "to disable failover for this run, set failover = false in a layer (a drop-in file in NAME.d/)",
         ));
     }
-    if settings.etcd.0.is_empty() {
-        let why = "it has [failover], but the `etcd` setting is empty".to_owned();
-        return Err(wrong(why).hint("set etcd = [\"http://10.0.0.1:2379\", ...] in woodward.toml"));
-    }
-
-    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let node: Name = node_name(settings, &host, plans).into();
-    if node.is_empty() || node.contains('/') {
-        return Err(
-            wrong(format!("\"{node}\" is not a valid node name")).hint("set node = \"h1\" in woodward.toml")
-        );
-    }
 
     let beat = first.failover.as_ref().map_or(Timing::NORMAL, |failover| failover.timing).beat;
-    let password_file = optional_path(&settings.etcd_password_file);
-    let store = Etcd::open_with_password_file(etcd_settings(settings, beat)?, password_file)
-        .map_err(|error| wrong(error.to_string()))?;
-    let port = Port::new(&settings.failsafe_address, &settings.failsafe_key_file, &settings.cluster)
-        .map_err(|(why, hint)| wrong(why).hint(hint))?;
-
+    let (node, store, port) = open_cluster(plans, settings, first, beat)?;
     let prepared = cluster::prepare(os, run, &node, plans).await.map_err(|problem| {
         let failure = Failure::new(Code::NotPermitted, problem.to_string());
         problem.hint().map_or(failure.clone(), |hint| failure.hint(hint))
@@ -93,6 +76,37 @@ pub(super) async fn prepare(
     prepared.groups().claim_jobs_in(Arc::new(JobClaims::new(store.clone(), &node)));
     let mail = Mail::new(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))
+}
+
+/// Returns this node's name, its etcd client and its failsafe port, without using the network. Errors are
+/// about the failover group `first`.
+pub(super) fn open_cluster(
+    plans: &[Plan],
+    settings: &Settings,
+    first: &Plan,
+    beat: std::time::Duration,
+) -> Result<(Name, Etcd, Option<Port>), Failure> {
+    let wrong = |why: String| Failure::new(Code::Config, format!("cannot run {}: {why}", first.tree.id));
+    if settings.etcd.0.is_empty() {
+        let why = "it has [failover], but the `etcd` setting is empty".to_owned();
+        return Err(wrong(why).hint("set etcd = [\"http://10.0.0.1:2379\", ...] in woodward.toml"));
+    }
+
+    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let node: Name = node_name(settings, &host, plans).into();
+    if node.is_empty() || node.contains('/') {
+        return Err(
+            wrong(format!("\"{node}\" is not a valid node name")).hint("set node = \"h1\" in woodward.toml")
+        );
+    }
+
+    let password_file = optional_path(&settings.etcd_password_file);
+    let store = Etcd::open_with_password_file(etcd_settings(settings, beat)?, password_file)
+        .map_err(|error| wrong(error.to_string()))?;
+    let port = Port::new(&settings.failsafe_address, &settings.failsafe_key_file, &settings.cluster)
+        .map_err(|(why, hint)| wrong(why).hint(hint))?;
+
+    Ok((node, store, port))
 }
 
 /// Creates the etcd client for the service directory, and returns it with this node's name. It shares no

@@ -16,6 +16,8 @@ mod decision_store;
 #[cfg(feature = "full")]
 mod directory;
 mod drop_in;
+#[cfg(feature = "full")]
+mod etcd_trial;
 pub(crate) mod existing;
 pub(crate) mod left_out;
 pub(crate) mod lost_state;

@@ -35,12 +35,17 @@ pub(super) struct InitialTrees {
 
 /// Checks that the trees and settings can be loaded the way the next daemon of this run would load them.
 pub(super) fn check_startup(args: &Args) -> Result<(), Failure> {
-    match Applied::kept(&args.run) {
+    #[cfg_attr(not(feature = "full"), allow(unused_variables, reason = "the small build does not use etcd"))]
+    let (plans, _) = match Applied::kept(&args.run) {
         Some(applied) => load_applied_trees(&applied)?,
         None => trees::plans(&args.trees)?,
     };
     let loaded = settings::load(&args.set).map_err(cannot_run_with_settings)?;
-    socket_group(&loaded.settings).map(drop)
+    socket_group(&loaded.settings)?;
+
+    #[cfg(feature = "full")]
+    super::etcd_trial::check(args, &plans, &loaded.settings)?;
+    Ok(())
 }
 
 fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
@@ -281,11 +286,16 @@ pub(super) fn choose_settings(
         }
         Err(why) => why,
     };
-    let last = || settings::again(&serde_json::from_slice::<Vec<Setting>>(&std::fs::read(&kept).ok()?).ok()?);
-    match last().filter(|_| follows) {
+    match previous_settings(args).filter(|_| follows) {
         Some(loaded) => Ok((loaded, Some(format!("keeping the previous settings: {}", why.0.join("; "))))),
         None => Err(cannot_run_with_settings(why)),
     }
+}
+
+/// Returns the settings that the previous daemon ran with.
+pub(super) fn previous_settings(args: &Args) -> Option<Loaded> {
+    let json = std::fs::read(args.run.join(SETTINGS_FILE)).ok()?;
+    settings::again(&serde_json::from_slice::<Vec<Setting>>(&json).ok()?)
 }
 
 /// Returns the Unix group that may use the control socket in addition to its owner.

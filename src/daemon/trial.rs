@@ -3,7 +3,7 @@
 //!
 //! The trial gets the same arguments as the daemon. It reads the settings, the trees and the keeper's table
 //! as the new daemon and keeper would, and prints its keeper protocol version. It starts nothing and changes
-//! nothing.
+//! nothing. `etcd_trial.rs` also tries the connection to etcd.
 
 use std::fs::{File, OpenOptions};
 use std::io::Read;

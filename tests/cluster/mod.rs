@@ -5,6 +5,7 @@
 mod alerts;
 mod apply;
 mod array;
+mod arrivals;
 mod bed;
 mod cameras;
 mod commands;
@@ -27,7 +28,9 @@ mod release;
 mod restores;
 mod saved;
 mod scale;
+mod shutdown;
 mod site;
 mod storage;
 mod store;
 mod survival;
+mod upgrade;

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use super::order::{ANTENNA, CENTRAL, is_up, node};
 use super::ssh::Operator;
 use crate::supervision::problems::list;
-use crate::support::bed::{is_alive, kill};
+use crate::support::bed::{Bed, is_alive, kill, write_program};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 use crate::support::etcd::Etcd;
 use crate::support::wait;
@@ -161,4 +161,54 @@ fn a_second_failover_group_is_rolled_out_but_a_first_one_is_refused() {
 
     wait::until("the new group to run", || nodes.iter().any(|node| is_up(node, "archive/manager")));
     assert!(nodes.iter().all(|node| node.read("trees/archive.toml") == second));
+}
+
+#[test]
+fn is_up_follows_a_group_that_moves_during_the_wait() {
+    let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
+    let tree =
+        format!("{CENTRAL}ready = {{ exec = [\"test\", \"-e\", \"${{dir}}/ready\"], within = \"1h\" }}\n");
+    let [gas01, gas02] = ["gas01", "gas02"].map(|name| node(&operator, &etcd, name, &tree));
+    gas02.write("ready", "");
+    gas01.wait("the group to start", |host| host.status().iter().any(|row| row["state"] == "starting"));
+    gas01.wait("the standby", |host| {
+        let preview = host.client(&["cluster", "what-if", "kill", "gas01", "--json"]).stdout;
+        String::from_utf8_lossy(&preview).contains("\"to\": \"gas02\"")
+    });
+
+    let mut waiting =
+        operator.command(&["is-up", "acs", "-H", "all", "--wait", "1h"]).spawn().expect("it starts");
+    wait::until("both logins", || operator.logins() >= 2);
+    gas01.client_ok(&["cluster", "move", "acs", "gas02"]);
+
+    assert!(wait::until_some("is-up to exit", || waiting.try_wait().expect("it is a child")).success());
+}
+
+#[test]
+fn a_rollout_that_moves_a_group_fails_if_the_group_fails_on_its_new_node() {
+    let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
+    let command = r#"["sh", "-c", "[ $WOODWARD_NODE = gas01 ] && exec sleep 1000; sleep 0.2; exit 3"]"#;
+    let tree = format!("intensity = 1\n{}backoff = false\n", CENTRAL.replace("\"sleep 1000\"", command));
+    let _nodes = ["gas01", "gas02"].map(|name| node(&operator, &etcd, name, &tree));
+    operator.run(0, &["is-up", "-H", "all", "--wait", &format!("{}s", wait::timeout().as_secs())]);
+
+    operator.bed.write("new.toml", &tree.replace("[\"gas01\", \"gas02\"]", "[\"gas02\"]"));
+    operator.run(1, &["apply", "new.toml", "-H", "gas01"]);
+}
+
+#[test]
+fn a_rollout_warns_if_it_leaves_a_standby_that_cannot_start() {
+    let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
+    let [gas01, _gas02] = ["gas01", "gas02"].map(|name| node(&operator, &etcd, name, CENTRAL));
+    gas01.wait("a standby", |host| cluster_status(host)["groups"][0]["survival"]["verdict"] == "yes");
+
+    write_program(&gas01.path().join("new"), "#!/bin/sh\nexec sleep 1000\n");
+    operator.bed.write("new.toml", &CENTRAL.replace("sleep 1000", "${dir}/new"));
+    operator
+        .run(0, &["apply", "new.toml", "-H", "all"])
+        .shows("warning: acs would not survive the loss of gas01");
+}
+
+fn cluster_status(host: &Bed) -> serde_json::Value {
+    serde_json::from_slice(&host.client(&["cluster", "status", "--json"]).stdout).unwrap_or_default()
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::change::{Change, Step};
 use super::rollout::{self, Planned};
 use super::site::{Site, Surveyed};
-use super::{identity, revisions, rollback};
+use super::{groups, identity, revisions, rollback};
 use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::protocol::{Preview, Query, Request, Revert, Survey};
 use crate::daemon::trees::{literal_tree_id, variable};
@@ -67,6 +67,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         }
     }
 
+    let changed: Vec<_> = planned.iter().map(|one| (one.host, one.tree.clone())).collect();
+
     // Without files, the check prints the same forecast as the apply.
     let prints_checks = source.is_some() || site.invocation.has("dry-run");
     rollout::schedule(site, &hosts, planned, &mut change, false, prints_checks).await;
@@ -75,6 +77,10 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     }
 
     let mut outcome = change.execute(site.parallel.unwrap_or(1), site.keep_going).await;
+    if outcome.is_ok() && !change.has_problem() && !site.invocation.has("no-wait") {
+        groups::judge_rollout(site, &hosts, &changed, &mut change).await;
+    }
+
     let rolls_back = site.invocation.has("rollback") && !site.keep_going && change.has_problem();
     if let Some(id) = id.filter(|_| rolls_back && outcome.is_ok()) {
         let query = Query { with_rows: true, with_revisions: true, ..site.query(&[]) };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::groups;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code};
 use crate::control::hosts::protocol::{Request, Survey};
 use crate::control::message::{Problem, Up};
@@ -34,7 +35,13 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         let results = match site.survey(&site.query(&site.invocation.arguments)).await {
             Ok(hosts) => {
                 let left = wait.saturating_sub(began.elapsed());
-                Ok(concurrently(hosts.iter().filter_map(|host| check(site, host, left))).await)
+                let checks = concurrently(hosts.iter().filter_map(|host| check(site, host, left)));
+                let checked = tokio::select! {
+                    checked = checks => checked,
+                    // The previous node of a group would wait for it in vain.
+                    () = groups::next_move(site, &hosts), if !left.is_zero() => continue,
+                };
+                Ok(excuse_moves(site, &hosts, checked, !left.is_zero()).await)
             }
             Err(failure) => Err(failure),
         };
@@ -71,6 +78,21 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     }
 
     Ok(exit_code(results.iter().filter_map(|one| one.problem.as_ref())))
+}
+
+/// Makes the failures worth another attempt if they may be due to a failover group that changes its node.
+async fn excuse_moves(
+    site: &Site,
+    hosts: &[Surveyed],
+    mut checked: Vec<Checked>,
+    waits: bool,
+) -> Vec<Checked> {
+    let is_final = |one: &Checked| one.problem.is_some() && !one.is_worth_retrying;
+    if waits && checked.iter().any(is_final) && groups::have_moved(site, hosts).await {
+        checked.iter_mut().for_each(|one| one.is_worth_retrying = true);
+    }
+
+    checked
 }
 
 /// Returns the check of one host, or `None` if the host has none of the paths.

@@ -9,6 +9,7 @@ mod change;
 mod cluster;
 mod drift;
 mod first_deployment;
+mod groups;
 mod identity;
 mod invocation;
 mod is_up;

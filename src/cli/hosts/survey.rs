@@ -172,6 +172,7 @@ fn read_daemons(
                     outage: outage.clone(),
                     is_in_failsafe_mode: matches!(cluster.failsafe(part), Some(Failsafe::Active)),
                     is_cut_off: cluster.is_cut_off,
+                    survival: cluster.survival(part).map(|(survival, _)| survival.clone()),
                 });
             }
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hyper::Method;
 
+use crate::cli::deploy::cluster::Membership;
 use crate::control::client::{Client, Endpoint, encode, replaceable_daemon_pid};
 use crate::control::message::Daemon;
 use crate::control::target::Target;
@@ -23,7 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Switch to a new woodward binary without stopping services
 ///
 /// The new daemon rereads the settings. So this command also loads an edited
-/// woodward.toml, even if the binary is the same.
+/// woodward.toml, even if the binary is the same. A cluster node first tries the
+/// settings against etcd, and afterwards waits for a confirmed heartbeat.
 #[derive(clap::Args)]
 pub struct Args {
     /// The new binary [default: the binary that runs this command]
@@ -60,6 +62,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
     };
 
     for endpoint in client.endpoints() {
+        let membership = Membership::of(&client, endpoint);
         let question = format!("/v1/upgrade?file={}", encode(&file.display().to_string()));
         wait.waiting_for(format!("the daemon to test {}", file.display()));
         let asked = client.stream(&Method::POST, vec![(endpoint, question)], |_| Ok(()));
@@ -73,8 +76,8 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         }
 
         wait.waiting_for("the new daemon to respond");
-        let Some(daemon) = wait_for_new_daemon(&client, endpoint, args.timeout.timeout.unwrap_or(TIMEOUT))
-        else {
+        let timeout = args.timeout.timeout.unwrap_or(TIMEOUT);
+        let Some(daemon) = wait_for_new_daemon(&client, endpoint, timeout) else {
             let why = format!("{}: the new daemon is not responding", endpoint.daemon.trees.join(", "));
             left_out(cannot(why).hint("see the standard error of woodward run"));
             continue;
@@ -89,6 +92,14 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             let why = format!("{trees}: the keeper could not execute {}", file.display());
             left_out(cannot(why).hint("see the standard error of woodward run; the services are unaffected"));
             continue;
+        }
+
+        if let Some(membership) = membership {
+            wait.waiting_for("etcd to confirm a heartbeat of the new daemon");
+            if let Err(failure) = membership.await_heartbeat(&client, endpoint, timeout) {
+                left_out(failure);
+                continue;
+            }
         }
 
         let [before, after] = [&endpoint.daemon, &daemon].map(|d| describe(&d.woodward, d.commit.as_deref()));

@@ -39,6 +39,8 @@ struct MessageJson {
     wait: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     phase: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    leaving: bool,
 }
 
 impl Key {
@@ -61,6 +63,7 @@ impl Key {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let json = MessageJson {
             promise: message.is_promise,
+            leaving: message.is_leaving,
             owner: message.owner.to_string(),
             address: message.address.to_string(),
             standby: message.standby.to_string(),
@@ -86,7 +89,7 @@ impl Key {
         self.mac(body).verify_slice(tag).ok()?;
         let json: MessageJson = serde_json::from_slice(body).ok()?;
         let mut message = Message::default();
-        message.is_promise = json.promise;
+        (message.is_promise, message.is_leaving) = (json.promise, json.leaving);
         (message.owner, message.address) = (json.owner.into(), json.address.into());
         (message.standby, message.group) = (json.standby.into(), json.group.into());
         (message.epoch, message.term, message.sent) = (Epoch(json.epoch), Term(json.term), Time(json.sent));

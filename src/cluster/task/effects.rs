@@ -76,6 +76,7 @@ impl Task {
                     self.memory.remind(&mut self.cluster);
                 }
 
+                self.follow_start(&fact);
                 let is_explained = |node: &Name| explains_silence(&self.cluster, node);
                 for fact in self.deaths.filter(fact, clock::lasting(), is_explained) {
                     self.report(&fact);

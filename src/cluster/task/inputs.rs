@@ -1,15 +1,18 @@
 //! Turns the messages of etcd, the keeper, the dispatcher and clients into the engine's input events.
 
 use woodward_engine::ReqId;
-use woodward_engine::cluster::{Config, Event, Request};
+use woodward_engine::cluster::failsafe::Status;
+use woodward_engine::cluster::{Config, Event, Key, Request};
 
 use super::{Requester, Task};
 use crate::cluster::handle::RequestMessage;
 use crate::cluster::runner::{GroupRunner, RunnerMessage};
+use crate::cluster::shutdown::stop_times;
 use crate::cluster::store::Snapshot;
 use crate::os::clock;
 use crate::os::lease::{LeaseEvent, Refusal};
 use crate::runtime::groups::{Happening, News};
+use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
 use crate::util::task::boxed;
 
@@ -21,7 +24,15 @@ impl Task {
 
     pub(super) fn handle_watch(&mut self, event: Event) {
         let read_at = if let Event::Read { revision, .. } = event { Some(revision) } else { None };
+        let changes_state = match &event {
+            Event::Changed { changes, .. } => changes.iter().any(|(key, _)| matches!(key, Key::State(_))),
+            _ => true,
+        };
         self.handle_event(event);
+        if changes_state {
+            self.note_troubled_groups();
+        }
+
         // The engine may have asked for another read at once, and the watch then starts from that one.
         if let Some(revision) = read_at.filter(|_| !self.read_in_progress) {
             self.watch.continue_from(revision, &mut self.cluster);
@@ -97,6 +108,7 @@ impl Task {
                 self.add_runners(&config);
                 self.cluster.configure(clock::lasting(), config);
                 self.failsafe.configure(&mut self.cluster, &self.dispatcher.plans());
+                self.cluster.set_stop_times(stop_times(&self.dispatcher.plans()));
                 self.check_links();
                 self.watch.review(&self.cluster);
                 self.handle_event(Event::Tick);
@@ -125,11 +137,23 @@ impl Task {
         let asked = match request {
             Request::Leave => {
                 self.mail.leave();
+                self.warn_of_stopped_groups();
                 Requester::Leave(answer)
             }
             _ => Requester::Client(answer),
         };
         self.submit_request(request, asked);
+    }
+
+    /// Records which groups stop because this node is leaving. A signal has no client that could be warned.
+    fn warn_of_stopped_groups(&self) {
+        for (group, _) in self.cluster.failsafe_status().iter().filter(|(_, it)| *it == Status::Active) {
+            let text = format!(
+                "this shutdown stops {group}, which runs in failsafe mode; it stays down until one of its nodes reaches etcd"
+            );
+            print_stderr(format_args!("warning: {text}"));
+            self.record_note("failsafe_active", text);
+        }
     }
 
     fn submit_request(&mut self, request: Request, asked: Requester) {

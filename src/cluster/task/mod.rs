@@ -12,11 +12,13 @@
 //! silent.
 //!
 //! [`setup`] builds the loop, [`inputs`] translates what it receives, and [`effects`] performs step 3.
+//! [`trials`] has the services of a group judged after its start.
 
 mod effects;
 mod inputs;
 mod restores;
 mod setup;
+mod trials;
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -44,6 +46,7 @@ use super::network::Network;
 use super::problems::ReleaseChange;
 use super::runner::{RunnerContext, RunnerMessage};
 use super::saved::SavedFile;
+use super::shutdown::{EndedTermFile, stop_times};
 use super::state_watch::StateWatch;
 use super::stops::StopsFile;
 use super::survival::inspector::Inspector;
@@ -83,6 +86,8 @@ pub(super) struct Task {
     saved: SavedFile,
     stops: StopsFile,
     memory: Memory,
+    ended_term: EndedTermFile,
+    trials: trials::Trials,
     releases: Releases,
     pub(super) inspector: Inspector,
     /// What this node publishes about itself.
@@ -140,6 +145,7 @@ impl Task {
         self.jobs.spawn(boxed(self.inspector.clone().check_host(self.dispatcher.clone())));
         self.jobs.spawn(boxed(self.inspector.clone().check_etcd()));
         self.publish_releases();
+        self.cluster.set_stop_times(stop_times(&self.dispatcher.plans()));
         // An earlier release may have accepted other addresses without using them.
         self.update_network();
         self.check_links();
@@ -157,6 +163,7 @@ impl Task {
                 Some(snapshot) = self.snapshot_receiver.recv() => self.handle_snapshot(snapshot),
                 event = self.watch.next() => self.handle_watch(event),
                 Some(news) = self.news.recv() => self.handle_tree_news(news),
+                Some(verdict) = self.trials.verdicts.recv() => self.handle_verdict(verdict),
                 Some(ask) = asks.recv() => self.handle_request(ask),
                 Some(client) = refreshes.recv() => self.watch.refresh_for(client),
                 Some(done) = self.jobs.join_next() => propagate_panic(done),
@@ -202,6 +209,7 @@ impl Task {
         self.propagate_timing();
         self.saved.set_failsafe(self.cluster.saved_failsafe());
         self.stops.set(self.cluster.unstored_stops());
+        self.ended_term.set(self.cluster.ended_term());
         self.saved.write(self.dispatcher.durable(), self.keeper, self.cluster.saved(), self.cluster.timing());
         let has_events = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
         effects.drain(..).for_each(|effect| self.carry_out(effect));

@@ -20,6 +20,7 @@ use crate::cluster::mail::Mail;
 use crate::cluster::memory::Memory;
 use crate::cluster::runner::{GroupRunner, RunnerContext};
 use crate::cluster::saved::cautious_timing;
+use crate::cluster::shutdown::EndedTermFile;
 use crate::cluster::state_watch::StateWatch;
 use crate::cluster::stops::StopsFile;
 use crate::cluster::store::Store;
@@ -100,6 +101,8 @@ impl Task {
         cluster.resume_stops(stops.get());
         let memory = Memory::open(&runner_context, prepared.etcd.clone(), cluster.saved().is_some());
         memory.remind(&mut cluster);
+        let ended_term = EndedTermFile::open(&runner_context, cluster.saved().is_some());
+        cluster.resume_ended_term(ended_term.ended);
 
         let mut runners = HashMap::new();
         for group in names {
@@ -141,6 +144,8 @@ impl Task {
             saved: file,
             stops,
             memory,
+            ended_term,
+            trials: super::trials::Trials::new(),
             releases: Releases::default(),
             inspector: Inspector::new(prepared.etcd),
             self_check: SelfCheck::default(),

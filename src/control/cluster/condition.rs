@@ -9,6 +9,7 @@ use woodward_engine::cluster::Name;
 use woodward_engine::cluster::failsafe::Status;
 
 use super::sheet::{Part, Seen, Sheet};
+use crate::cluster::starts::Start;
 use crate::cluster::survival::{Assessment, Survival};
 use crate::record::condition::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
 use crate::record::condition::Verdict;
@@ -22,6 +23,7 @@ pub(crate) struct ClusterReport {
     verdicts: HashMap<String, Verdict>,
     failsafe: HashMap<String, Failsafe>,
     survival: HashMap<String, Survival>,
+    starts: HashMap<String, Start>,
     /// Whether the reporting node has lost etcd, even if it still has a lease.
     pub is_cut_off: bool,
 }
@@ -44,6 +46,7 @@ impl ClusterReport {
             verdicts: sheet.groups.iter().map(verdict).collect(),
             failsafe: HashMap::new(),
             survival: HashMap::new(),
+            starts: HashMap::new(),
             is_cut_off: false,
             sheet,
         }
@@ -59,6 +62,18 @@ impl ClusterReport {
     /// tree of a running group knows that.
     pub(crate) fn survival<'r>(&'r self, part: &'r Part) -> Option<(&'r Survival, &'r str)> {
         self.survival.get(&part.group).zip(part.node.as_deref())
+    }
+
+    /// Adds the verdict on the start of each group, which its owner has `published`.
+    pub(crate) fn with_starts(mut self, published: impl Fn(&str) -> Option<Start>) -> ClusterReport {
+        let start = |part: &Part| published(&part.group).filter(|start| start.epoch == part.epoch);
+        self.starts =
+            self.sheet.groups.iter().filter_map(|part| Some((part.group.clone(), start(part)?))).collect();
+        self
+    }
+
+    pub(crate) fn start(&self, part: &Part) -> Option<&Start> {
+        self.starts.get(&part.group)
     }
 
     /// Adds the state of failsafe mode.
@@ -143,6 +158,7 @@ impl From<ClusterReport> for Value {
                 (&mut whole["groups"][at], json!(report.verdict(part)))
             {
                 group.extend(verdict);
+                group.extend(report.start(part).map(|start| ("start".to_owned(), json!(start))));
                 group.extend(report.failsafe(part).map(|state| ("failsafe".to_owned(), json!(state))));
                 group.extend(report.survival(part).map(|(it, _)| ("survival".to_owned(), json!(it))));
             }
@@ -164,6 +180,9 @@ impl TryFrom<Value> for ClusterReport {
             }
             if let Ok(survival) = Survival::deserialize(&whole["groups"][at]["survival"]) {
                 report.survival.insert(part.group.clone(), survival);
+            }
+            if let Ok(start) = Start::deserialize(&whole["groups"][at]["start"]) {
+                report.starts.insert(part.group.clone(), start);
             }
             if let Ok(state) = Failsafe::deserialize(&whole["groups"][at]["failsafe"]) {
                 report.failsafe.insert(part.group.clone(), state);

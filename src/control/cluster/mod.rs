@@ -53,6 +53,7 @@ pub(super) async fn show<H: DaemonApi>(
         ClusterReport::assess(sheet, |group| handle.link_trouble(group).or_else(|| handle.trouble(group)));
     let assessments = Evidence { view: &handle.view(), etcd: &handle.etcd_state() }.assess();
     let report = report.with_failsafe(&handle.failsafe()).with_survival(&assessments);
+    let report = report.with_starts(|group| handle.start(group));
     Ok(json(StatusCode::OK, &if handle.is_cut_off() { report.without_etcd() } else { report }))
 }
 

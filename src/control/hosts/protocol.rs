@@ -200,6 +200,9 @@ pub(crate) struct Group {
     /// Whether this node has lost etcd, even if it still has a lease.
     #[serde(default)]
     pub is_cut_off: bool,
+    /// Whether the group would survive the loss of its host.
+    #[serde(default)]
+    pub survival: Option<crate::cluster::survival::Survival>,
 }
 
 /// What one PATH argument means on a host.

@@ -197,6 +197,7 @@ impl Batch {
             }
         }
 
+        self.check_programs(handle)?;
         Ok(self.check_next_start(&handle.saved)?)
     }
 }

@@ -14,6 +14,7 @@ mod batch;
 pub(super) mod digest;
 mod going_back;
 mod hidden_edits;
+mod missing_programs;
 mod next_start;
 mod proposal;
 mod result;

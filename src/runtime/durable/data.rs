@@ -15,6 +15,8 @@ pub(crate) enum Data {
     ClusterStops,
     /// What this node has seen in etcd, from which it notices a restore.
     ClusterMemory,
+    /// The lease that this node gave up while etcd was unreachable.
+    EndedLease,
     /// What the next daemon needs to continue this node's lease. It exists only in the run state.
     ClusterState,
     /// The applies that are under way. They exist only in the run state.
@@ -34,6 +36,7 @@ impl fmt::Display for Data {
             Data::Alerts => f.write_str("the silences and open problems"),
             Data::ClusterStops => f.write_str("the stopped failover groups"),
             Data::ClusterMemory => f.write_str("what this node has seen in etcd"),
+            Data::EndedLease => f.write_str("the end of this node's lease"),
             Data::ClusterState => f.write_str("the cluster state"),
             Data::Changes => f.write_str("the progress of applies"),
             Data::Revisions(tree) => write!(f, "the revisions of {tree}"),
@@ -51,6 +54,7 @@ impl Data {
             Data::Alerts => "silences may end early, and alerts may be sent again",
             Data::ClusterStops => "a group that was stopped while etcd was unreachable may start again",
             Data::ClusterMemory => "a restore of etcd may go unnoticed after a reboot",
+            Data::EndedLease => "failover groups may start late after a reboot",
             Data::ClusterState => "this node may have to stop its failover groups and rejoin the cluster",
             Data::Changes => "an unfinished apply may lose its timeout and its automatic rollback",
             Data::Revisions(_) => "revisions may be missing, so that a rollback to them is impossible",
@@ -67,7 +71,7 @@ impl Data {
             | Data::Changes
             | Data::Revisions(_)
             | Data::LastRows => PRIVATE,
-            Data::ClusterStops | Data::ClusterState | Data::JobProgress => ORDINARY,
+            Data::ClusterStops | Data::EndedLease | Data::ClusterState | Data::JobProgress => ORDINARY,
         }
     }
 }

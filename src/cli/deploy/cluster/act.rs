@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
+use super::arrival::{await_services, describe_departure, failure_on};
 use super::handover::follow_handover;
 use super::{Connection, as_json};
 use crate::control::client::Client;
@@ -154,6 +155,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
 
     let before = member.status.group(&group).cloned();
+    let verdicts = member.report();
     let query = [("group", Some(&*group)), ("node", node.as_deref()), ("now", args.now.then_some("true"))];
     submit(&member, "move", &query, &args.request.message)?;
     if before.as_ref().is_some_and(|part| part.wish.is_some() && node.is_some() && part.node == node) {
@@ -196,10 +198,15 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
         return Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")));
     }
 
+    let action = format!("move {group}");
+    check_not_returned(&action, &before, &part)?;
+
     warn_about_release(&part);
     let missed = node.as_deref().filter(|wanted| part.node.as_deref() != Some(wanted));
     let gap = progress.downtime.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
     if let (Some(on), None, Some("active")) = (&part.node, missed, part.phase.as_deref()) {
+        await_services(&member, std::slice::from_ref(&part), &action, asked + args.wait.timeout, &watch)?;
+        member.warn_if_worse(verdicts.as_ref());
         return print_result(
             &mut member,
             &args.request.output,
@@ -220,6 +227,8 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
 
     let node = member.resolve_node(&args.node)?;
     let moved: Vec<String> = member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
+    let before = member.status.clone();
+    let verdicts = member.report();
     submit(
         &member,
         "drain",
@@ -254,7 +263,9 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
                 .entry(name.clone())
                 .or_insert_with(|| Progress::new(quiet).with_line_per_step())
                 .update(part);
-            let leaves = part.node.as_deref() == Some(&node) && why_nowhere_to_go(sheet, part).is_none();
+            let leaves = part.node.as_deref() == Some(&node)
+                && why_nowhere_to_go(sheet, part).is_none()
+                && !before.group(name).is_some_and(|before| has_returned(before, part));
             if leaves || !is_settled(part) {
                 all = false;
                 watch.waiting_for(describe_next_step(part));
@@ -269,6 +280,11 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
             .hint("woodward cluster status"));
     }
 
+    let action = format!("drain {node}");
+    for (before, part) in moved.iter().filter_map(|name| before.group(name).zip(sheet.group(name))) {
+        check_not_returned(&action, before, part)?;
+    }
+
     let stays = |part: &&Part| part.node.as_deref() == Some(&node);
     if let Some(part) = sheet.groups.iter().filter(|part| moved.contains(&part.group)).find(stays) {
         let group = &part.group;
@@ -280,7 +296,12 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
         )));
     }
 
-    moved.iter().filter_map(|name| sheet.group(name)).for_each(warn_about_release);
+    let parts = moved.iter().filter_map(|name| sheet.group(name));
+    let arrived: Vec<Part> = parts.filter(|part| part.node.is_some()).cloned().collect();
+    arrived.iter().for_each(warn_about_release);
+    await_services(&member, &arrived, &action, asked + args.wait.timeout, &watch)?;
+    member.warn_if_worse(verdicts.as_ref());
+
     let down: Vec<&str> = moved
         .iter()
         .filter_map(|name| sheet.group(name))
@@ -293,6 +314,18 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let text = format!("{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}");
     let code = print_result(&mut member, &args.request.output, &text)?;
     Ok(if down.is_empty() { code } else { Code::Failed })
+}
+
+/// Returns whether a group has been on another node since `before`, and is back.
+fn has_returned(before: &Part, part: &Part) -> bool {
+    part.epoch > before.epoch && part.node == before.node && part.from.is_some() && part.from != part.node
+}
+
+fn check_not_returned(action: &str, before: &Part, part: &Part) -> Result<(), Failure> {
+    match part.from.as_ref().filter(|_| has_returned(before, part)) {
+        Some(target) => Err(failure_on(action, &part.group, target, &describe_departure(part))),
+        None => Ok(()),
+    }
 }
 
 /// Warns if a group has moved between nodes that have different releases.
@@ -377,7 +410,7 @@ pub(super) fn describe_next_step(part: &Part) -> String {
 }
 
 /// Returns whether the group is at rest: it is not starting, stopping or about to start.
-fn is_settled(part: &Part) -> bool {
+pub(super) fn is_settled(part: &Part) -> bool {
     match part.phase.as_deref() {
         Some("active" | "stopped") => true,
         Some(_) => false,

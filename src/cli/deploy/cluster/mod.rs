@@ -6,12 +6,15 @@
 
 mod act;
 mod admin;
+mod arrival;
 mod audit;
 mod handover;
+mod heartbeat;
 mod outage;
 mod standby;
 mod start_stop;
 mod status;
+pub(in crate::cli) mod survival;
 mod what_if;
 mod why;
 
@@ -21,12 +24,14 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 
 use crate::control::client::{Client, Endpoint, encode};
+use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Sheet;
 use crate::control::message::Problem;
 use crate::control::older;
 use crate::control::target::Target;
 use crate::tools::pacemaker;
 use crate::util::report::{self, Code, Failure};
+pub use heartbeat::Membership;
 pub use outage::{check_group_stop, confirm_shutdown, warn_before_shutdown};
 pub use standby::{
     explain_not_found, locate_remote, locate_remote_in_any, refuse_on_standby, remote_group_lines,
@@ -175,6 +180,18 @@ impl Connection {
                 };
                 pacemaker::commands::run_command(verb, &get, *timeout)
             }
+        }
+    }
+
+    /// Returns the cluster status with its verdicts, or `None` if the backend is Pacemaker or does not respond.
+    fn report(&self) -> Option<ClusterReport> {
+        self.get("/v1/cluster").ok().flatten()
+    }
+
+    /// Warns of the groups that would no longer survive the loss of their hosts, unlike `before`.
+    fn warn_if_worse(&self, before: Option<&ClusterReport>) {
+        if let Some(before) = before {
+            survival::warn_if_worse(before, || self.report());
         }
     }
 

@@ -1,10 +1,12 @@
 //! What `stop` and `shutdown` check first, because it is different while a node has lost etcd.
 
 use std::io::{IsTerminal, stdin, stdout};
+use std::time::Duration;
 
 use super::standby::cluster_report;
 use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::{Failsafe, is_stopped};
+use crate::record::format::about;
 use crate::util::report::{self, Code, Failure, print_stderr};
 
 /// Refuses to stop a whole group if the stop would not last, and warns if it cannot be undone without etcd.
@@ -51,6 +53,15 @@ pub fn warn_before_shutdown(client: &Client, endpoint: &Endpoint) -> bool {
         print_stderr(format_args!(
             "warning: this shutdown stops {group}, because {effect}; it stays down until one of its nodes reaches etcd"
         ));
+        if owner == me
+            && !matches!(report.failsafe(part), Some(Failsafe::Active | Failsafe::Ready))
+            && let Some(term) = report.sheet.term
+        {
+            let left = about(Duration::from_millis(term.left));
+            print_stderr(format_args!(
+                "warning: the services of {group} are killed unless they stop within {left}"
+            ));
+        }
         has_warned = true;
     }
 

@@ -3,16 +3,19 @@
 
 use std::time::Duration;
 
+use woodward_engine::Time;
+
 use super::act::{
     OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
     print_result, refuse_while_unfenced, submit, timed_out,
 };
+use super::arrival::await_services;
 use super::handover::follow_handover;
 use super::{Backend, Connection};
 use crate::cli::control::act as local;
 use crate::cli::control::selection::Selection;
 use crate::control::cluster::condition::{ClusterReport, is_retained, is_stopped, why_nowhere_to_go};
-use crate::control::cluster::sheet::{Part, Wish};
+use crate::control::cluster::sheet::{Part, Sheet, Wish};
 use crate::os::clock;
 use crate::runtime::verdict::Proof;
 use crate::tools::operations::verdicts::{self, Terms, Waited};
@@ -144,33 +147,35 @@ pub(in crate::cli) fn start_unplaced_group(
     let timeout = request.timeout.timeout.unwrap_or(Duration::from_secs(u64::from(u32::MAX)));
     let wait = WaitArgs { no_wait: request.no_wait, timeout };
     let output = OutputArgs { json: request.json, target: request.target };
-    Some(start_and_check(&StartArgs { group, wait, output }, check_services))
+    Some(start(&StartArgs { group, wait, output }))
 }
 
-/// Waits for the verdict on the services of a group that is active. Only those on this node can be seen.
-fn check_services(member: &Connection, group: &str, watch: &WaitMonitor) -> Result<(), Failure> {
+/// Waits for the verdict on the services of a group that is active. This node judges its own, which needs no
+/// etcd.
+fn check_services(member: &Connection, group: &str, end: Time, watch: &WaitMonitor) -> Result<(), Failure> {
     let Backend::Woodward { client, endpoint } = &member.backend else { return Ok(()) };
-    if member.status.group(group).and_then(|part| part.node.as_ref()) != Some(&member.status.node) {
-        return Ok(());
+    let Some(part) = member.status.group(group) else { return Ok(()) };
+    let action = format!("start {group}");
+    if part.node.as_ref() != Some(&member.status.node) {
+        return await_services(member, std::slice::from_ref(part), &action, end, watch);
     }
 
     let terms = Terms { proof: Proof::Uptime, retries_within: Duration::ZERO };
-    match verdicts::wait(client, &[(endpoint, group.to_owned())], terms, Some(watch), || false)? {
+    let has_left = || {
+        let now = member.get::<Sheet>("/v1/cluster").ok().flatten();
+        now.is_some_and(|sheet| sheet.group(group).is_some_and(|now| now.epoch != part.epoch))
+    };
+    match verdicts::wait(client, &[(endpoint, group.to_owned())], terms, Some(watch), || {
+        clock::now() >= end || has_left()
+    })? {
         Waited::Failed(_, problem) => Err(problem.into()),
-        Waited::Met | Waited::Interrupted => Ok(()),
+        Waited::Interrupted => await_services(member, std::slice::from_ref(part), &action, end, watch),
+        Waited::Met => Ok(()),
     }
 }
 
 /// Runs `cluster start`.
 pub fn start(args: &StartArgs) -> Result<Code, Failure> {
-    start_and_check(args, |_, _, _| Ok(()))
-}
-
-/// Starts a group, and runs `check` once it is active.
-fn start_and_check(
-    args: &StartArgs,
-    check: fn(&Connection, &str, &WaitMonitor) -> Result<(), Failure>,
-) -> Result<Code, Failure> {
     let watch = args.wait.start_wait(&format!("start {}", args.group));
     let mut member = Connection::find_for_waiting(&args.output.target, &args.wait)?;
     let group = member.resolve_group(&args.group)?;
@@ -211,7 +216,7 @@ fn start_and_check(
     match outcome {
         None => timed_out(&group, "start", args.wait.timeout),
         Some(Ok(text)) => {
-            check(&member, &group, &watch)?;
+            check_services(&member, &group, asked + args.wait.timeout, &watch)?;
             print_result(&mut member, &args.output, &text)
         }
         Some(Err(why)) => Err(Failure::new(Code::Failed, format!("cannot start {group}: {why}"))

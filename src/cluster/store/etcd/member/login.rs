@@ -115,7 +115,9 @@ impl Member {
             }
             Err(refusal) => {
                 let Fault { refused, why, .. } = refusal.into_fault();
-                Err(Fault { maybe_applied: false, refused, why: format!("cannot log in as {name}: {why}") })
+                // A member that cannot be reached has not judged the login.
+                let why = if refused { format!("cannot log in as {name}: {why}") } else { why };
+                Err(Fault { maybe_applied: false, refused, why })
             }
         }
     }

@@ -1,0 +1,107 @@
+//! Waits for the verdict on the services of a group that a command has started or moved, on whichever node.
+
+use std::time::Duration;
+
+use woodward_engine::Time;
+
+use super::Connection;
+use super::act::{POLL_INTERVAL, describe_next_step, is_settled};
+use crate::control::client::Client;
+use crate::control::cluster::condition::ClusterReport;
+use crate::control::cluster::sheet::Part;
+use crate::os::clock;
+use crate::record::condition::Condition;
+use crate::ui::page::clause;
+use crate::ui::wait::WaitMonitor;
+use crate::util::report::{Code, Failure};
+
+/// A node that has published no verdict in this time runs an earlier release, or did not start the group for
+/// an operator. Its condition counts instead, which takes two seconds to appear.
+const WITHOUT_VERDICT: Duration = Duration::from_secs(5);
+
+/// Waits until the services of each group have stayed up on the node that it has `arrived` at, or until `end`.
+/// `action` completes the words "cannot".
+pub(super) fn await_services(
+    member: &Connection,
+    arrived: &[Part],
+    action: &str,
+    end: Time,
+    watch: &WaitMonitor,
+) -> Result<(), Failure> {
+    let began = clock::now();
+    let mut open: Vec<&Part> = arrived.iter().collect();
+
+    while let Some(first) = open.first().copied() {
+        // Pacemaker's resource agent has judged the start already.
+        let Some(report) = member.get::<ClusterReport>("/v1/cluster")? else { return Ok(()) };
+        let is_overdue = clock::now() > began + WITHOUT_VERDICT;
+
+        let mut pending = Vec::new();
+        for part in open {
+            match judge(&report, part, is_overdue, watch) {
+                Some(Ok(())) => {}
+                Some(Err(why)) => return Err(failure(action, part, &why)),
+                None => pending.push(part),
+            }
+        }
+
+        open = pending;
+        if !open.is_empty() && clock::now() >= end {
+            let message =
+                format!("cannot {action} yet: timed out waiting for the services of {}", first.group);
+            return Err(Failure::new(Code::TryAgain, message)
+                .hint("check their progress with woodward cluster status"));
+        }
+        Client::pause(POLL_INTERVAL);
+    }
+
+    Ok(())
+}
+
+/// Returns the verdict on a group, or `None` while it is pending.
+fn judge(
+    report: &ClusterReport,
+    arrived: &Part,
+    is_overdue: bool,
+    watch: &WaitMonitor,
+) -> Option<Result<(), String>> {
+    let part = report.sheet.group(&arrived.group)?;
+    let group = &part.group;
+
+    if !is_settled(part) {
+        watch.waiting_for(describe_next_step(part));
+        return None;
+    }
+    if part.epoch != arrived.epoch || part.phase.as_deref() != Some("active") {
+        return Some(Err(describe_departure(part)));
+    }
+
+    let node = part.node.as_deref().unwrap_or_default();
+    watch.waiting_for(format!("the services of {group} to stay up on {node}"));
+    let verdict = report.verdict(part);
+    let failure = match report.start(part) {
+        Some(start) if !start.is_pending => start.failure.clone(),
+        None if is_overdue => {
+            (verdict.condition == Condition::Failed).then(|| clause(&verdict.reason).to_string())
+        }
+        _ => return None,
+    };
+
+    Some(failure.map_or(Ok(()), |why| Err(format!("{group} is on {node}, but {why}"))))
+}
+
+/// Describes a group that did not stay on the node to which a command has sent it.
+pub(super) fn describe_departure(part: &Part) -> String {
+    format!("{} is now on {} ({})", part.group, part.node.as_deref().unwrap_or("no node"), part.why)
+}
+
+/// Returns the failure of a command whose group has failed on the node in `part`.
+fn failure(action: &str, part: &Part, why: &str) -> Failure {
+    failure_on(action, &part.group, part.node.as_deref().unwrap_or_default(), why)
+}
+
+pub(super) fn failure_on(action: &str, group: &str, node: &str, why: &str) -> Failure {
+    Failure::new(Code::Failed, format!("cannot {action}: {why}")).hint(format!(
+        "find the cause with `woodward why {group}` on {node}, fix it, run `woodward cluster forgive {group}`, and repeat this command"
+    ))
+}

@@ -1,0 +1,40 @@
+//! Warns if a command has left a group unable to survive the loss of its host.
+
+use std::time::Duration;
+
+use super::act::POLL_INTERVAL;
+use crate::cluster::survival::{Answer, Survival};
+use crate::control::client::Client;
+use crate::control::cluster::condition::ClusterReport;
+use crate::os::clock;
+use crate::util::report::print_stderr;
+
+/// The nodes need up to this long to repeat their checks after a change, and to publish the results.
+pub(in crate::cli) const CHECK_TIME: Duration = Duration::from_secs(4);
+
+/// Returns the warning for a group on `host`, if it would have survived `before` and no longer would. Planned
+/// work, such as a drain, gives no warning.
+pub(in crate::cli) fn warning(group: &str, host: &str, before: &Survival, now: &Survival) -> Option<String> {
+    let is_worse = before.verdict == Answer::Yes && now.verdict != Answer::Yes && !now.planned;
+    let hint = now.advice.as_ref().map(|advice| format!("\nhint: {advice}")).unwrap_or_default();
+
+    is_worse.then(|| format!("warning: {group} {}{hint}", now.describe(host)))
+}
+
+/// Prints the warnings that still apply to the `current` report after the nodes have repeated their checks.
+pub(super) fn warn_if_worse(before: &ClusterReport, current: impl Fn() -> Option<ClusterReport>) {
+    let end = clock::now() + CHECK_TIME;
+
+    while let Some(report) = current() {
+        let warnings = report.sheet.groups.iter().filter_map(|part| {
+            let (now, host) = report.survival(part)?;
+            warning(&part.group, host, before.survival(before.sheet.group(&part.group)?)?.0, now)
+        });
+        let warnings: Vec<String> = warnings.collect();
+
+        if warnings.is_empty() || clock::now() >= end {
+            return warnings.iter().for_each(print_stderr);
+        }
+        Client::pause(POLL_INTERVAL);
+    }
+}

@@ -1,0 +1,179 @@
+//! Follows failover groups that change their node while a command waits for them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::change::Change;
+use super::site::{Running, Site, Surveyed, surveys};
+use crate::cli::deploy::cluster::survival;
+use crate::control::hosts::protocol::{Group, Request};
+use crate::control::message::Problem;
+use crate::record::condition::Condition;
+use crate::record::format::printable;
+use crate::ui::page::clause;
+use crate::util::report::{Code, print_stderr};
+use crate::util::sort::CollectMap;
+use crate::util::values::quantities;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a rollout waits for its groups, unless `--timeout` is given.
+const TIMEOUT: Duration = Duration::from_secs(5 * 60);
+
+fn groups(hosts: &[Surveyed]) -> impl Iterator<Item = &Group> {
+    surveys(hosts).flat_map(|survey| &survey.groups)
+}
+
+fn is_running(group: &Group) -> bool {
+    matches!(group.verdict.condition, Condition::Healthy | Condition::Degraded)
+}
+
+fn is_in_transit(group: &Group) -> bool {
+    group.owner.is_some() && matches!(group.verdict.condition, Condition::Starting | Condition::Stopped)
+}
+
+/// Returns the node of each group, as each host sees it.
+fn owners(hosts: &[Surveyed]) -> Vec<Option<&String>> {
+    groups(hosts).map(|group| group.owner.as_ref()).collect()
+}
+
+async fn survey_again(site: &Site, hosts: &[Surveyed]) -> Vec<Surveyed> {
+    site.survey_again(hosts, |_| site.query(&[])).await
+}
+
+/// Returns whether a group has changed its node since `hosts` were surveyed, or is doing so.
+pub(super) async fn have_moved(site: &Site, hosts: &[Surveyed]) -> bool {
+    if groups(hosts).next().is_none() {
+        return false;
+    }
+
+    let now = survey_again(site, hosts).await;
+    owners(&now) != owners(hosts) || groups(&now).any(is_in_transit)
+}
+
+/// Resolves when a group has another node than in `hosts`.
+pub(super) async fn next_move(site: &Site, hosts: &[Surveyed]) {
+    if groups(hosts).next().is_none() {
+        return std::future::pending().await;
+    }
+
+    loop {
+        sleep(POLL_INTERVAL).await;
+        if owners(&survey_again(site, hosts).await) != owners(hosts) {
+            return;
+        }
+    }
+}
+
+/// Ends a rollout with the verdict on each group that was running `before` it and that it has changed.
+/// `changed` has the index of a host and a tree, or `None` for all its trees.
+pub(super) async fn judge_rollout(
+    site: &Site,
+    before: &[Surveyed],
+    changed: &[(usize, Option<String>)],
+    change: &mut Change<'_>,
+) {
+    let limit = site.invocation.values("timeout").next().and_then(|time| quantities::duration(time).ok());
+    let end = Instant::now() + limit.unwrap_or(TIMEOUT);
+
+    let affected = changed.iter().flat_map(|(host, tree)| {
+        let own = before[*host].survey().into_iter().flat_map(|survey| &survey.groups);
+        own.filter(move |group| tree.as_ref().is_none_or(|tree| *tree == group.name))
+            .filter(|group| is_running(group) && group.outage.is_none())
+            .map(move |group| ((*host, &group.name), group))
+    });
+    let mut open: BTreeMap<(usize, &String), &Group> = affected.collect_map();
+
+    while !open.is_empty() {
+        let now = survey_again(site, before).await;
+        let is_over = Instant::now() >= end;
+
+        for (key @ (host, _), earlier) in std::mem::take(&mut open) {
+            match judge(site, &now, host, earlier, end).await {
+                Ok(()) => {}
+                Err(problem) if problem.code == Code::TryAgain.number() && !is_over => {
+                    open.insert(key, earlier);
+                }
+                Err(problem) => change.fail(host, problem),
+            }
+        }
+        if !open.is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    warn_if_worse(site, before).await;
+}
+
+/// Warns of the groups that would no longer survive the loss of their hosts.
+async fn warn_if_worse(site: &Site, before: &[Surveyed]) {
+    let end = Instant::now() + survival::CHECK_TIME;
+    let warning = |now: &Group| {
+        let earlier = groups(before).find(|it| it.name == now.name && it.cluster == now.cluster)?;
+        survival::warning(&now.name, now.owner.as_ref()?, earlier.survival.as_ref()?, now.survival.as_ref()?)
+    };
+
+    while groups(before).any(|group| group.survival.is_some()) {
+        let now = survey_again(site, before).await;
+        let warnings = groups(&now).filter_map(|group| Some((&group.name, warning(group)?)));
+        let warnings: BTreeMap<&String, String> = warnings.collect_map();
+
+        if warnings.is_empty() || Instant::now() >= end {
+            return warnings.values().flat_map(|text| text.lines()).map(printable).for_each(print_stderr);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Judges one group as `host` sees it. The code of a pending verdict is [`Code::TryAgain`].
+async fn judge(
+    site: &Site,
+    now: &[Surveyed],
+    host: usize,
+    earlier: &Group,
+    end: Instant,
+) -> Result<(), Problem> {
+    let name = &earlier.name;
+    let is_same = |group: &&Group| group.name == *name && group.cluster == earlier.cluster;
+    // A node that was removed from `nodes` no longer reports the group.
+    let Some(group) = groups(&now[host..=host]).chain(groups(now)).find(is_same) else { return Ok(()) };
+
+    let unmet = |code, why: &str| {
+        Err(Problem::with_code(code, format!("the apply is done, but {why}"))
+            .hint(format!("woodward cluster why {name}")))
+    };
+    if let Some(outage) = &group.outage {
+        return unmet(Code::Failed, &outage.error);
+    }
+    let is_stopped = group.owner.is_none() && group.verdict.condition == Condition::Stopped;
+    if is_stopped {
+        return Ok(());
+    }
+    if !is_running(group) {
+        let code = if group.verdict.condition == Condition::Failed { Code::Failed } else { Code::TryAgain };
+        return unmet(code, &format!("{name} is not up: {}", clause(&group.verdict.reason)));
+    }
+
+    // The apply has judged the services of a group that has stayed on its node.
+    let runs_it = |host: &&Surveyed| {
+        host.survey().is_some_and(|it| it.groups.iter().filter(is_same).any(|own| it.owns(own)))
+    };
+    let Some(owner) = now.iter().find(runs_it).filter(|_| group.owner != earlier.owner) else {
+        return Ok(());
+    };
+    let Ok((link, _)) = &owner.answer else { return Ok(()) };
+
+    let wait = format!("--wait={}ms", end.saturating_duration_since(Instant::now()).as_millis());
+    let socket = site.invocation.values("socket").map(|socket| format!("--socket={socket}"));
+    let words = ["is-up".to_owned(), name.clone(), wait].into_iter().chain(socket).collect();
+    let request = Request::Run(site.command(words));
+    let (_, problem) = tokio::select! {
+        outcome = async { Running::start(&owner.name, link, &request).await.finish().await } => outcome,
+        () = next_move(site, now) => return unmet(Code::TryAgain, &format!("{name} is changing its node")),
+    };
+
+    problem.map_or(Ok(()), |problem| {
+        unmet(Code::Failed, &format!("{name} has moved to {}: {}", owner.name, problem.error))
+    })
+}

@@ -1,0 +1,57 @@
+//! What the engine needs to let groups finish their stop when a shutdown takes etcd away too.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use woodward_engine::cluster::{Name, Term};
+
+use super::runner::RunnerContext;
+use crate::plan::{Plan, outline};
+use crate::runtime::durable::{Data, Durable};
+use crate::util::sort::CollectMap;
+
+/// The longest stop that a lease covers. If the host dies during its shutdown, the takeover waits that long.
+const MAX_STOP_TIME: Duration = Duration::from_secs(15 * 60);
+
+/// Returns the longest time that each failover group may take to stop.
+pub(super) fn stop_times(plans: &[Arc<Plan>]) -> BTreeMap<Name, Duration> {
+    let time =
+        |plan: &Plan| outline::longest_stop(plan).map_or(MAX_STOP_TIME, |time| time.min(MAX_STOP_TIME));
+
+    plans
+        .iter()
+        .filter_map(|plan| Some((plan.failover.as_ref()?.group.name.clone(), time(plan))))
+        .collect_map()
+}
+
+/// The file in the state directory that identifies a long lease which this node has given up without etcd.
+pub(super) struct EndedTermFile {
+    durable: Durable,
+    file: Option<PathBuf>,
+    pub(super) ended: Option<(Term, u64)>,
+}
+
+impl EndedTermFile {
+    /// A daemon that `has_lease` does not read the file, because a disk must not delay its heartbeat.
+    pub(super) fn open(context: &RunnerContext, has_lease: bool) -> EndedTermFile {
+        let RunnerContext { dispatcher, node, .. } = context;
+        let durable = dispatcher.durable().clone();
+        let file = dispatcher.durable_directory().map(|it| it.join(format!("{node}.ended-lease.json")));
+
+        let stored =
+            file.as_ref().filter(|_| !has_lease).and_then(|file| durable.read(&Data::EndedLease, file));
+        EndedTermFile { durable, file, ended: stored.map(|[term, since]: [u64; 2]| (Term(term), since)) }
+    }
+
+    pub(super) fn set(&mut self, ended: Option<(Term, u64)>) {
+        if std::mem::replace(&mut self.ended, ended) != ended
+            && let Some(file) = &self.file
+        {
+            let json: Option<Arc<[u8]>> =
+                ended.map(|(term, since)| serde_json::json!([term.0, since]).to_string().into_bytes().into());
+            self.durable.put(Data::EndedLease, file.clone(), json.into());
+        }
+    }
+}

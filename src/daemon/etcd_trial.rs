@@ -1,0 +1,108 @@
+//! The part of an upgrade's trial run that tries the settings and credentials against etcd.
+//!
+//! A running daemon keeps its connections, so it notices neither an expired certificate nor a mistyped
+//! address. Its successor would lose the lease.
+
+use std::time::Duration;
+
+use http::Method;
+use woodward_engine::cluster::{Answer, Condition, Key, Name, Transaction, Value, Write};
+
+use super::{Args, member, startup};
+use crate::cluster::store::etcd::Etcd;
+use crate::cluster::store::{Snapshot, Store};
+use crate::control::client;
+use crate::control::cluster::condition::ClusterReport;
+use crate::control::places::current_socket;
+use crate::plan::{Plan, external};
+use crate::settings::Settings;
+use crate::util::report::{Code, Failure};
+
+/// The timeouts of the requests are derived from this, so that they fit into the time of a trial run.
+const BEAT: Duration = Duration::from_millis(1500);
+
+/// Fails if the next daemon could not start with these settings, or would lose an etcd that works now.
+pub(super) fn check(args: &Args, plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
+    let group = plans.iter().find(|plan| plan.failover.is_some());
+    let has_provider = plans.iter().flat_map(|plan| &plan.workers).any(|it| external::provider(it).is_some());
+    if group.is_none() && !has_provider {
+        return Ok(());
+    }
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime =
+        runtime.map_err(|error| Failure::new(Code::TryAgain, format!("cannot try etcd: {error}")))?;
+    let result = runtime.block_on(async {
+        match group {
+            Some(group) => check_member(args, plans, settings, group).await,
+            None => check_dependent(args, plans, settings).await,
+        }
+    });
+
+    // A thread may still be waiting for a name server.
+    runtime.shutdown_background();
+    result
+}
+
+async fn check_member(args: &Args, plans: &[Plan], settings: &Settings, group: &Plan) -> Result<(), Failure> {
+    let (node, etcd, _) = member::open_cluster(plans, settings, group, BEAT)?;
+    let socket = current_socket(&args.socket, &args.run);
+    let running: Option<ClusterReport> = client::ask(Method::GET, &socket, "/v1/cluster").await.ok();
+    if running.as_ref().is_some_and(|report| report.is_cut_off || report.sheet.term.is_none()) {
+        // An outage must not prevent the upgrade that repairs it.
+        return Ok(());
+    }
+
+    let snapshot = etcd.read().await.map_err(|error| refusal(error.to_string()))?;
+    check_write(&etcd, &node, &snapshot).await?;
+
+    let Some(sheet) = running.map(|report| report.sheet) else { return Ok(()) };
+    let Some(own) = sheet.groups.iter().find(|part| part.node.as_ref() == Some(&sheet.node)) else {
+        return Ok(());
+    };
+    let key = Key::Epoch(node.clone());
+    if *node == *sheet.node && snapshot.entries.iter().any(|(found, ..)| *found == key) {
+        return Ok(());
+    }
+
+    let message = format!(
+        "cannot keep {} running: these settings name another `node`, `cluster` or etcd, which does not have this node's lease",
+        own.group
+    );
+    Err(Failure::new(Code::Config, message)
+        .hint("correct the settings, or restart woodward if the change is intended"))
+}
+
+/// Sends a heartbeat whose condition fails. etcd checks the permission and the quota nevertheless.
+async fn check_write(etcd: &Etcd, node: &Name, snapshot: &Snapshot) -> Result<(), Failure> {
+    let transaction = Transaction {
+        conditions: vec![Condition::At(Key::Epoch(node.clone()), snapshot.revision + u64::from(u32::MAX))],
+        writes: vec![Write::Put(Key::Beat(node.clone()), Value::Beat(0))],
+    };
+    if etcd.commit(transaction, false).await != Answer::Unknown {
+        return Ok(());
+    }
+
+    let fault = etcd.members().into_iter().find_map(|member| member.fault);
+    Err(refusal(format!("cannot write to etcd: {}", fault.as_deref().unwrap_or("it does not respond"))))
+}
+
+/// A daemon without a lease does not report whether it has etcd, so its settings are tried as well.
+async fn check_dependent(args: &Args, plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
+    let Err(failure) = read_with(plans, settings).await else { return Ok(()) };
+
+    match startup::previous_settings(args) {
+        Some(previous) if read_with(plans, &previous.settings).await.is_ok() => Err(failure),
+        _ => Ok(()),
+    }
+}
+
+async fn read_with(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
+    let (etcd, _) = member::open_directory(settings, plans)?;
+    etcd.read().await.map(drop).map_err(|error| refusal(error.to_string()))
+}
+
+fn refusal(message: String) -> Failure {
+    Failure::new(Code::Config, message)
+        .hint("check the `etcd` settings, and the certificates and the password that they name")
+}

@@ -1,0 +1,102 @@
+//! Tests that moves, drains and starts end with the verdict on the services, on whichever node they run.
+
+use super::namespace::{cluster_status, node, wait_until_on};
+use crate::support::bed::Bed;
+use crate::support::etcd::Etcd;
+
+/// The service exits soon after its start on a node that has the file `broken`.
+const GROUP: &str = r#"id = "g"
+intensity = 1
+period = "10m"
+[failover]
+nodes = ["n0", "n1"]
+timing = { beat = "1s", hold = "14s", wait = "15s" }
+gate = false
+failback = "never"
+[[child]]
+id = "other"
+command = "sleep 1000"
+[[child]]
+id = "a"
+command = ["sh", "-c", "if [ -e DIR/broken ]; then sleep 0.2; exit 3; fi; exec sleep 1000"]
+backoff = false
+"#;
+
+/// With this limit, the tree keeps running without the service.
+const PARKS: &str = "limit = { intensity = 1, period = \"10m\", exhausted = \"park\" }\n";
+
+/// Returns n0, which runs the group, and n1.
+fn pair(etcd: &Etcd, tree: &str) -> [Bed; 2] {
+    let first = node(etcd, "n0", tree);
+    wait_until_on(&first, "n0");
+    [first, node(etcd, "n1", tree)]
+}
+
+fn failure(bed: &Bed, args: &[&str]) -> String {
+    let output = bed.client(args);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn a_drain_that_fails_on_its_target_returns_the_group_until_it_is_repeated() {
+    let etcd = Etcd::with_members(1);
+    let [n0, n1] = pair(&etcd, GROUP);
+    let broken = n1.write("broken", "");
+
+    let error = failure(&n0, &["cluster", "drain", "n0"]);
+    assert!(error.contains("cannot drain n0: g is now on n0") && error.contains("why g` on n1"), "{error}");
+    n0.client_ok(&["is-up", "g"]);
+
+    std::fs::remove_file(broken).expect("it exists");
+    n0.client_ok(&["cluster", "forgive", "g"]);
+    n0.client_ok(&["cluster", "drain", "n0"]);
+    n1.client_ok(&["is-up", "g"]);
+}
+
+#[test]
+fn a_move_that_parks_a_service_returns_the_group_and_a_start_there_fails() {
+    let etcd = Etcd::with_members(1);
+    let [n0, n1] = pair(&etcd, &format!("{GROUP}{PARKS}"));
+    n1.write("broken", "");
+
+    let error = failure(&n0, &["cluster", "move", "g"]);
+    assert!(error.contains("cannot move g: g is now on n0") && error.contains("g/a failed"), "{error}");
+    n0.client_ok(&["is-up", "g"]);
+
+    n0.client_ok(&["cluster", "stop", "g"]);
+    n0.client_ok(&["cluster", "drain", "n0"]);
+    let error = failure(&n0, &["start", "g"]);
+    assert!(error.contains("cannot start g: g is on n1, but g/a failed"), "{error}");
+}
+
+#[test]
+fn a_group_that_was_not_healthy_before_a_drain_does_not_return() {
+    let etcd = Etcd::with_members(1);
+    let [n0, n1] = pair(&etcd, &format!("{GROUP}{PARKS}"));
+    n0.write("broken", "");
+    n1.write("broken", "");
+    n0.client(&["restart", "g/a"]);
+    n1.wait("the standby to see the parked service", |bed| {
+        cluster_status(bed)["groups"][0]["condition"] != "healthy"
+    });
+
+    let error = failure(&n0, &["cluster", "drain", "n0"]);
+    assert!(error.contains("cannot drain n0: g is on n1, but g/a failed"), "{error}");
+    assert_eq!(n1.state("g/other"), "up");
+}
+
+#[test]
+fn an_apply_does_not_stop_a_service_for_a_program_that_is_missing() {
+    let etcd = Etcd::with_members(1);
+    let n0 = node(&etcd, "n0", &GROUP.replace(", \"n1\"", ""));
+    wait_until_on(&n0, "n0");
+    let pid = n0.pid("g/other");
+
+    n0.write("g.toml", &n0.read("g.toml").replace("command = \"sleep 1000\"", "command = \"${dir}/new\""));
+    let output = n0.client(&["apply", "--rollback"]);
+
+    assert_eq!(output.status.code(), Some(78), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("new of g/other was not found"), "{output:?}");
+    assert_eq!(n0.pid("g/other"), pid);
+}
