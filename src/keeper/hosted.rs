@@ -84,7 +84,8 @@ pub fn host_with_stand_in(
             keeper.stand_in = StandIn::Available(stand_in);
             // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does
             // not keep it open.
-            let _lock = lock.try_clone().unwrap_or(lock);
+            keeper.state_dir.hosted_lock = Some(lock.try_clone().unwrap_or(lock));
+            keeper.watch_state_dir(host.state);
 
             ready();
             if keeper.run() == TRY_AGAIN {

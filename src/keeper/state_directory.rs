@@ -31,6 +31,8 @@ pub(crate) struct StateDirectory {
     removals: Option<OwnedFd>,
     due: Option<u64>,
     warned: bool,
+    /// The lock of a keeper that serves a host program. Such a keeper saves no table.
+    pub(crate) hosted_lock: Option<File>,
 }
 
 impl Keeper {
@@ -74,7 +76,7 @@ impl Keeper {
     }
 
     fn restore_lock(&mut self, state: &Path) -> Result<(), String> {
-        let Some(lock) = self.replace.lock() else { return Ok(()) };
+        let Some(lock) = self.state_dir.hosted_lock.as_mut().or(self.replace.lock()) else { return Ok(()) };
         if !is_removed(lock, &state.join(lock::LOCK)) {
             return Ok(());
         }
@@ -96,7 +98,8 @@ impl Keeper {
     }
 
     fn restore_table_file(&mut self, state: &Path) -> Result<(), String> {
-        if self.table.file.as_ref().is_some_and(|tab| !is_removed(tab.file(), &TableFile::path(state))) {
+        let is_intact = |tab: &TableFile| !is_removed(tab.file(), &TableFile::path(state));
+        if self.state_dir.hosted_lock.is_some() || self.table.file.as_ref().is_some_and(is_intact) {
             return Ok(());
         }
         // Any file at that path is stale, for example restored from a backup.
