@@ -58,7 +58,7 @@ fn a_generated_timer_is_imported_as_the_same_schedule() {
     let schedule =
         "schedule = { at = \"0 3 13 * 5\", zone = \"America/Santiago\", late = \"6h\", spread = \"10m\" }";
     bed.write("t.toml", &tree(&format!("kind = \"oneshot\"\n{schedule}")));
-    let (code, _, all) = run(&bed, &["units", "generate", "t.toml", "-o", "units"]);
+    let (code, _, all) = run(&bed, &["units", "generate", "t.toml", "-o", "units", "--accept=timer-rules"]);
     assert_eq!(code, Some(0), "{all}");
     let timer = bed.read("units/t-job.timer");
     let days = ["*-*-13 03:00:00 America/Santiago", "Fri *-*-* 03:00:00 America/Santiago"];
