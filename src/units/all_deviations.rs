@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use woodward_engine::spec::{Child, Kind, Strategy, Supervisor};
+use woodward_engine::spec::{Kind, Strategy, Supervisor};
 
 use super::{Deviation, Options, Rendering};
 use crate::plan::{Plan, WorkerPlan};
@@ -15,7 +15,7 @@ use crate::plan::{Plan, WorkerPlan};
 pub(crate) enum AnyDeviation {
     /// A deviation that is found while the units are rendered.
     Rendered(Deviation),
-    /// The units cannot charge a failure to every kind of dependency.
+    /// The units cannot charge a failure to a dependency that the failure also stops.
     DependentsCount,
     /// systemd does not put a manual start on trial.
     ManualStartCounts,
@@ -68,7 +68,7 @@ impl AnyDeviation {
         match self {
             Rendered(deviation) => deviation.means(),
             DependentsCount => {
-                "an exit for lack of a dependency counts toward the restart limit under `one_for_all`, and if the dependency is an instance of `each` that the child does not name in `after`"
+                "under `one_for_all`, a child that exits while a dependency is down counts toward the restart limit"
             }
             ManualStartCounts => {
                 "a service that fails after systemctl start or restart is not parked, and its restarts count toward the restart limit"
@@ -168,31 +168,11 @@ pub(crate) fn find<'a>(
 
 /// Returns the supervisors whose children have a dependency that `native::waits::suspects` leaves out.
 pub(super) fn counted_dependents(plan: &Plan) -> Vec<String> {
-    fn has_pool(child: &Child) -> bool {
-        match &child.kind {
-            Kind::Worker(worker) => worker.pool != 0,
-            Kind::Supervisor(below) => below.list().iter().any(has_pool),
-        }
-    }
-
     fn find(supervisor: &Supervisor, path: &str, into: &mut Vec<String>) {
         let children = supervisor.list();
-        let named = |child: &Child| -> Vec<&Child> {
-            child.after.iter().filter_map(|id| children.iter().find(|other| other.id == *id)).collect()
-        };
-        let is_supervisor = |child: &Child| matches!(child.kind, Kind::Supervisor(_));
-        let is_indirect = |child: &Child, other: &Child| {
-            let is_unnamed_pool = |further: &&Child| has_pool(further) && !child.after.contains(&further.id);
-            has_pool(other) && (is_supervisor(other) || is_supervisor(child))
-                || named(other).iter().any(is_unnamed_pool)
-        };
-        let counts = |child: &Child| {
-            named(child)
-                .into_iter()
-                .any(|other| supervisor.strategy == Strategy::OneForAll || is_indirect(child, other))
-        };
+        let has_dependencies = children.iter().any(|child| !child.after.is_empty());
 
-        if supervisor.contains_failures && children.iter().any(counts) {
+        if supervisor.contains_failures && supervisor.strategy == Strategy::OneForAll && has_dependencies {
             into.push(path.to_owned());
         }
         for child in children {

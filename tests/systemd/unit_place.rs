@@ -249,7 +249,12 @@ fn the_deviations_of_most_trees_are_listed_only_on_request() {
 
     let output = fixture.check("generate", &["--mode=native"], 0, &["inherit:", "--all-deviations"]);
     assert_eq!(output.matches("affects:").count(), 1, "{output}");
-    fixture.check("generate", &["--mode=native", "--all-deviations"], 0, &["inherit:", "no-dev-stdout:", "fewer-alerts:"]);
+    fixture.check(
+        "generate",
+        &["--mode=native", "--all-deviations"],
+        0,
+        &["inherit:", "no-dev-stdout:", "fewer-alerts:"],
+    );
 }
 
 #[test]

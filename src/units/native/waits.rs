@@ -32,6 +32,7 @@ pub(crate) enum Rule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wait {
     pub rule: Rule,
+    /// With [`Rule::Blame`], this can be several units, separated by commas. One of them is enough.
     pub unit: String,
 }
 
@@ -47,6 +48,10 @@ impl Rule {
 }
 
 impl Wait {
+    pub fn units(&self) -> std::str::Split<'_, char> {
+        self.unit.split(',')
+    }
+
     /// Parses an argument of the admission command. Returns `None` for any other kind of argument.
     pub fn parse(word: &str) -> Option<Wait> {
         let (name, unit) = word.trim_start_matches('-').split_once('=')?;
@@ -105,7 +110,7 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
 /// Returns the dependencies to which a node's failures are charged, by the rule of the engine's `suspects`.
 ///
 /// The units cannot tell cause from effect under `one_for_all`, where the failure also stops the dependencies.
-/// Nor do they know when one instance of `each` does the work of another. Both are left out.
+/// Those are left out. The instances of `each` form one dependency, unless the node names them itself.
 pub fn suspects(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
     let node = &layout.nodes[at];
     let is_external = matches!(node.kind, NodeKind::Worker(worker) if worker.is_external());
@@ -121,13 +126,18 @@ pub fn suspects(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
     }
 
     let named = node.child.map_or(&[][..], |child| &child.after);
-    found.retain(|&other| match (&layout.nodes[other], layout.nodes[other].kind) {
-        (other, NodeKind::Worker(worker)) if worker.pool != 0 => {
-            other.parent == node.parent && other.child.is_some_and(|child| named.contains(&child.id))
+    let pool_of = |other: NodeIndex| {
+        let other = &layout.nodes[other];
+        let is_named = other.parent == node.parent && other.child.is_some_and(|it| named.contains(&it.id));
+        match other.kind {
+            NodeKind::Worker(worker) if worker.pool != 0 && !is_named => Some((other.parent, worker.pool)),
+            _ => None,
         }
-        _ => true,
-    });
-    found.into_iter().map(|at| Wait { rule: Rule::Blame, unit: layout.nodes[at].unit.clone() }).collect()
+    };
+
+    let units = |instances: &[NodeIndex]| layout.unit_names(instances.iter().copied()).replace(' ', ",");
+    let dependencies = found.chunk_by(|a, b| pool_of(*a).is_some() && pool_of(*a) == pool_of(*b));
+    dependencies.map(|instances| Wait { rule: Rule::Blame, unit: units(instances) }).collect()
 }
 
 /// Adds a dependency, and the services in it that are meant to run for as long as it does.

@@ -104,15 +104,12 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
 
 #[test]
 fn deviation_dependents_count() {
-    let pool =
-        "[[child]]\nid = \"s\"\n[[child.child]]\neach.n = 2\nid = \"a${n}\"\ncommand = \"sleep infinity\"\n";
-    let tree = format!(
-        "id = \"t\"\norder = \"dependencies\"\nintensity = 0\n{pool}{}",
-        sleeper("b", "after = [\"s\"]")
-    );
+    let (a, b) = (sleeper("a", "restart = \"transient\""), sleeper("b", "after = [\"a\"]"));
+    let tree =
+        format!("id = \"t\"\norder = \"dependencies\"\nstrategy = \"one_for_all\"\nintensity = 0\n{a}{b}");
     let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &tree);
     bed.wait("systemctl -q is-active t-b");
-    bed.sh("systemctl stop 't-s-a*'; systemctl kill -s KILL t-b");
+    bed.sh("systemctl stop --job-mode=ignore-dependencies t-a; systemctl kill -s KILL t-b");
     bed.wait("systemctl -q is-failed t");
 }
 

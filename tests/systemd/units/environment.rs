@@ -31,6 +31,7 @@ fn files_are_read_as_by_woodward_and_lose_to_the_tree_and_to_drop_ins() {
     bed.write(&[drop_in], "/etc/systemd/system/t-a.service.d");
     bed.sh("printf 'COLOUR=blue\\nSHAPE=flat\\nLATE=1\\n' >/run/late.env");
     bed.sh("systemctl daemon-reload; systemctl start t.target");
+    bed.wait("grep -q ^/bin/sleep /proc/$(systemctl show -P MainPID t-a)/cmdline");
 
     let variables = "tr '\\0' '\\n' </proc/$(systemctl show -P MainPID t-a)/environ";
     assert_eq!(

@@ -69,6 +69,21 @@ fn a_change_to_the_database_does_not_count_the_exits_of_its_eight_workers() {
 }
 
 #[test]
+fn a_service_waits_uncounted_while_all_instances_of_a_dependency_are_down() {
+    let tree = [
+        "order = 'dependencies'\nintensity = 0\n[[child]]\nid = 's'\n",
+        &service("child.child", "a${n}", "each.n = 2"),
+        &service("child", "web", "after = ['s']"),
+    ];
+    let mut bed = Bed::with_tree("", &tree.concat(), "");
+
+    bed.sh("systemctl start t.target; systemctl stop 't-s-a*'; systemctl kill -s KILL t-web");
+    bed.wait("systemctl show -P StatusText t-web | grep -q '^waiting for t-s-a'");
+    bed.sh("systemctl start t-s-a1");
+    bed.wait("systemctl -q is-active t-web");
+}
+
+#[test]
 fn a_parked_service_stays_parked_after_reset_failed() {
     let mut bed = Bed::with_tree("", &service("child", "a", "limit.intensity = 0"), "");
     bed.sh("systemctl start t.target; systemctl kill -s KILL t-a");

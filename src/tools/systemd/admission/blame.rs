@@ -63,9 +63,17 @@ impl Supervisor {
             return Vec::new();
         }
 
-        let units: Vec<&str> = waits.iter().map(|wait| &*wait.unit).collect();
+        let units: Vec<&str> = waits.iter().flat_map(Wait::units).collect();
         let text = self.show(&units, &[RUN_PROPERTIES, "Job,Restart"]);
-        text.split_terminator("\n\n").map(|unit| dependency(&UnitProperties(unit.to_owned()))).collect()
+        let mut states =
+            text.split_terminator("\n\n").map(|unit| dependency(&UnitProperties(unit.to_owned())));
+
+        // A pool is missing only if all of its instances are.
+        let join = |one: Dependency, other: Dependency| Dependency {
+            missing_since: one.missing_since.zip(other.missing_since).map(|(one, other)| one.max(other)),
+            ready: one.ready.max(other.ready),
+        };
+        waits.iter().filter_map(|wait| states.by_ref().take(wait.units().count()).reduce(join)).collect()
     }
 
     fn waits_of(&self, unit: &str) -> Vec<Wait> {

@@ -50,7 +50,7 @@ pub(super) enum Outcome {
 }
 
 /// A sibling's effect on the unit that waits for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Sibling {
     Ready,
     Starting,
@@ -203,9 +203,19 @@ impl Supervisor {
 
     /// Returns the first sibling that is not ready, with its state.
     pub(super) fn first_unready<'w>(&self, waits: &'w [Wait]) -> Option<(&'w str, Sibling)> {
-        let states = self.unit_states(&waits.iter().map(|wait| wait.unit.as_str()).collect::<Vec<_>>());
+        let states = self.unit_states(&waits.iter().flat_map(Wait::units).collect::<Vec<_>>());
         let unknown = UnitState(UnitProperties(String::new()));
-        waits.iter().find_map(|wait| match self.judge(wait, states.get(&wait.unit).unwrap_or(&unknown)) {
+        let best = |wait: &Wait| {
+            let judge = |unit: &str| {
+                self.judge(
+                    &Wait { rule: wait.rule, unit: unit.to_owned() },
+                    states.get(unit).unwrap_or(&unknown),
+                )
+            };
+            wait.units().map(judge).min().unwrap_or(Sibling::Ready)
+        };
+
+        waits.iter().find_map(|wait| match best(wait) {
             Sibling::Ready => None,
             Sibling::Down if wait.rule == Rule::UnlessDown => None,
             sibling => Some((wait.unit.as_str(), sibling)),
