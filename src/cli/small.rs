@@ -51,7 +51,7 @@ const HELP: &str = "\
 A process supervisor with supervision trees (small build: a container init)
 
 Usage: woodward run [OPTIONS] FILE...
-       woodward run [OPTIONS] -- COMMAND [ARGS]...
+       woodward run [OPTIONS] [FILE]... -- COMMAND [ARGS]...
        woodward check [--init] FILE...
        woodward status [--all] [--watch] [PATH]...
        woodward is-up [--wait TIME] [PATH]...
@@ -161,12 +161,6 @@ fn parse_run(args: Arguments) -> Result<running::run::Args, Failure> {
 
     let mut line =
         CommandLine::parse(args, &[&TREE_OPTIONS[..], &COMMAND_OPTIONS].concat(), &["init", "verbose"])?;
-    let has_trees = !line.operands.is_empty() || line.has("init") || TREE_OPTIONS.iter().any(|o| line.has(o));
-    if !line.command.is_empty() && has_trees {
-        let message =
-            "cannot read the command line: tree files and their options cannot be combined with -- COMMAND";
-        return Err(Failure::usage(message).hint("woodward --help"));
-    }
 
     Ok(running::run::Args {
         trees: trees(&mut line)?,

@@ -9,6 +9,8 @@
 //! answered from the published view, so only commands that change something wait for the dispatcher. This
 //! module makes no supervision decisions.
 //!
+//! A daemon that was started as `supervisord` also serves that program's XML-RPC interface (`rpc`).
+//!
 //! The table is an overview. `docs/openapi.json` has every parameter, and a test compares it with the server.
 //!
 //! | Request | Response |
@@ -84,11 +86,13 @@ mod params;
 pub mod places;
 #[cfg(feature = "full")]
 mod problems;
+pub(crate) mod processes;
 mod programs;
 #[cfg(feature = "full")]
 pub(crate) mod request_size;
 pub mod resolve;
 mod revisions;
+pub(crate) mod rpc;
 mod server;
 mod show;
 #[cfg(feature = "full")]

@@ -74,7 +74,7 @@ impl Request {
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve(handle: Handle, listener: UnixListener, config: ServerConfig) -> io::Result<()> {
-    let mut connections = Connections::new(listener, &config);
+    let mut connections = Connections::new(listener, &config, Some(handle.clone()));
     let server = ServerState::new(handle, config);
     loop {
         let connection = connections.next().await;

@@ -100,6 +100,7 @@ pub fn run(args: Args) -> ExitCode {
         [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGXFSZ].into_iter().collect();
     let _ = others.thread_block();
     os::runtime::name_after_program();
+    drop_in::choose_settings_files(&args);
 
     // If the limit cannot be raised, the daemon works with the current one.
     let _ = woodward_keeper::raise_descriptors();
@@ -199,7 +200,7 @@ async fn supervise(
     let evict_within = settings.evict_within();
 
     let record = open_record(&args, &settings, os, opened_record, checked.refused)?;
-    let second_socket = drop_in::SecondSocket::bind(&args, is_successor)?;
+    let supervisord_listeners = drop_in::Listeners::bind(&args, is_successor)?;
     let listener = listen(&args, group)?;
     if !is_successor {
         record.log_activity(Level::Info, &format!("supervisord started with pid {}", os.keeper()));
@@ -267,7 +268,7 @@ async fn supervise(
         #[cfg(feature = "full")]
         alert_tester,
     };
-    let second_server = second_socket.map(|socket| socket.serve(&handle, &server_config));
+    let supervisord_servers = supervisord_listeners.serve(&handle, &server_config);
     let server = spawn(serve(handle.clone(), listener, server_config));
 
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));
@@ -283,7 +284,7 @@ async fn supervise(
     }
 
     notifier.inspect(|task| task.abort());
-    for server in second_server.into_iter().chain([server]) {
+    for server in supervisord_servers.into_iter().chain([server]) {
         server.abort();
         // Dropping the server removes its socket.
         let _ = server.await;

@@ -29,7 +29,7 @@ use woodward_engine::spec;
 
 use super::terminal::Terminal;
 use crate::os::{Os, clock};
-use crate::plan::supervisord::Level;
+use crate::plan::supervisord::{Level, with_program_names};
 use crate::record::fact::FactLine;
 use crate::record::format;
 use crate::runtime::apply::{Operation, Wanted};
@@ -218,7 +218,7 @@ async fn reload_on_sighup(handle: Handle, tree: String) {
         Err(refusal) => Err(refusal),
     };
     if let Err(refusal) = result {
-        print_stderr(&refusal.failure.message);
+        print_stderr(with_program_names(&refusal.failure.message));
     }
 }
 

@@ -43,6 +43,7 @@ pub struct Successor {
 
 /// Runs `woodward trial`, which checks whether this binary could take over.
 pub fn run(args: super::Args) -> ExitCode {
+    super::drop_in::choose_settings_files(&args);
     end(super::startup::check_startup(&args).and_then(|()| {
         let table = woodward_keeper::look(&args.run);
         let failed = |e| {

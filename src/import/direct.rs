@@ -23,7 +23,7 @@ fn convert(request: &Request<'_>) -> Option<Result<Converted, Vec<String>>> {
         Format::Procfile => {
             Some(procfile::import(&asked, &procfile::Foreman::default()).and_then(|imported| {
                 if imported.left.is_empty() {
-                    Ok(Converted { text: imported.text, warnings: Vec::new() })
+                    Ok(Converted { text: imported.text, warnings: Vec::new(), origins: Vec::new() })
                 } else {
                     Err(imported.left.iter().map(ToString::to_string).collect())
                 }

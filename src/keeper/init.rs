@@ -22,6 +22,11 @@
 //! The command inherits the original signal mask and ignored signals. It gets its own process group, and the
 //! terminal if this process had it. There is no timeout for the command after SIGTERM; that is up to the
 //! sender of the signal.
+//!
+//! With a tree [beside](supervise_beside) the command, SIGTERM goes only to the command's process group, because
+//! the keeper stops the services in order.
+
+mod beside;
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -32,6 +37,8 @@ use crate::descendants::{self, Descendants};
 use crate::log::{log_line, write_line};
 use crate::memory::ReadOnlySegments;
 use crate::{first, sys};
+use beside::Tree;
+pub use beside::supervise_beside;
 
 /// The options of `woodward run -- COMMAND`.
 pub struct Command {
@@ -75,6 +82,10 @@ const NOT_EXECUTABLE: i32 = 126;
 
 enum State {
     Running,
+    /// The command has exited with `code`, and the tree beside it is stopping.
+    StoppingTree {
+        code: u8,
+    },
     /// The command has exited with `code`. The remaining processes have until `until` to exit.
     Terminating {
         code: u8,
@@ -96,6 +107,7 @@ struct Init {
     /// When to send SIGKILL again.
     next_kill: u64,
     segments: ReadOnlySegments,
+    tree: Option<Tree>,
 }
 
 /// Runs the command until it and all its descendants have exited. Call this while the process has only one
@@ -107,6 +119,12 @@ struct Init {
 /// * 127 if the program is not found, or 126 if it cannot be executed;
 /// * 1 if no process can be created (the error is printed to standard error).
 pub fn supervise(command: Command) -> u8 {
+    supervise_with(command, None, &|| true)
+}
+
+/// Like [`supervise`]. The new process calls `may_start` before it executes the command, and exits with 1 if
+/// that returns false.
+fn supervise_with(command: Command, tree: Option<Tree>, may_start: &dyn Fn() -> bool) -> u8 {
     let ignored = first::ignored_at_exec();
     let blocked = first::block_all();
 
@@ -125,7 +143,7 @@ pub fn supervise(command: Command) -> u8 {
     }
 
     let terminal = Terminal::find();
-    let pid = match start(&command, &terminal, blocked, ignored) {
+    let pid = match start(&command, &terminal, blocked, ignored, may_start) {
         Ok(pid) => pid,
         Err(e) => {
             write_line(format_args!("cannot run {}: {e}", program_name(&command)));
@@ -140,7 +158,7 @@ pub fn supervise(command: Command) -> u8 {
         libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0);
         libc::chdir(c"/".as_ptr());
     }
-    Init::new(command, pid, terminal).run()
+    Init { tree, ..Init::new(command, pid, terminal) }.run()
 }
 
 /// Cleans up before an init exits: sends SIGTERM to all remaining processes, and SIGKILL after five seconds.
@@ -169,7 +187,7 @@ impl Init {
         let state = State::Running;
         let descendants = Descendants::default();
         let segments = ReadOnlySegments::find();
-        Init { command, pid, state, descendants, terminal, next_kill: 0, segments }
+        Init { command, pid, state, descendants, terminal, next_kill: 0, segments, tree: None }
     }
 
     fn run(mut self) -> u8 {
@@ -177,7 +195,8 @@ impl Init {
             self.reap();
             let now = sys::now();
             let wake = match self.state {
-                State::Running => None,
+                State::Running => self.enforce_grace(now),
+                State::StoppingTree { .. } => None,
                 State::Terminating { code, .. } | State::Killing { code, .. }
                     if self.command.reach == Reach::Process || !descendants::any_left() =>
                 {
@@ -227,20 +246,29 @@ impl Init {
             let code = exit_code(status);
             if pid == self.pid && matches!(self.state, State::Running) {
                 self.handle_command_exit(code as u8);
+            } else if self.keeper() == Some(pid) {
+                self.handle_tree_exit(code as u8);
             } else if self.command.verbose {
                 log_reaped_orphan(pid, code);
             }
         }
     }
 
-    /// Handles the exit of the command. Sends SIGTERM to the remaining processes, except those that already
-    /// received it together with the command.
     fn handle_command_exit(&mut self, code: u8) {
         let code = if self.command.success.contains(&code) { 0 } else { code };
         self.terminal.take_back(self.pid);
         if self.command.verbose {
             log_line(&format!("{} exited with code {code}", program_name(&self.command)));
         }
+        match self.stop_tree_after_command(code) {
+            Some(code) => self.terminate_leftovers(code),
+            None => self.state = State::StoppingTree { code },
+        }
+    }
+
+    /// Sends SIGTERM to the remaining processes, except those that already received it together with the
+    /// command.
+    fn terminate_leftovers(&mut self, code: u8) {
         if self.command.reach != Reach::Process {
             self.descendants.signal_new(libc::SIGTERM, orphan_reaper(&self.command, self.pid));
         }
@@ -258,7 +286,11 @@ impl Init {
         let rewritten = self.command.rewrite.iter().find(|(from, _)| i32::from(*from) == signal);
         let signal = rewritten.map_or(signal, |(_, to)| i32::from(*to));
         match self.state {
-            State::Running => self.forward_signal(signal),
+            State::Running => {
+                self.note_stop_signal(signal);
+                self.forward_signal(signal);
+            }
+            State::StoppingTree { .. } => self.forward_to_tree(signal),
             State::Terminating { code, .. } if signal == libc::SIGINT => self.begin_killing(code, sys::now()),
             State::Terminating { .. } | State::Killing { .. } => {}
         }
@@ -269,6 +301,7 @@ impl Init {
         let group = self.command.reach == Reach::Group;
         match signal {
             0 => {}
+            libc::SIGTERM if !only && self.tree.is_some() => sys::kill(self.pid, signal, true),
             libc::SIGTERM if !only => {
                 if !self.descendants.signal_all(signal, orphan_reaper(&self.command, self.pid)) {
                     sys::kill(self.pid, signal, true);
@@ -351,7 +384,13 @@ fn wait_for_signal(within: Option<Duration>) -> Option<i32> {
 }
 
 /// Forks and executes the command, and returns its PID.
-fn start(command: &Command, terminal: &Terminal, blocked: u64, ignored: u64) -> io::Result<i32> {
+fn start(
+    command: &Command,
+    terminal: &Terminal,
+    blocked: u64,
+    ignored: u64,
+    may_start: &dyn Fn() -> bool,
+) -> io::Result<i32> {
     // SAFETY: the process has only one thread.
     let pid = sys::check(unsafe { libc::fork() })?;
     if pid != 0 {
@@ -370,6 +409,9 @@ fn start(command: &Command, terminal: &Terminal, blocked: u64, ignored: u64) -> 
             sys::raw(libc::SYS_rt_sigaction, [signal, ignore.as_ptr() as usize, 0, 8, 0]);
         }
         first::set_mask(blocked);
+        if !may_start() {
+            libc::_exit(1);
+        }
         let mut argv: Vec<*const libc::c_char> = command.arguments.iter().map(|a| a.as_ptr()).collect();
         argv.push(std::ptr::null());
         libc::execvp(argv[0], argv.as_ptr());

@@ -249,6 +249,11 @@ impl Os {
         self.client.end_stop_command(path, generation);
     }
 
+    /// Changes the kill mode of a running generation.
+    pub(crate) fn set_kill_mode(&self, path: &str, generation: u64, kill: KillMode) {
+        self.client.set_kill_mode(path, generation, kill);
+    }
+
     /// Sends SIGKILL to all processes of a generation until none is left. With kill mode `process`, only the
     /// main process is killed.
     pub fn kill(&self, path: &str, generation: u64) {

@@ -94,6 +94,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         secret_names: _,
         environment_files: _,
         environment_refusal,
+        step_environment: _,
         passes: _,
         failsafe: _,
         bound,
@@ -370,11 +371,16 @@ impl ChangeList {
             shutdown_if_sick,
             manual,
             key: _,
+            init,
             oneshot: _,
             job: _,
+            retries_aside: _,
             pool: _,
             restart_with: _,
         } = old;
+        if *init != new.init && old.oneshot && new.oneshot {
+            self.push(true, "kind", Effect::Now);
+        }
         self.service(*manual != new.manual, "autostart");
         self.service(*limit != new.limit, "limit");
         self.service(ends.success != new.ends.success, "success_exit_status");

@@ -26,6 +26,7 @@ pub(crate) mod scheduling;
 #[cfg(feature = "full")]
 pub(crate) mod site;
 pub mod sockets;
+pub(crate) mod step_environment;
 pub(crate) mod supervisord;
 pub mod together;
 
@@ -225,6 +226,9 @@ pub struct WorkerPlan {
     pub environment_files: Vec<EnvironmentFile>,
     /// Why an environment file was refused, such as for another account's link. Every start then fails.
     pub environment_refusal: Option<String>,
+    /// How `environment` was built, if a one-shot of the tree may write one of the files. Those one-shots have
+    /// it too.
+    pub step_environment: Option<Arc<step_environment::StepEnvironment>>,
     /// Which of woodward's own variables are passed on. They are already included in `environment`.
     pub passes: Passes,
     /// Whether the service's failover group has `failsafe`, so that it can keep running without etcd.

@@ -11,11 +11,14 @@
 //! | Environment with `user` | gets that user's login variables, and loses those of the session | is unchanged |
 //! | `user` is the current user | gets that user's groups | keeps the groups that it has |
 //! | Log files | appear with the first line, in the service's group | appear at the start, in the daemon's group |
+//! | The main process exits by itself | its other processes are killed, unless `stop.kill` spares them | they keep running |
+//! | A failed start is retried | later children of the supervisors above wait | nothing waits |
 //! | A second stop signal | kills the services | is ignored |
 //! | SIGHUP and SIGUSR2 | apply the files; are forwarded | restart all programs; reopen the logs |
 //! | Changes of state | are events on standard error | go to the activity log and to event listeners |
-//! | Access to the socket | depends on the client's user | depends on the file's mode |
+//! | Access to the socket | depends on the client's user | depends on the file's mode and the password |
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +26,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::WorkerPlan;
+use super::{KillMode, WorkerPlan};
 use crate::util::atomic_file;
 
 /// Starts the last line of a converted file. That line is a comment with the programs as JSON.
@@ -122,6 +125,11 @@ impl Program {
 }
 
 impl WorkerPlan {
+    /// Returns the kill mode that applies if the main process exits by itself.
+    pub(crate) fn kill_mode_until_stopped(&self) -> KillMode {
+        if self.supervisord.is_some() { KillMode::Process } else { self.stop.kill }
+    }
+
     /// Returns whether the standard input and output of the service carry the event listener protocol.
     pub(crate) fn is_event_listener(&self) -> bool {
         self.supervisord.as_ref().is_some_and(|program| program.listener.is_some())
@@ -140,6 +148,76 @@ pub(crate) struct DropIn {
     pub log_level: Level,
     pub logs_to_stdout: bool,
     pub socket: Option<Socket>,
+    pub port: Option<Port>,
+    /// The `identifier` of `[supervisord]`, if it is set.
+    pub identifier: Option<String>,
+}
+
+/// The TCP port of `[inet_http_server]`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Port {
+    /// The name or address to listen on. It is empty for all interfaces.
+    pub host: String,
+    pub number: u16,
+    pub login: Option<Login>,
+}
+
+impl Port {
+    /// Parses the key `port`, which is `HOST:PORT`, `*:PORT`, `:PORT` or `PORT`.
+    pub(crate) fn parse(text: &str) -> Result<Port, String> {
+        let (host, number) = text.rsplit_once(':').unwrap_or(("", text));
+        let number = number.trim().parse().ok().filter(|number| *number > 0);
+        let number = number.ok_or_else(|| format!("port={text}: expected HOST:PORT or a port number"))?;
+
+        Ok(Port { host: host.trim_start_matches('*').to_lowercase(), number, login: None })
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}:{}", if self.host.is_empty() { "localhost" } else { &self.host }, self.number)
+    }
+}
+
+/// The `username` and `password` of a server. The default admits no client.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Login {
+    username: String,
+    /// The SHA-1 digest of the password in hexadecimal, which is the form that the file may have too.
+    digest: String,
+}
+
+impl Login {
+    pub(crate) fn new(username: String, password: &str) -> Login {
+        let digest = password.strip_prefix("{SHA}").map_or_else(|| sha1(password), str::to_lowercase);
+        Login { username, digest }
+    }
+
+    pub(crate) fn admits(&self, username: &str, password: &str) -> bool {
+        // The time that this takes reveals only a part of a digest, and does not depend on the name.
+        (sha1(password) == self.digest) & (sha1(username) == sha1(&self.username))
+    }
+}
+
+fn sha1(text: &str) -> String {
+    sha1_smol::Sha1::from(text).digest().to_string()
+}
+
+/// Replaces the paths in a message, such as `supervisord/priority-999/queue/q0`, with the names that
+/// supervisord uses, such as `queue:q0`. Only a daemon that was started as `supervisord` has such paths.
+pub(crate) fn with_program_names(text: &str) -> Cow<'_, str> {
+    if !text.contains("/priority-") {
+        return Cow::Borrowed(text);
+    }
+
+    let name = |word: &str| {
+        let (before, path) = word.split_at(word.find("supervisord")?);
+        let (tree, below) = path.split_once("/priority-")?;
+        let name = below
+            .split_once('/')
+            .map_or_else(|| format!("priority={below}"), |(_, name)| name.replace('/', ":"));
+        (!before.contains('/') && !tree.contains('/')).then(|| before.to_owned() + &name)
+    };
+    let words = text.split_inclusive([' ', '\n']);
+    Cow::Owned(words.map(|word| name(word).unwrap_or_else(|| word.to_owned())).collect())
 }
 
 /// The importance of a line of the activity log.
@@ -162,11 +240,19 @@ pub struct Socket {
     pub(crate) mode: u32,
     pub(crate) uid: Option<u32>,
     pub(crate) gid: Option<u32>,
-    /// Whether the file sets a password. woodward cannot check one, so the mode alone then admits no client.
+    /// Whether the file sets a password. The mode alone then admits no client.
     pub(crate) has_password: bool,
+    /// The password. An earlier release has not stored it.
+    pub(crate) login: Option<Login>,
     /// The ID of the tree that other users may control. The daemon sets it.
     #[serde(skip)]
     pub(crate) tree: String,
+}
+
+impl Socket {
+    pub(crate) fn required_login(&self) -> Option<Login> {
+        self.has_password.then(|| self.login.clone().unwrap_or_default())
+    }
 }
 
 impl DropIn {

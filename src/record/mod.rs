@@ -632,7 +632,11 @@ impl Inner {
             return Ok(Some(source.clone()));
         }
 
-        let intake = PipeReader::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
+        let mut intake = PipeReader::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
+        let is_small = worker.supervisord.is_some() && worker.raw_output;
+        if is_small {
+            intake.pipe.shrink(output::backpressure::SMALL_WINDOW);
+        }
         // If this fails, the keeper counts what it has to drop while no daemon is running.
         let _ = intake.pipe.set_waiting(worker.log_waits);
         let mut ring = Ring::new(self.places.settings.memory_lines.bytes());
@@ -652,7 +656,12 @@ impl Inner {
             first_line: AtomicU64::new(0),
             sinks: self.sinks.for_worker(worker, name),
             backpressure: worker.log_waits.then(|| {
-                Box::new(Backpressure::new(streams.last_token, &self.logger, self.deliveries.clone()))
+                Box::new(Backpressure::new(
+                    streams.last_token,
+                    &self.logger,
+                    self.deliveries.clone(),
+                    is_small,
+                ))
             }),
             program: worker.supervisord.clone(),
         });

@@ -458,6 +458,21 @@ impl Applied {
         // Only the owner may read the file, because it contains the values of environment files.
         atomic_file::replace_unsynced(&run.join(FILE), serde_json::to_vec(self)?, atomic_file::PRIVATE)
     }
+
+    /// Like [`Applied::keep`], but removes the outdated copy if there is no space for a new one. The next daemon
+    /// then reads the files as they are.
+    pub(crate) fn keep_or_discard(&self) -> io::Result<()> {
+        match (self.keep(), &self.run) {
+            (Err(error), Some(run)) if error.kind() == io::ErrorKind::StorageFull => {
+                let file = run.join(FILE);
+                if file.exists() {
+                    std::fs::remove_file(file)?;
+                }
+                self.keep().or(Ok(()))
+            }
+            (result, _) => result,
+        }
+    }
 }
 
 /// Removes the settings, and the values of environment files and variables, from the run state of trees that

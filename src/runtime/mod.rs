@@ -83,7 +83,7 @@ pub mod set;
 mod sockets;
 mod state_log;
 mod stop_order;
-mod supervisord;
+pub(crate) mod supervisord;
 mod table;
 pub mod task;
 #[cfg(test)]
@@ -154,6 +154,8 @@ pub struct Handle {
     /// The wall clock minus the monotonic clock when the view was published, in milliseconds.
     clock_offset: Arc<std::sync::atomic::AtomicI64>,
     deadlines: Arc<deadlines::Deadlines>,
+    /// The dispatcher's record of the programs of a `supervisord.conf`.
+    supervisord: Arc<std::sync::Mutex<std::sync::Weak<supervisord::Supervisord>>>,
 }
 
 /// The error for a request that the dispatcher dropped, because it has exited or is recovering from a panic.

@@ -1,7 +1,8 @@
 //! Lists, adds and removes the groups of a `supervisord.conf` that runs without an import. Each change is an
 //! ordinary apply.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -11,7 +12,9 @@ use super::applied::{Applied, Source};
 use super::apply::{Operation, Refused, Wanted};
 use super::changes::{Changes, Refusal, Terms};
 use super::{Handle, Who};
+use crate::import::supervisord::details::Details;
 use crate::import::supervisord::direct::{Group, Programs, TREE_VARIABLE};
+use crate::safe_path;
 use crate::tree::{self, Files, Options};
 use crate::util::diagnostic::Severity;
 use crate::util::task::spawn_blocking;
@@ -22,6 +25,9 @@ pub(crate) struct Listing {
     pub tree: String,
     pub file: String,
     pub groups: Vec<Group>,
+    /// The keys of the processes by path. Only the daemon has them.
+    #[serde(skip)]
+    pub details: BTreeMap<String, Details>,
 }
 
 /// A change to the groups of a tree. It leaves the other groups as they are, even if the file has changed
@@ -96,11 +102,13 @@ impl ProgramGroups {
         let mut listings = Vec::new();
         for source in applied.sources().iter().filter(|source| only.is_none_or(|tree| source.id == tree)) {
             let Some(programs) = running(&applied, source) else { continue };
-            let groups = if from_file { in_file(&applied, source)? } else { programs }.into_groups();
+            let (groups, details) =
+                if from_file { in_file(&applied, source)? } else { programs }.into_groups();
             listings.push(Listing {
                 tree: source.id.clone(),
                 file: source.file.display().to_string(),
                 groups,
+                details,
             });
         }
         Ok(listings)
@@ -113,6 +121,21 @@ impl ProgramGroups {
         applied.sources().iter().find(is_drop_in).map(|source| source.id.clone())
     }
 
+    /// Creates the `AUTO` log files in the background. Scripts expect them even before a program has started.
+    pub(crate) fn create_automatic_logs(&self) {
+        let groups = self.clone();
+        // A thread of the runtime would stay, and a container may have few PIDs. Without a thread, each file
+        // appears when its program starts.
+        let _ = std::thread::Builder::new().spawn(move || {
+            let listings = groups.list(None, false).unwrap_or_default();
+            let details = listings.iter().flat_map(|listing| listing.details.values());
+            for file in details.flat_map(Details::automatic_logs) {
+                // The start of the program reports a file that cannot be written.
+                let _ = safe_path::resolve(Path::new(file)).and_then(|entry| entry.create(0o600));
+            }
+        });
+    }
+
     /// Applies a change. It waits until removed processes have exited, but not until added ones are up.
     pub(crate) async fn change(&self, tree: &str, change: GroupChange, who: Who) -> Result<(), Refusal> {
         let is_removal = matches!(change, GroupChange::Remove(_));
@@ -120,6 +143,8 @@ impl ProgramGroups {
         following.switched().await?;
         if is_removal {
             following.finished().await?;
+        } else {
+            self.create_automatic_logs();
         }
         Ok(())
     }
@@ -140,7 +165,9 @@ impl ProgramGroups {
         Ok(async move {
             groups.change(&tree, GroupChange::Remove(None), who.clone()).await?;
             let operation = Operation::Wanted(Wanted::File(Some(file), Vec::new()));
-            groups.changes.submit(operation, terms(who)).switched().await.map(drop)
+            groups.changes.submit(operation, terms(who)).switched().await?;
+            groups.create_automatic_logs();
+            Ok(())
         })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 #[cfg(feature = "config")]
 use super::hosts::Groups;
@@ -79,12 +80,20 @@ pub(crate) fn home() -> Option<PathBuf> {
     listed.filter(|dir| owner(dir) == Some(uid)).or(given)
 }
 
+static IGNORES_PERSONAL_FILE: AtomicBool = AtomicBool::new(false);
+
+/// Keeps this process from reading the settings in the user's home directory. `supervisord` has no such file,
+/// and after `user=` its `HOME` is still that of root.
+pub(crate) fn ignore_personal_file() {
+    IGNORES_PERSONAL_FILE.store(true, Ordering::Relaxed);
+}
+
 impl Sources {
     /// Returns the sources for the current process and its user.
     pub fn here() -> Sources {
         let from = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let mut files = vec![PathBuf::from("/etc/woodward/woodward.toml")];
-        if !nix::unistd::geteuid().is_root() {
+        if !nix::unistd::geteuid().is_root() && !IGNORES_PERSONAL_FILE.load(Ordering::Relaxed) {
             let usual = || home().map(|home| home.join(".config"));
             let own = from("XDG_CONFIG_HOME").filter(|dir| dir.is_absolute()).or_else(usual);
             files.extend(own.map(|dir| dir.join("woodward/woodward.toml")));

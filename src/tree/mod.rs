@@ -232,6 +232,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
     if let Some(packaged) = packaged::Packaged::read(path, &options.files) {
         packaged.mark(&mut workers);
     }
+    crate::plan::step_environment::keep_if_needed(&mut workers);
     // A plan stays in memory as long as its tree runs.
     workers.shrink_to_fit();
 

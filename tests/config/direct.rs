@@ -157,6 +157,52 @@ fn a_new_supervisord_takes_over_programs_with_their_automatic_logs() {
 }
 
 #[test]
+fn a_priority_waits_for_nothing_and_messages_name_the_programs_and_their_lines() {
+    let mut bed = Bed::new();
+    bed.settings("journal = 'off'\n");
+    bed.write(
+        "site.conf",
+        "[supervisord]\nnodaemon=true\nchildlogdir=%(here)s\n\
+         [program:agent]\npriority=1\ncommand=/no/such/agent\nstartretries=9999\n\
+         [program:forks]\ncommand=sh -c '(until [ -e go ]; do sleep 0.05; done; echo alive > child) &'\n\
+         stopasgroup=true\nstartsecs=0\nenvironment=PASSWORD=example\n\
+         [rpcinterface:supervisor]\nsupervisor.rpcinterface_factory=supervisor.rpcinterface:make_main_rpcinterface\n",
+    );
+    let errors = std::fs::File::create(bed.path().join("errors")).expect("a file can be made");
+    let mut supervisord =
+        under_name(&bed, "supervisord").stdout(Stdio::null()).stderr(errors).spawn().expect("it starts");
+
+    bed.wait("the later program", |bed| bed.read("supervisord.log").contains("exited: forks"));
+    bed.write("go", "");
+    bed.wait("its background process", |bed| bed.read("child") == "alive\n");
+    kill(supervisord.id().cast_signed(), libc::SIGTERM);
+    assert!(supervisord.wait().expect("it exits").success());
+
+    let errors = bed.read("errors");
+    assert_eq!(errors.matches("warning").count(), 1, "{errors}");
+    assert!(errors.contains("site.conf:6: [program:agent]: program /no/such/agent"), "{errors}");
+    assert!(!errors.contains("priority-") && !errors.contains("converted"), "{errors}");
+}
+
+#[test]
+fn supervisord_refuses_an_unknown_user_and_an_unset_variable_at_their_lines() {
+    let bed = Bed::new();
+    for key in ["user=no-such-user", "directory=%(ENV_NOT_SET)s"] {
+        bed.write(
+            "site.conf",
+            &format!("[supervisord]\nnodaemon=true\n[program:web]\ncommand=sleep 1000\n{key}\n"),
+        );
+        let output = under_name(&bed, "supervisord").output().expect("it starts");
+
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.code() == Some(2) && errors.contains("site.conf:5: [program:web]: "),
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
 fn a_procfile_is_run_without_an_import() {
     let mut bed = Bed::new();
     bed.write("Procfile", "web: echo $PORT $MODE > seen; exec sleep 1000\n");

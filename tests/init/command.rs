@@ -56,7 +56,6 @@ fn a_missing_command_exits_127_and_a_non_executable_one_126() {
 #[test]
 fn tree_options_and_command_options_cannot_be_combined() {
     assert_eq!(Init::run(InitMode::Process, &["run", "--init", "--", "true"]).exit_code(), 64);
-    assert_eq!(Init::run(InitMode::Process, &["run", "tree.toml", "--", "true"]).exit_code(), 64);
     assert_eq!(Init::run(InitMode::Process, &["run", "--grace", "1s", "tree.toml"]).exit_code(), 64);
     assert_eq!(Init::run(InitMode::Process, &["run", "--rewrite", "15", "--", "true"]).exit_code(), 64);
 }

@@ -1,6 +1,7 @@
 //! Tests woodward as an init process, with `run -- COMMAND` and with a tree as PID 1. They cover the test
 //! suites of tini and dumb-init, and more. They use real namespaces, so they need root and util-linux.
 
+mod beside;
 mod command;
 mod container;
 mod engine;

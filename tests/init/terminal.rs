@@ -137,3 +137,18 @@ fn a_background_init_leaves_the_terminal_alone() {
     terminal.wait_for_text("still here");
     terminal.wait_for_text("code 143");
 }
+
+#[test]
+fn a_command_beside_a_tree_gets_the_terminal_and_its_interrupt() {
+    let tree = "printf 'id = \"t\"\\nshutdown = \"9s\"\\n[[child]]\\nid = \"side\"\\ncommand = \"sleep 1000\"' > tree.toml";
+    let script = "trap \"WOODWARD is-up --socket sock && exit 7\" INT; echo asking; read line; echo got-$line; while :; do sleep 0.01; done";
+    let mut terminal = Terminal::new(&format!(
+        "{tree}; exec WOODWARD run tree.toml --socket sock --state state -- sh -c '{script}'"
+    ));
+
+    terminal.wait_for_text("asking");
+    terminal.type_text("text\n");
+    terminal.wait_for_text("got-text");
+    terminal.type_text("\x03");
+    assert_eq!(terminal.exit_code(), Some(7), "{}", terminal.screen());
+}

@@ -181,6 +181,88 @@ fn the_group_of_the_supervisorctl_socket_gets_only_its_actions() {
 }
 
 #[test]
+fn the_password_gives_another_user_only_the_actions_of_supervisorctl() {
+    let supervisord = Supervisord::start("chmod=0777\nusername=admin\npassword=example");
+    let control = |password: &str, action: &str| {
+        let args = ["-c", "app.conf", "-u", "admin", "-p", password, action];
+        supervisord.run(STRANGER, "supervisorctl", &args).status.success()
+    };
+    assert!(control("example", "restart web") && control("example", "clear web"));
+    assert!(!control("wrong", "status") && !control("wrong", "clear web"));
+
+    let mut curl = Command::new("curl");
+    curl.args([
+        "-qs",
+        "--noproxy",
+        "*",
+        "-u",
+        "admin:example",
+        "--unix-socket",
+        "ctl.sock",
+        "http://localhost/v1/settings",
+    ]);
+    let output =
+        curl.current_dir(supervisord.bed.path()).uid(STRANGER.0).gid(STRANGER.1).output().expect("curl runs");
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("only the actions of supervisorctl"),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn supervisord_reloads_while_its_run_state_is_on_a_full_disk() {
+    let supervisord = Supervisord::start("");
+    let script = r#"
+        mkdir small && mount -t tmpfs -o size=2m small small
+        export WOODWARD_SETTINGS=/dev/null WOODWARD_JOURNAL=off WOODWARD_SOCKET=$PWD/small/socket
+        export WOODWARD_RUNTIME_DIRECTORY=$PWD/small/run WOODWARD_STATE_DIRECTORY=$PWD/small/state
+        printf '[supervisord]\nchildlogdir=%%(here)s\n[program:old]\ncommand=sleep 1000\n' > full.conf
+        ./supervisord -c full.conf
+        trap './supervisorctl -c full.conf shutdown' EXIT
+
+        cat /dev/zero > small/filler || sed -i s/old/new/ full.conf
+        ./supervisorctl -c full.conf reload
+        ./supervisorctl -c full.conf avail
+    "#;
+    let mut command = Command::new("unshare");
+    let output = command
+        .args(["--mount", "sh", "-ec", script])
+        .current_dir(supervisord.bed.path())
+        .output()
+        .expect("it starts");
+
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.lines().any(|line| line.starts_with("new ") && line.contains("in use")), "{output:?}");
+}
+
+#[test]
+fn supervisord_reads_no_personal_settings() {
+    let supervisord = Supervisord::start("");
+    let dir = supervisord.bed.path().join("own");
+    fs::create_dir_all(dir.join("woodward")).expect("a directory can be made");
+    fs::set_permissions(&dir, Permissions::from_mode(0o777)).expect("it is ours");
+    fs::write(dir.join("woodward/woodward.toml"), "invalid").expect("a file can be written");
+    let program = "[program:once]\ncommand=sh -c 'kill $PPID; exec sleep 1000'\n";
+    fs::write(dir.join("own.conf"), format!("[supervisord]\nuser=daemon\nchildlogdir=%(here)s\n{program}"))
+        .expect("written");
+
+    let mut command = Command::new(supervisord.bed.path().join("supervisord"));
+    command
+        .args(["-n", "-c", "own.conf"])
+        .current_dir(&dir)
+        .env_remove("WOODWARD_SETTINGS")
+        .env("XDG_CONFIG_HOME", &dir);
+    command
+        .env("WOODWARD_RUNTIME_DIRECTORY", dir.join("run"))
+        .env("WOODWARD_STATE_DIRECTORY", dir.join("state"));
+    let output = command.env("WOODWARD_JOURNAL", "off").output().expect("it starts");
+    assert!(
+        output.status.success() && String::from_utf8_lossy(&output.stdout).contains("spawned: 'once'"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn a_user_without_rights_keeps_no_connection() {
     let supervisord = Supervisord::start("chmod=0777\nusername=admin\npassword=example");
     supervisord.limit_descriptors();

@@ -66,6 +66,11 @@ fn listeners_logs_and_programs_receive_what_they_do_under_supervisord() {
 }
 
 #[test]
+fn xml_rpc_and_its_real_clients_work_as_under_supervisord() {
+    drop_in("rpc.py", &[]);
+}
+
+#[test]
 fn release_an_image_runs_under_docker_with_the_restrictions_of_kubernetes() {
     drop_in("under_docker.py", &[]);
 }

@@ -25,6 +25,7 @@ mod external;
 mod health;
 mod health_actions;
 mod incidents;
+mod init_steps;
 mod launchers;
 mod linked_actors;
 mod long_running;

@@ -35,6 +35,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("run", "Run a tree in the foreground; Ctrl-C stops it", "shop.toml"),
     ("run", "Run it in the background, and return when all services are ready", "-d shop.toml"),
     ("run", "Be the init of a container that runs one command", "-- nginx -g 'daemon off;'"),
+    ("run", "Start a tree, and run a command beside it", "shop.toml -- bash"),
     ("apply", "Show what an edited file would change", "shop.toml --dry-run"),
     ("apply", "Apply exactly what that dry run showed, or fail", "shop.toml --expect 9c1185a5c5e9fc54"),
     ("apply", "Apply it, and roll back if a service fails to start", "shop.toml --rollback"),

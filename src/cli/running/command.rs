@@ -1,15 +1,29 @@
-//! `woodward run -- COMMAND`: supervises a single command in this process, without a daemon. See
+//! `woodward run [TREE] -- COMMAND`: supervises a single command in this process, alone or beside a tree. See
 //! [`woodward_keeper::init`] for the rules.
 
 use std::ffi::{CString, OsString};
 use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use woodward_engine::spec;
+use woodward_keeper::Config;
 use woodward_keeper::init::{self, Command, Reach};
 
-use crate::util::report::Failure;
+use crate::control::client::Client;
+use crate::daemon::trees::{Trees, plans};
+use crate::plan::Plan;
+use crate::record::condition::Report;
+use crate::record::format::parent;
+use crate::record::state::{ChildState, Wanted};
+use crate::runtime::view::{Kind, State};
+use crate::runtime::waiting::{describe, is_in_transition};
+use crate::util::report::{Code, Failure};
 use crate::util::values::quantities;
+
+/// The time between two checks of whether the trees have started.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The options for supervising a single command.
 #[derive(Default)]
@@ -17,8 +31,8 @@ use crate::util::values::quantities;
 #[cfg_attr(feature = "full", group(skip))]
 #[cfg_attr(feature = "full", command(next_help_heading = "For run -- COMMAND"))]
 pub(in crate::cli) struct Args {
-    /// Run one command instead of a tree, as a container's init
-    #[cfg_attr(feature = "full", arg(last = true, value_name = "COMMAND", conflicts_with_all = ["files", "vars", "socket", "state", "set", "init"]))]
+    /// Run this command as a container's init; with FILE, beside the tree
+    #[cfg_attr(feature = "full", arg(last = true, value_name = "COMMAND"))]
     pub(in crate::cli) command: Vec<OsString>,
     /// Which processes receive signals: tree, group or process
     ///
@@ -35,6 +49,9 @@ pub(in crate::cli) struct Args {
     #[cfg_attr(feature = "full", arg(long, value_name = "CODE", value_delimiter = ','))]
     pub(in crate::cli) success: Vec<u8>,
     /// Time that leftover processes get to exit [default: 5s]
+    ///
+    /// Beside a tree, this is also the time that the command has to exit after a
+    /// stop signal, before the services are stopped.
     #[cfg_attr(feature = "full", arg(long, value_name = "TIME", value_parser = quantities::duration))]
     pub(in crate::cli) grace: Option<Duration>,
     /// Receive this signal when the parent process exits
@@ -54,7 +71,7 @@ impl Args {
         command.is_empty() && given
     }
 
-    /// Returns whether this is `run -- COMMAND` rather than `run FILE`.
+    /// Returns whether a command was given.
     pub fn has_command(&self) -> bool {
         !self.command.is_empty()
     }
@@ -62,11 +79,72 @@ impl Args {
 
 /// Runs the command under supervision and returns the exit code.
 pub(in crate::cli) fn run(args: Args) -> ExitCode {
+    to_command(args).map_or_else(|failure| failure.report(), |command| init::supervise(command).into())
+}
+
+/// Runs the trees, and the command as soon as they have started. `socket` is that of their daemon.
+pub(super) fn run_beside(args: Args, trees: &Trees, config: Config, socket: &Path) -> ExitCode {
+    let command = match to_command(args) {
+        Ok(command) => command,
+        Err(failure) => return failure.report(),
+    };
+
+    let await_trees = || await_trees(trees, socket).map_err(|failure| failure.report()).is_ok();
+    init::supervise_beside(command, config, &await_trees).into()
+}
+
+/// Waits until all trees have started, and their one-shots have succeeded. If the trees exit instead, this
+/// process is terminated.
+fn await_trees(trees: &Trees, socket: &Path) -> Result<(), Failure> {
+    loop {
+        Client::pause(POLL_INTERVAL);
+        let Ok(client) = Client::at(socket) else { continue };
+        let Some(endpoint) = client.endpoints().first() else { continue };
+        let Ok(Report { rows, .. }) = client.status(endpoint, "") else { continue };
+
+        let mut roots = rows.iter().filter(|row| parent(&row.path).is_none()).peekable();
+        if roots.peek().is_none() || !roots.all(|root| matches!(root.state, State::Up | State::Parked)) {
+            continue;
+        }
+
+        let is_unfinished = |row: &&ChildState| match row.kind {
+            Kind::Oneshot => {
+                row.wanted == Wanted::Completed && row.state != State::Done && !is_optional(trees, row)
+            }
+            _ => parent(&row.path).is_none() && row.state == State::Parked,
+        };
+        let Some(row) = rows.iter().find(is_unfinished) else { return Ok(()) };
+        if !rows.iter().any(|row| is_in_transition(row) || row.state == State::Parked && row.next.is_some()) {
+            return Err(Failure::new(Code::Failed, format!("cannot run the command: {}", describe(row))));
+        }
+    }
+}
+
+/// Returns whether a one-shot has failed and is `temporary`. The status does not show the restart type.
+fn is_optional(trees: &Trees, row: &ChildState) -> bool {
+    let is_temporary = |plan: &Plan| {
+        let mut ids = row.path.strip_prefix(&*plan.tree.id)?.strip_prefix('/')?.split('/');
+        let mut child = plan.tree.root.list().iter().find({
+            let id = ids.next()?;
+            move |child| *child.id == *id
+        })?;
+        for id in ids {
+            let spec::Kind::Supervisor(supervisor) = &child.kind else { return None };
+            child = supervisor.list().iter().find(|child| *child.id == *id)?;
+        }
+        Some(child.restart == spec::Restart::Temporary)
+    };
+
+    row.state == State::Parked
+        && plans(trees).is_ok_and(|(plans, _)| plans.iter().any(|plan| is_temporary(plan) == Some(true)))
+}
+
+fn to_command(args: Args) -> Result<Command, Failure> {
     let word = |word: OsString| CString::new(word.into_vec());
     let Ok(arguments) = args.command.into_iter().map(word).collect() else {
-        return Failure::usage("cannot run the command: an argument contains a NUL byte").report();
+        return Err(Failure::usage("cannot run the command: an argument contains a NUL byte"));
     };
-    ExitCode::from(init::supervise(Command {
+    Ok(Command {
         arguments,
         rewrite: args.rewrite,
         success: args.success,
@@ -74,7 +152,7 @@ pub(in crate::cli) fn run(args: Args) -> ExitCode {
         grace: args.grace.unwrap_or(init::GRACE),
         parent_death: args.parent_death,
         verbose: args.verbose,
-    }))
+    })
 }
 
 /// Parses the value of `--signals`.

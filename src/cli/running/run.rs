@@ -88,7 +88,7 @@ pub fn run(mut args: Args) -> ExitCode {
         return Failure::usage(message).hint("see woodward run --help").report();
     }
     if args.command.has_command() {
-        return command::run(args.command);
+        return run_command(args);
     }
     #[cfg(feature = "full")]
     let detached = args.detach;
@@ -109,6 +109,31 @@ pub fn run(mut args: Args) -> ExitCode {
     }
     drop(places);
     ExitCode::from(woodward_keeper::run(config))
+}
+
+/// Runs `-- COMMAND`, beside the trees if any are given.
+fn run_command(mut args: Args) -> ExitCode {
+    if args.trees.files.is_empty() {
+        let Args { trees: Trees { vars, at, init, .. }, socket, state, set, .. } = &args;
+        if vars.is_empty() && at.is_none() && !init && socket.is_none() && state.is_none() && set.is_empty() {
+            return command::run(args.command);
+        }
+        let message = "cannot read the command line: one of the given options needs a tree file";
+        return Failure::usage(message).hint("woodward run FILE -- COMMAND").report();
+    }
+
+    #[cfg(feature = "full")]
+    if args.detach {
+        return Failure::usage("cannot read the command line: -d cannot be combined with -- COMMAND")
+            .report();
+    }
+
+    // The keeper is not PID 1, but its trees are those of an init.
+    args.trees.init = true;
+    match prepare(&mut args) {
+        Ok((config, places)) => command::run_beside(args.command, &args.trees, config, &places.socket),
+        Err(failure) => end(Err(failure)),
+    }
 }
 
 /// Checks that the trees can be run, and returns the keeper's configuration.

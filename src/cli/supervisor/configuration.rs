@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::daemon::trees::absolute;
 use crate::import::supervisord::own::{OwnSettings, umask};
 use crate::os::{group_number, user_numbers};
-use crate::plan::supervisord::{DropIn, Level, Socket};
-use crate::util::report::print_stderr;
+use crate::plan::supervisord::{DropIn, Level, Login, Port, Socket};
 
 /// The options, and the file whose keys they override.
 pub(super) struct Configuration {
@@ -59,13 +58,31 @@ impl Configuration {
         Ok(Vec::from_iter(level.map(|level| ("log_level".to_owned(), level.to_owned()))))
     }
 
+    fn login(&self, section: &str) -> Result<Option<Login>, String> {
+        match (self.file.get(section, "username")?, self.file.get(section, "password")?) {
+            (Some(username), Some(password)) if !username.is_empty() => {
+                Ok(Some(Login::new(username, &password)))
+            }
+            (Some(_), Some(_)) | (None, None) => Ok(None),
+            _ => Err(format!("[{section}] needs both username and password, or neither")),
+        }
+    }
+
+    pub fn port(&self) -> Result<Option<Port>, String> {
+        let Some(text) = self.file.get("inet_http_server", "port")? else { return Ok(None) };
+        let port = Port::parse(&text).map_err(|why| format!("[inet_http_server]: {why}"))?;
+        Ok(Some(Port { login: self.login("inet_http_server")?, ..port }))
+    }
+
     pub fn socket(&self) -> Result<Option<Socket>, String> {
         let get = |key: &str| self.file.get("unix_http_server", key);
         let Some(file) = get("file")? else { return Ok(None) };
+        let login = self.login("unix_http_server")?;
         let mut socket = Socket {
             file: absolute(Path::new(&file)),
             mode: self.socket_mode()?,
-            has_password: get("username")?.is_some_and(|name| !name.is_empty()),
+            has_password: login.is_some(),
+            login,
             ..Socket::default()
         };
 
@@ -74,11 +91,6 @@ impl Configuration {
             let mut names = owner.splitn(2, ':');
             socket.uid = names.next().map(user_numbers).transpose().map_err(invalid)?.map(|(uid, _)| uid);
             socket.gid = names.next().map(group_number).transpose().map_err(invalid)?;
-        }
-        if socket.has_password && socket.mode & 0o002 != 0 {
-            print_stderr(
-                "warning: [unix_http_server]: woodward checks no password, so only this user, root and the group in `chown` can use supervisorctl",
-            );
         }
         Ok(Some(socket))
     }
@@ -96,6 +108,8 @@ impl Configuration {
             log_level: self.log_levels()?.0,
             logs_to_stdout: is_stdout || self.is_on("nodaemon")? && !self.is_on("silent")?,
             socket,
+            port: self.port()?,
+            identifier: self.get("identifier")?,
         })
     }
 }

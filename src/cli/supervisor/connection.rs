@@ -1,24 +1,22 @@
-//! Finds the daemon that runs a configuration file, and presents its services as supervisord's processes.
+//! Finds the daemon that runs a configuration file, and sends it the requests of `supervisorctl`.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use http::Method;
+use serde_json::Value;
 
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Step};
+use crate::control::processes::{self, CommandError, Info};
+use crate::control::rpc::{self, Fault};
 use crate::control::target::{self, Target};
-use crate::import::direct::asked_here;
-use crate::import::supervisord::direct::{Group, Process};
+use crate::import::supervisord::direct::Group;
 use crate::import::supervisord::own::OwnSettings;
-use crate::os::clock;
-use crate::record::format::from_rfc3339;
-use crate::record::state::{Cause, ChildState};
-use crate::record::typed::{Event, ProgramError};
+use crate::plan::supervisord::with_program_names;
+use crate::record::typed::Event;
 use crate::runtime::programs::Listing;
-use crate::runtime::view::State;
 use crate::util::report::Code;
-use crate::util::sort::StableSort;
 
 /// A connection to the tree of one configuration file.
 pub(super) struct Connection {
@@ -29,78 +27,16 @@ pub(super) struct Connection {
     pub groups: Vec<Group>,
 }
 
-/// A process and its present state.
-pub(super) struct Info<'c> {
-    pub group: &'c str,
-    pub process: &'c Process,
-    /// A service that is never restarted has no row after it has exited.
-    pub row: Option<ChildState>,
-    /// supervisord's name for the state.
-    pub state: &'static str,
-}
-
-impl Info<'_> {
-    pub fn name(&self) -> String {
-        full_name(self.group, &self.process.name)
-    }
-
-    pub fn is_running(&self) -> bool {
-        matches!(self.state, "RUNNING" | "STARTING" | "BACKOFF")
-    }
-
-    pub fn pid(&self) -> i32 {
-        self.row.as_ref().and_then(|row| row.pid).unwrap_or(0)
-    }
-}
-
-pub(super) fn full_name(group: &str, process: &str) -> String {
-    if group == process { process.to_owned() } else { format!("{group}:{process}") }
-}
-
-/// Returns the milliseconds since a service entered its state.
-pub(super) fn age(row: &ChildState) -> u64 {
-    from_rfc3339(&row.since).map_or(0, |since| clock::wall().saturating_sub(since))
-}
-
-fn state_of(process: &Process, row: Option<&ChildState>) -> &'static str {
-    let Some(row) = row else { return "EXITED" };
-    let has_given_up = matches!(
-        row.cause(),
-        Some(Cause::LimitExceeded { .. } | Cause::StartFailed { .. } | Cause::ExitedBeforeReady { .. })
-    );
-
-    match row.state {
-        State::Up if age(row) >= process.startsecs.saturating_mul(1000) => "RUNNING",
-        State::Up | State::Starting | State::Waiting => "STARTING",
-        State::Backoff => "BACKOFF",
-        State::Stopping => "STOPPING",
-        _ if row.manual
-            || row.generation == 0
-            || matches!(row.cause(), Some(Cause::Stopped { .. } | Cause::Removed)) =>
-        {
-            "STOPPED"
-        }
-        // A service that is never restarted is also parked after a crash, but then no limit was exceeded.
-        State::Parked if row.limit.is_some_and(|limit| limit.used > limit.intensity) => "FATAL",
-        // A program that cannot be executed has no exit status.
-        State::Parked if row.exit.is_none() || has_given_up => "FATAL",
-        State::Parked | State::Stopped | State::Done => "EXITED",
-    }
-}
-
-/// Why a command has failed for one process.
-pub enum CommandError {
-    Program(ProgramError),
-    /// The daemon's message.
-    Other(String),
-}
-
 impl Connection {
     /// Connects to `socket`, or to the socket that `file` names, or to the daemon that runs `file`. Unless
     /// the file `is_given`, the only daemon that runs any supervisord configuration will do.
-    pub fn open(socket: Option<&Path>, file: Option<&Path>, is_given: bool) -> Result<Connection, Problem> {
-        let settings = file.map(|file| OwnSettings::read(asked_here(file)));
-        let get = |section: &str, key: &str| settings.as_ref()?.get(section, key).ok().flatten();
+    pub fn open(
+        socket: Option<&Path>,
+        file: Option<(&Path, &OwnSettings)>,
+        is_given: bool,
+    ) -> Result<Connection, Problem> {
+        let (file, settings) = file.unzip();
+        let get = |section: &str, key: &str| settings?.get(section, key).ok().flatten();
         let named =
             get("supervisorctl", "serverurl").and_then(|url| Some(url.strip_prefix("unix://")?.to_owned()));
         let named = named.or_else(|| get("unix_http_server", "file")).map(PathBuf::from);
@@ -140,18 +76,13 @@ impl Connection {
 
     /// Returns all processes, sorted by group and name.
     pub fn processes(&self) -> Result<Vec<Info<'_>>, Problem> {
-        let rows = self.client.status(&self.endpoint, &self.tree)?.rows;
-        let mut rows: HashMap<String, ChildState> =
-            rows.into_iter().map(|row| (row.path.clone(), row)).collect();
-        let mut all = Vec::new();
-        for group in &self.groups {
-            for process in &group.processes {
-                let row = rows.remove(&process.path);
-                all.push(Info { group: &group.name, process, state: state_of(process, row.as_ref()), row });
-            }
-        }
-        all.stable_sort_by_key(|info| (info.group, info.process.name.clone()));
-        Ok(all)
+        Ok(processes::list(&self.groups, self.client.status(&self.endpoint, &self.tree)?.rows))
+    }
+
+    /// Calls a method of the XML-RPC interface, for an action that the control API does not have.
+    pub fn call(&self, method: &str, arguments: &[Value]) -> Result<Result<Value, Fault>, Problem> {
+        rpc::call(&self.endpoint.socket, method, arguments)
+            .map_err(|why| Problem::with_code(Code::Failed, format!("cannot call {method}: {why}")))
     }
 
     /// Sends a command, such as `stop?`, for all of these processes at once. Returns the error of each one
@@ -182,9 +113,9 @@ impl Connection {
                     Ok(Step::Outcome { path, problem, .. }) => {
                         errors.remove(&path);
                         let program = program_errors.remove(&path).flatten().map(CommandError::Program);
-                        errors.extend(
-                            problem.map(|it| (path, program.unwrap_or(CommandError::Other(it.error)))),
-                        );
+                        let other =
+                            |it: Problem| CommandError::Other(with_program_names(&it.error).into_owned());
+                        errors.extend(problem.map(|it| (path, program.unwrap_or_else(|| other(it)))));
                     }
                     _ => {}
                 }

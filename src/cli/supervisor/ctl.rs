@@ -1,22 +1,31 @@
-//! `supervisorctl`: parses the command line, and runs one action.
+//! `supervisorctl`: parses the command line, and runs one action or those on standard input.
 
 use std::collections::VecDeque;
 use std::path::Path;
 
 use super::connection::Connection;
-use super::{Known, VERSION, find_file, groups, parse_options, print_line, processes};
+use super::{Known, VERSION, find_file, groups, logs, parse_options, print_line, processes};
 use crate::control::message::Problem;
+use crate::control::rpc;
+use crate::import::direct::asked_here;
+use crate::import::supervisord::own::OwnSettings;
+use crate::plan::supervisord::with_program_names;
+use crate::util::report;
 
 const HELP: &str = "\
-Usage: supervisorctl [-c FILE] [-s unix://SOCKET] ACTION [ARGUMENTS]
+Usage: supervisorctl [-c FILE] [-s unix://SOCKET] [-u USER] [-p PASSWORD] [-i]
+                     [ACTION [ARGUMENTS]]
 
-This is woodward. NAME is a process, GROUP:PROCESS, GROUP:* or all.
+This is woodward. Without an action, or with -i, it reads actions from standard
+input. NAME is a process, GROUP:PROCESS, GROUP:* or all.
 
   status [NAME]...                      Show the state of processes
   start|stop|restart NAME...            Control processes
   signal SIGNAL NAME...                 Send a signal
   pid [NAME]...                         Print the ID of the daemon or of processes
   tail [-f|-BYTES] NAME [stdout|stderr] Show recent output
+  maintail [-f|-BYTES]                  Show the end of the activity log
+  clear NAME...                         Empty the log files of processes
   reread                                Show how the file differs from the groups
   update [GROUP]...                     Apply these differences
   add|remove GROUP...                   Add a group, or remove a stopped one
@@ -25,8 +34,8 @@ This is woodward. NAME is a process, GROUP:PROCESS, GROUP:* or all.
   shutdown                              Stop everything and exit
   version                               Print the emulated version of supervisor";
 
-/// The credentials are ignored, because the daemon checks the user of the connecting process.
-const OPTIONS: [Known; 5] = [
+const OPTIONS: [Known; 6] = [
+    ('i', "interactive", false),
     ('c', "configuration", true),
     ('s', "serverurl", true),
     ('u', "username", true),
@@ -37,18 +46,66 @@ const OPTIONS: [Known; 5] = [
 /// An action, which prints its results and returns the exit code.
 type Action = fn(&Connection, &[&str]) -> Result<u8, Problem>;
 
+/// How the daemon is found.
+struct Server<'a> {
+    socket: Option<&'a Path>,
+    file: Option<(&'a Path, &'a OwnSettings)>,
+    is_file_given: bool,
+}
+
 pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
     woodward_keeper::first::unblock();
     let options = parse_options(&mut args, &OPTIONS)?;
-    // supervisorctl accepts an action and its arguments as one argument too.
-    let words: Vec<&str> = args.iter().flat_map(|arg| arg.split_whitespace()).collect();
-    if options.contains_key("help") || words.first() == Some(&"help") {
+    let line = Vec::from(args).join(" ");
+    if options.contains_key("help") || line.split_whitespace().next() == Some("help") {
         print_line(HELP);
         return Ok(0);
     }
 
-    let (&name, arguments) =
-        words.split_first().ok_or("no action was given, and there is no interactive shell")?;
+    let given = options.get("configuration");
+    let file = if given.is_some() { Some(find_file(given)?) } else { find_file(None).ok() };
+    let settings = file.as_deref().map(|file| OwnSettings::read(asked_here(file)));
+    let get = |key: &str| {
+        options.get(key).cloned().or_else(|| settings.as_ref()?.get("supervisorctl", key).ok()?)
+    };
+    if let Some(username) = get("username") {
+        rpc::log_in(&username, &get("password").unwrap_or_default());
+    }
+
+    let server = Server {
+        socket: options.get("serverurl").map_or(Ok(None), |url| socket_of(url))?,
+        file: file.as_deref().zip(settings.as_ref()),
+        is_file_given: given.is_some(),
+    };
+    if line.is_empty() || options.contains_key("interactive") {
+        act(&server, if line.is_empty() { "status" } else { &line });
+        shell(&server, &get("prompt").unwrap_or_else(|| "supervisor".to_owned()));
+        return Ok(0);
+    }
+    Ok(act(&server, &line))
+}
+
+/// Runs the actions on standard input.
+fn shell(server: &Server<'_>, prompt: &str) {
+    loop {
+        report::print(&format!("{prompt}> "));
+        let mut line = String::new();
+        let is_end = std::io::stdin().read_line(&mut line).unwrap_or(0) == 0;
+
+        match line.split_whitespace().next() {
+            None if !is_end => {}
+            None | Some("exit" | "quit") => return print_line(""),
+            Some("help") => print_line(HELP),
+            Some(_) => drop(act(server, &line)),
+        }
+    }
+}
+
+/// Runs an action with its arguments, and returns the exit code.
+fn act(server: &Server<'_>, line: &str) -> u8 {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let Some((&name, arguments)) = words.split_first() else { return 0 };
+
     // The second value is the exit code if the daemon is not running.
     let (action, unreachable): (Action, u8) = match name {
         "status" => (processes::status, 4),
@@ -57,7 +114,9 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
         "restart" => (processes::restart, 7),
         "signal" => (processes::signal, 7),
         "pid" => (processes::pid, 7),
-        "tail" => (processes::tail, 7),
+        "tail" => (logs::tail, 7),
+        "maintail" => (logs::maintail, 7),
+        "clear" => (logs::clear, 7),
         "version" => (version, 7),
         "reread" => (groups::reread, 1),
         "update" => (groups::update, 1),
@@ -68,28 +127,25 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
         "shutdown" => (groups::shutdown, 1),
         _ => {
             print_line(format_args!("*** Unknown syntax: {}", words.join(" ")));
-            return Ok(1);
+            return 1;
         }
     };
 
     if !arguments.is_empty() && matches!(name, "version" | "reread" | "avail" | "reload" | "shutdown") {
         print_line(format_args!("Error: {name} accepts no arguments"));
-        return Ok(1);
+        return 1;
     }
 
-    let given = options.get("configuration");
-    let file = if given.is_some() { Some(find_file(given)?) } else { find_file(None).ok() };
-    let socket = options.get("serverurl").map_or(Ok(None), |url| socket_of(url))?;
-    let (code, problem) = match Connection::open(socket, file.as_deref(), given.is_some()) {
+    let (code, problem) = match Connection::open(server.socket, server.file, server.is_file_given) {
         Ok(connection) => match action(&connection, arguments) {
-            Ok(code) => return Ok(code),
+            Ok(code) => return code,
             Err(problem) => (1, problem),
         },
         Err(problem) => (unreachable, problem),
     };
 
-    print_line(format_args!("ERROR: {}", problem.error));
-    Ok(code)
+    print_line(format_args!("ERROR: {}", with_program_names(&problem.error)));
+    code
 }
 
 /// Returns the socket of a server URL, or `None` for an HTTP server on this host, which stands for the local
@@ -100,7 +156,7 @@ fn socket_of(url: &str) -> Result<Option<&Path>, String> {
         Some(socket) => Ok(Some(Path::new(socket))),
         None if matches!(host, Some("localhost" | "127.0.0.1")) => Ok(None),
         None => Err(format!(
-            "cannot connect to {url}: woodward does not use XML-RPC; run supervisorctl on that host"
+            "cannot connect to {url}: woodward's supervisorctl reaches only this host; use the one from the package supervisor"
         )),
     }
 }

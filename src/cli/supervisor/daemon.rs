@@ -19,7 +19,7 @@ use super::configuration::Configuration;
 use super::{Known, VERSION, find_file, parse_options, print_line};
 use crate::cli::running::run;
 use crate::control::client::Client;
-use crate::control::target;
+use crate::control::{rpc, target};
 use crate::daemon::trees::{Trees, absolute};
 use crate::import::direct::asked_here;
 use crate::import::supervisord::direct::{OPTION_VARIABLES, TREE_VARIABLE};
@@ -109,6 +109,7 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
     socket.as_ref().map_or(Ok(()), |socket| clear_socket(&socket.file))?;
     raise_limits(own)?;
     own.get("user")?.map_or(Ok(()), |user| become_user(&user))?;
+    own.port()?.as_ref().map(rpc::bind).transpose()?;
     let open_log = || {
         let log = open_to_append(&log_file);
         log.map_err(|error| format!("cannot open {}: {error}", log_file.display()))

@@ -1,28 +1,11 @@
 //! The actions of `supervisorctl` that change the set of groups or the daemon.
 
-use super::connection::{Connection, Info, full_name};
+use super::connection::Connection;
 use super::print_line;
 use crate::control::message::Problem;
-use crate::import::supervisord::direct::Group;
+use crate::control::processes::{Info, differences, full_name, has};
 use crate::util::report::Code;
 use crate::util::sort::StableSort;
-
-fn has(groups: &[Group], name: &str) -> bool {
-    groups.iter().any(|group| group.name == name)
-}
-
-/// Returns the groups that the file has removed, changed and added, in this order, each with the word that
-/// `reread` prints.
-fn differences<'g>(running: &'g [Group], in_file: &'g [Group]) -> Vec<(&'g str, &'static str)> {
-    let removed = running.iter().filter(|group| !has(in_file, &group.name));
-    let different = in_file.iter().filter(|group| !running.contains(group));
-    let (changed, added): (Vec<&Group>, Vec<&Group>) = different.partition(|group| has(running, &group.name));
-    let lists = [(removed.collect(), "disappeared"), (changed, "changed"), (added, "available")];
-    lists
-        .into_iter()
-        .flat_map(|(list, word)| list.into_iter().map(move |group| (group.name.as_str(), word)))
-        .collect()
-}
 
 pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
     let in_file = connection.groups_in_file()?;
@@ -88,8 +71,7 @@ pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, Prob
     let all = connection.processes()?;
     let mut code = 0;
     for (at, name) in names.iter().enumerate() {
-        let is_active =
-            |info: &Info<'_>| info.group == *name && (info.is_running() || info.state == "STOPPING");
+        let is_active = |info: &Info<'_>| info.group == *name && info.is_active();
         if all.iter().any(is_active) {
             print_line(format_args!("ERROR: process/group still running: {name}"));
             code = 1;

@@ -5,6 +5,7 @@
 //! snapshot keeps the converted text. `runtime/programs.rs` adds or removes one group of that text as an
 //! apply. `plan/supervisord.rs` defines where supervisord's behaviour replaces woodward's, and
 //! `runtime/supervisord` turns the engine's facts into its log lines and listener events.
+//! `control/rpc` serves its XML-RPC interface.
 
 mod auto_logs;
 mod configuration;
@@ -12,16 +13,15 @@ mod connection;
 mod ctl;
 mod daemon;
 mod groups;
+mod logs;
 mod processes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use crate::control::processes::VERSION;
 use crate::util::report;
-
-/// The release of supervisor whose interface these commands have.
-const VERSION: &str = "4.3.0";
 
 /// Runs the command that the program's file name selects, if there is one.
 pub(super) fn main() -> Option<ExitCode> {
@@ -38,6 +38,8 @@ pub(super) fn main() -> Option<ExitCode> {
     if name == "supervisord" && args.front().is_some_and(|first| first == "daemon" || first == "trial") {
         return None;
     }
+
+    crate::settings::ignore_personal_file();
     Some(ExitCode::from(run(args).unwrap_or_else(|error| {
         report::print_stderr(format_args!("Error: {error}\nFor help, use {name} -h"));
         2

@@ -11,7 +11,7 @@ mod refusal;
 mod reload;
 
 use bytes::Bytes;
-use tokio::sync::mpsc::Sender;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
 use woodward_engine::{Reply, Verb};
 
 use self::outcome::{Concern, Follower, SeenEvents};
@@ -182,6 +182,26 @@ pub(super) async fn handle_command<H: DaemonApi>(
         task.serve_when_idle(command, who, wait, now, is_attached).await;
     });
     Ok(response)
+}
+
+/// Starts or stops the child at the full path `path`, and returns the lines that a client would get. The work
+/// continues if they are not read to the end.
+pub(super) fn start_or_stop<H: DaemonApi>(
+    daemon: H,
+    starts: bool,
+    path: String,
+    who: Who,
+) -> Receiver<Bytes> {
+    let command = if starts {
+        ChildCommand::Engine("start", Verb::Start)
+    } else {
+        ChildCommand::Engine("stop", Verb::Stop { with_dependents: false })
+    };
+
+    let (sender, lines) = channel(64);
+    let task = CommandTask { daemon: Backend::new(daemon), path, sender, cut: None };
+    spawn(task.serve_when_idle(command, who, true, false, false));
+    lines
 }
 
 /// Streams the rest of a waiting `restart` or `stop` to a client that has reconnected.

@@ -34,7 +34,7 @@ impl Access {
             return Some(Rights::All);
         }
 
-        // woodward cannot check a password, so the group in `chown` stands for the clients that know it.
+        // The group in `chown` needs no password for the control API. Other users show one with their request.
         let socket = self.supervisorctl.as_ref()?;
         let group = socket.gid.filter(|_| socket.mode & 0o020 != 0).map(Gid::from_raw);
         let is_admitted = !socket.has_password || peer.is_allowed(own, group);
@@ -106,6 +106,13 @@ impl Peer {
             return Err(peer.denial("this daemon belongs to another user"));
         }
         Ok(peer)
+    }
+
+    /// Returns the peer for a client that has given the password of supervisorctl's socket.
+    pub(super) fn with_password(client: Option<UCred>, access: &Access) -> Option<Peer> {
+        let (uid, gid) = client.map(|client| (client.uid(), client.gid())).unzip();
+        let tree = access.supervisorctl.as_ref()?.tree.clone();
+        Some(Peer { uid, gid, name: None, rights: Some(Rights::Supervisorctl { tree }) })
     }
 
     /// Fails unless the peer's rights cover a request. For a request that `changes` something, the returned

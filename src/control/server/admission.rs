@@ -2,22 +2,27 @@
 //!
 //! A connection reaches a server only if it is within the limits of its client, the client has rights, and
 //! its request has begun. Any other connection is closed, so it cannot hold a descriptor that supervision
-//! needs.
+//! needs. A request for supervisord's XML-RPC interface goes to [`rpc`] instead.
 
-use std::os::fd::AsRawFd;
+use std::io::ErrorKind;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use nix::sys::socket::{MsgFlags, recv};
 use nix::unistd::geteuid;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::unix::UCred;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{Access, Peer, ServerConfig, problem_response};
+use super::{Access, Peer, ServerConfig, problem_response, run_blocking};
 use crate::control::bind::Listener;
 use crate::control::message::Problem;
+use crate::control::rpc;
+use crate::runtime::Handle;
 use crate::util::input::limits::SMALL_REQUEST;
 use crate::util::quota::{Quota, Ticket, descriptor_limit};
 use crate::util::report::Code;
@@ -61,15 +66,21 @@ pub(in crate::control) struct Connection {
 pub(in crate::control) struct Connections {
     listener: Listener,
     access: Access,
+    rpc: Option<Arc<rpc::Server>>,
     /// Each connection is examined in its own task, because a lookup of groups or a client may hang.
     pending: JoinSet<Option<Connection>>,
 }
 
 impl Connections {
-    pub(in crate::control) fn new(listener: UnixListener, config: &ServerConfig) -> Connections {
+    pub(in crate::control) fn new(
+        listener: UnixListener,
+        config: &ServerConfig,
+        handle: Option<Handle>,
+    ) -> Connections {
         Connections {
             listener: Listener::new(listener, config),
             access: Access::of(config),
+            rpc: handle.and_then(|handle| rpc::Server::for_socket(handle, config.supervisorctl.as_ref())),
             pending: JoinSet::new(),
         }
     }
@@ -91,9 +102,10 @@ impl Connections {
 
     fn begin(&mut self, stream: UnixStream) {
         let client = stream.peer_cred().ok();
-        match take_tickets(&stream, client) {
+        match take_tickets(stream.as_raw_fd(), client) {
             Some(tickets) => {
-                drop(self.pending.spawn(boxed(examine(stream, client, tickets, self.access.clone()))))
+                let examined = examine(stream, client, tickets, self.access.clone(), self.rpc.clone());
+                self.pending.spawn(boxed(examined));
             }
             None => refuse_excess(stream, client),
         }
@@ -101,7 +113,7 @@ impl Connections {
 }
 
 /// Counts a new connection, unless that would exceed a limit.
-fn take_tickets(stream: &UnixStream, client: Option<UCred>) -> Option<Tickets> {
+pub(in crate::control) fn take_tickets(descriptor: RawFd, client: Option<UCred>) -> Option<Tickets> {
     let limit = descriptor_limit();
     let uid = client.map(|client| client.uid());
     let (reserve, mut shares) = match uid {
@@ -121,7 +133,7 @@ fn take_tickets(stream: &UnixStream, client: Option<UCred>) -> Option<Tickets> {
 
     // Linux assigns the lowest free number, so this keeps the highest descriptors from clients, however many
     // the services use.
-    if u64::from(stream.as_raw_fd().cast_unsigned()) >= limit - reserve {
+    if u64::from(descriptor.cast_unsigned()) >= limit - reserve {
         // The administrator must still be able to find out what uses them, and to stop it.
         uid.filter(|&uid| uid == 0 || uid == geteuid().as_raw())?;
         shares.push((Holder::Reserve, MAX_IN_RESERVE));
@@ -135,8 +147,29 @@ async fn examine(
     client: Option<UCred>,
     tickets: Tickets,
     access: Access,
+    rpc: Option<Arc<rpc::Server>>,
 ) -> Option<Connection> {
-    match Peer::admit(client, access).await {
+    let mut admitted = Peer::admit(client, access.clone()).await;
+    if let Some(rpc) = rpc.filter(|rpc| rpc.is_public || admitted.is_ok()) {
+        // The password is in the headers. For a client that needs none, the request line is enough.
+        let (end, time) =
+            if admitted.is_ok() { ("\n", REQUEST_TIMEOUT) } else { ("\r\n\r\n", REFUSAL_TIMEOUT) };
+        let head = timeout(time, peek_until(&stream, end)).await.ok()?.ok()?;
+
+        if rpc.is_meant_by(&head) {
+            let name = async {
+                let peer = admitted.ok().or_else(|| Peer::with_password(client, &access))?;
+                Some(run_blocking(move || peer.name()).await)
+            };
+            rpc.serve(Box::new(stream), name.await?).await;
+            return None;
+        }
+        if admitted.is_err() && rpc.is_logged_in(&head) {
+            admitted = Ok(Peer::with_password(client, &access)?);
+        }
+    }
+
+    match admitted {
         Ok(peer) => {
             timeout(REQUEST_TIMEOUT, stream.readable()).await.ok()?.ok()?;
             Some(Connection { stream, peer, tickets })
@@ -144,6 +177,29 @@ async fn examine(
         Err(problem) => {
             refuse(stream, &problem).await;
             None
+        }
+    }
+}
+
+/// Returns the beginning of a request once it contains `end` or cannot grow, and leaves it unread.
+async fn peek_until(stream: &UnixStream, end: &str) -> std::io::Result<Vec<u8>> {
+    let mut head = vec![0; SMALL_REQUEST.max];
+    loop {
+        let is_closed = stream.ready(Interest::READABLE).await?.is_read_closed();
+        let peeked = stream.try_io(Interest::READABLE, || {
+            let length = recv(stream.as_raw_fd(), &mut head, MsgFlags::MSG_PEEK)?;
+            let has_end = memchr::memmem::find(&head[..length], end.as_bytes()).is_some();
+            // This error makes the next wait last until more has arrived.
+            if has_end || is_closed || length == head.len() {
+                Ok(length)
+            } else {
+                Err(ErrorKind::WouldBlock.into())
+            }
+        });
+
+        match peeked {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            length => return Ok(head[..length?].to_vec()),
         }
     }
 }

@@ -36,7 +36,7 @@ pub async fn serve<H: DaemonApi>(
     listener: UnixListener,
     server_config: ServerConfig,
 ) -> std::io::Result<()> {
-    let mut connections = Connections::new(listener, &server_config);
+    let mut connections = Connections::new(listener, &server_config, daemon.runtime());
     let router = router(daemon, server_config);
 
     loop {

@@ -17,7 +17,9 @@ pub async fn send(
     uri: &str,
 ) -> Result<Response<Incoming>, TransportError> {
     let uri = uri.parse::<Uri>().map_err(|error| TransportError::Invalid(error.to_string()))?;
-    request_once(stream, method, uri, &[(KEEP_WAITING, "true")]).await.map_err(classify_error)
+    let mut headers = vec![(KEEP_WAITING, "true")];
+    headers.extend(crate::control::rpc::authorization().map(|value| ("authorization", value)));
+    request_once(stream, method, uri, &headers).await.map_err(classify_error)
 }
 
 /// Returns the next piece of a response body, or `None` at its end.

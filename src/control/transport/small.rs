@@ -39,9 +39,10 @@ pub async fn send(
     method: Method,
     uri: &str,
 ) -> Result<Response<Incoming>, TransportError> {
-    stream
-        .write_all(format!("{method} {uri} HTTP/1.1\r\nhost: w\r\n{KEEP_WAITING}: true\r\n\r\n").as_bytes())
-        .await?;
+    let login = crate::control::rpc::authorization().map(|value| format!("authorization: {value}\r\n"));
+    let login = login.unwrap_or_default();
+    let head = format!("{method} {uri} HTTP/1.1\r\nhost: w\r\n{KEEP_WAITING}: true\r\n{login}\r\n");
+    stream.write_all(head.as_bytes()).await?;
     let mut body = Incoming { reader: BufReader::new(stream), remaining: 0, has_more_chunks: false };
     let line = body.read_line().await?;
     let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));

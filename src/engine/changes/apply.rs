@@ -464,6 +464,7 @@ impl Engine {
         for &child_index in &all {
             self.unlink_edges(child_index);
         }
+        self.nodes[node_index].has_changed_step |= all.iter().any(|&other| self.child[other].summary.step);
         if self.nodes[node_index].by_dependencies() {
             self.nodes[node_index].ops.clear();
             self.link_all_edges(node_index);

@@ -142,6 +142,8 @@ impl Engine {
     pub(crate) fn retry_failed_start(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         if self.is_held(child_index) {
             self.set_state(child_index, ChildStatus::Down);
+        } else if self.is_init_step(child_index) {
+            self.park(child_index, None);
         } else {
             self.count_and_restart(node_index, child_index);
         }

@@ -11,8 +11,8 @@
 //! All of these lead to [`Engine::handle_final_exit`], where `essential` ends a tree. The tree
 //! then has that child's exit status.
 //!
-//! A tree also ends if a child is parked for good before an essential child that waits for it has ever
-//! started.
+//! A tree also ends if an init step fails, or if a child is parked for good before an essential child that
+//! waits for it has ever started.
 //!
 //! An exit is not final if an operator stopped the child, an apply removed it, or its supervisor is stopping.
 
@@ -45,14 +45,18 @@ impl Engine {
         }
     }
 
-    /// Ends the tree with the exit status of `parked` if an essential child cannot have its first start
-    /// without it, as after a failed migration. Returns whether it did.
+    pub(crate) fn is_init_step(&self, child_index: ChildIndex) -> bool {
+        self.child[child_index].worker().is_some_and(|worker| worker.init)
+    }
+
+    /// Ends the tree with the exit status of `parked` if that is an init step, or if an essential child cannot
+    /// have its first start without it, as after a failed migration. Returns whether it did.
     pub(crate) fn end_if_essential_is_stranded(&mut self, parked: ChildIndex) -> bool {
         let is_stranded = |other: ChildIndex| {
             let child = &self.child[other];
             !child.history.started && !self.is_held(other) && has_essential(&child.item)
         };
-        if !self.children_waiting_for(parked).into_iter().any(is_stranded) {
+        if !self.is_init_step(parked) && !self.children_waiting_for(parked).into_iter().any(is_stranded) {
             return false;
         }
         let tree = self.tree_root(self.child[parked].node);
@@ -66,7 +70,11 @@ impl Engine {
         let node = self.node_of(blocker);
         let waits = |other: &ChildIndex| self.child[*other].state == ChildStatus::Waiting;
         if !node.by_dependencies() {
-            let keeps_order = !matches!(node.sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne);
+            let keeps_order = match node.sup.strategy {
+                Strategy::OneForOne => self.child[blocker].summary.step,
+                Strategy::SimpleOneForOne => false,
+                Strategy::RestForOne | Strategy::OneForAll => true,
+            };
             let is_later =
                 |other: &ChildIndex| keeps_order && self.child[*other].seq > self.child[blocker].seq;
             return self.children(self.child[blocker].node).filter(is_later).filter(waits).collect();

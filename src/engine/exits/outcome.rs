@@ -279,7 +279,7 @@ impl Engine {
         self.child[child_index].at = self.now;
         self.record_fact(child_index, What::StartFailed { why });
         if why == FailedStart::Error
-            && self.child[child_index].worker().is_some_and(|worker| worker.essential)
+            && self.child[child_index].worker().is_some_and(|worker| worker.essential || worker.init)
         {
             self.child[child_index].extensions().unexecuted = self.child[child_index].generation;
         }
@@ -317,6 +317,13 @@ impl Engine {
             self.trim_operation_after_failure(node_index, child_index);
             self.set_state(child_index, ChildStatus::Down);
             self.fail_trial(child_index);
+            return;
+        }
+
+        if self.is_init_step(child_index) && !self.is_held(child_index) {
+            self.trim_operation_after_failure(node_index, child_index);
+            // The tree ends when this message is handled. It must not end while it is being restored.
+            self.queue_retry(child_index);
             return;
         }
 

@@ -249,6 +249,10 @@ pub struct Worker {
     pub oneshot: bool,
     /// The one-shot runs only on request, and its failure has no consequences. See [`crate::job`].
     pub job: bool,
+    /// The one-shot is an init step. It is not retried, and its failure stops the tree with its exit status.
+    pub init: bool,
+    /// The supervisor does not wait for the retries of a failed start before it counts as ready.
+    pub retries_aside: bool,
     /// When the worker counts as ready.
     pub ready: Ready,
     /// The worker's own restart limit, which replaces the supervisor's.

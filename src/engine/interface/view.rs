@@ -43,7 +43,7 @@ pub struct Row {
     pub manual: bool,
     /// When the child's timer expires, such as a backoff, a parking time or a readiness timeout.
     pub next: Option<Time>,
-    /// In dependency order, the sibling that the child is waiting for.
+    /// The dependency or the unfinished one-shot that the child is waiting for.
     pub waits_for: Option<PathId>,
     /// For a supervisor or a child with its own limit, the number of restarts in the current window.
     pub used: u32,
@@ -254,7 +254,9 @@ impl Engine {
                     _ => 2,
                 })
             })
-            .map(|&dependency| self.child[dependency].path);
+            .copied()
+            .or_else(|| self.step_before(child_index).filter(|_| child.state == ChildStatus::Waiting))
+            .map(|dependency| self.child[dependency].path);
 
         let awaited =
             child.awaited_dependency().filter(|&path| child.state.is_pending() && self.paths.contains(path));

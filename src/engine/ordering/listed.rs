@@ -9,6 +9,7 @@
 //!   the children that were still to be started. The final action is kept.
 //! * An operation waits for readiness only if it has another child to start.
 //! * Unrelated work can pass an operation that is held up: see [`super::overlap`].
+//! * A one-shot that must succeed holds back the children after it: see [`super::steps`].
 //!
 //! A pool (`simple_one_for_one`) also uses listed order, but when it stops, all instances are asked to stop
 //! at once. Added children can stop [together](Engine::stops_jointly) in the same way.
@@ -151,7 +152,9 @@ impl Engine {
     /// Advances the supervisor's operations as far as possible.
     pub(crate) fn advance_operation(&mut self, node_index: NodeIndex) -> Progress {
         // A step can finish or replace any operation, so the search begins again after each one.
-        while (0..self.nodes[node_index].ops.len()).any(|at| self.take_step(node_index, at)) {}
+        while self.review_steps(node_index)
+            || (0..self.nodes[node_index].ops.len()).any(|at| self.take_step(node_index, at))
+        {}
 
         let node = &self.nodes[node_index];
         if node.by_dependencies() {
@@ -268,7 +271,10 @@ impl Engine {
 
         match self.child[child_index].state {
             ChildStatus::Starting | ChildStatus::Stopping { .. } => return false,
-            ChildStatus::Waiting if self.may_start(child_index) => self.begin_start(child_index),
+            ChildStatus::Waiting if self.may_start(child_index) => match self.step_before(child_index) {
+                Some(_) => self.pop_start(node_index, at),
+                None => self.begin_start(child_index),
+            },
             ChildStatus::Waiting => {
                 self.pop_start(node_index, at);
                 self.set_state(child_index, ChildStatus::Down);

@@ -5,4 +5,5 @@ pub(super) mod followers;
 pub(super) mod listed;
 mod overlap;
 pub(super) mod queued;
+mod steps;
 pub(super) mod stop;

@@ -225,6 +225,8 @@ pub(crate) struct SpecSummary {
     pub significant: bool,
     pub supervisor: bool,
     pub job: bool,
+    /// The child is a one-shot that starts with its siblings and must succeed.
+    pub step: bool,
     /// The child is a worker that uses no feature beyond OTP.
     pub plain: bool,
 }
@@ -240,6 +242,10 @@ impl SpecSummary {
             significant: item.significant,
             supervisor: item.supervisor().is_some(),
             job: item.worker().is_some_and(|worker| worker.job),
+            step: item.worker().is_some_and(|worker| {
+                let must_succeed = worker.init || item.restart != Restart::Temporary;
+                worker.oneshot && must_succeed && !worker.job && !worker.manual
+            }),
             plain: item.backoff.is_none() && item.worker().is_some_and(plain),
         }
     }
@@ -295,14 +301,15 @@ impl Child {
     /// Returns whether this child keeps its supervisor from becoming ready.
     fn blocks_supervisor_readiness(&self) -> bool {
         !self.was_ready
-            && matches!(
-                self.state,
-                ChildStatus::Starting
-                    | ChildStatus::Up { ready: false }
-                    | ChildStatus::Pending { .. }
-                    | ChildStatus::Stopping { why: Stop::TooLate, .. }
-                    | ChildStatus::Ended { early: true, .. }
-            )
+            && match self.state {
+                ChildStatus::Starting | ChildStatus::Up { ready: false } => true,
+                ChildStatus::Pending { .. }
+                | ChildStatus::Stopping { why: Stop::TooLate, .. }
+                | ChildStatus::Ended { early: true, .. } => {
+                    !self.worker().is_some_and(|worker| worker.retries_aside)
+                }
+                _ => false,
+            }
     }
 
     /// Returns whether the child counts for `all_significant`: it is significant, and is running or has a
@@ -385,6 +392,7 @@ impl Engine {
         adjust_counter(&mut node.unready, before.2, after.2);
 
         node.notice(child_index);
+        node.has_changed_step |= child.summary.step;
         let node_index = child.node;
         let wanted = node.wants_to_look();
         child.history.since = self.now;
@@ -452,11 +460,16 @@ impl Engine {
     /// Replaces the specification of a child and updates the counters of its supervisor.
     pub(crate) fn replace_spec(&mut self, child_index: ChildIndex, item: Arc<ChildSpec>) {
         let child = &mut self.child[child_index];
-        let before = child.is_live_significant();
+        let node = &mut self.nodes[child.node];
+        let before = (child.is_live_significant(), child.blocks_supervisor_readiness());
+        let was_step = child.summary.step;
+
         child.summary = SpecSummary::new(&item);
         child.item = item;
-        let after = child.is_live_significant();
-        adjust_counter(&mut self.nodes[child.node].live_significant, before, after);
+
+        adjust_counter(&mut node.live_significant, before.0, child.is_live_significant());
+        adjust_counter(&mut node.unready, before.1, child.blocks_supervisor_readiness());
+        node.has_changed_step |= was_step || child.summary.step;
     }
 
     /// Forgets a child and its specification.

@@ -184,6 +184,10 @@ pub(crate) struct Node {
     pub changed: Vec<ChildIndex>,
     /// In dependency order, the children that could start but must wait for a sibling to stop.
     pub barred: Vec<ChildIndex>,
+    /// In listed order, the first one-shot that must succeed and has not.
+    pub unfinished_step: Option<ChildIndex>,
+    /// Whether `unfinished_step` may be out of date.
+    pub has_changed_step: bool,
     /// In dependency order, the number of children that are marked to stop.
     pub marked: u32,
     /// In dependency order, a new plan that takes effect once the children it stops are down.
@@ -221,6 +225,8 @@ impl Node {
             improper: Vec::new(),
             changed: Vec::new(),
             barred: Vec::new(),
+            unfinished_step: None,
+            has_changed_step: false,
             marked: 0,
             swap: None,
             roll: None,
@@ -244,13 +250,18 @@ impl Node {
 
     /// Returns whether the supervisor has work to do besides its mailbox.
     pub fn wants_to_look(&self) -> bool {
-        !self.ops.is_empty() || !self.changed.is_empty() || !self.ready || self.roll.is_some()
+        !self.ops.is_empty()
+            || !self.changed.is_empty()
+            || !self.ready
+            || self.roll.is_some()
+            || self.has_changed_step
     }
 
     /// Removes a dropped child from the work lists.
     pub fn forget(&mut self, child_index: ChildIndex) {
         self.changed.retain(|&other| other != child_index);
         self.barred.retain(|&other| other != child_index);
+        self.unfinished_step.take_if(|step| *step == child_index);
     }
 }
 

@@ -957,8 +957,8 @@ fn a_failed_oneshot_is_a_failed_start() {
          worker t/a oneshot restart=transient
          worker t/b",
         "boot => open t, start a
-         a exit 1 => start b, restart a 1, start a
-         a exit 0 => ready t, reply ok",
+         a exit 1 => restart a 1, start a
+         a exit 0 => start b, ready t, reply ok",
     );
 }
 

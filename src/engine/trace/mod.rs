@@ -283,6 +283,8 @@ fn worker_keys(worker: &Worker) -> String {
     for (flag, name) in [
         (worker.oneshot, " oneshot"),
         (worker.job, " job"),
+        (worker.init, " init"),
+        (worker.retries_aside, " retries_aside"),
         (worker.essential, " essential"),
         (worker.ready.probe, " probe"),
         (worker.manual, " manual"),

@@ -339,6 +339,8 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
         key: Key(keys.parsed("key")?.unwrap_or(0)),
         oneshot: keys.flag("oneshot"),
         job: keys.flag("job"),
+        init: keys.flag("init"),
+        retries_aside: keys.flag("retries_aside"),
         ready: Ready {
             probe: keys.flag("probe"),
             within: keys.time("within")?,

@@ -8,6 +8,7 @@ use super::Importer;
 use super::program::Retries;
 use super::values::{Names, parse_umask};
 use crate::import::ini::Section;
+use crate::plan::supervisord::Port;
 use crate::tree::write::{Node, string, table};
 
 const DEFAULT_UMASK: u32 = 0o022;
@@ -80,12 +81,15 @@ impl<'a> Importer<'a> {
         if let Some(entry) = file {
             let file = self.expand_for_run(entry, &Names::default());
             self.daemon.server_url = Some(format!("unix://{}", self.resolve_path(entry, &file)));
+        } else if let Some(section) = self.source.section("inet_http_server") {
+            let url = |text: &str| Some(Port::parse(text).ok().map(|port| port.url()));
+            self.daemon.server_url = self.parse(section, "port", &Names::default(), None, url);
         }
     }
 
     fn convert_process_attributes(&mut self, section: &'a Section, root: &mut Node) {
         let names = &Names::default();
-        let is_drop_in = self.direct.as_ref().is_some_and(|direct| direct.is_drop_in);
+        let is_drop_in = self.is_drop_in();
         if is_drop_in {
             self.excuse(
                 section,

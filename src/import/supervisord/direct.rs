@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::details::Details;
 use super::source::Source;
-use super::{Importer, independent};
+use super::{Importer, independent, origins};
+use crate::import::ini::Section;
 use crate::import::size::Totals;
 use crate::import::{Asked, render_tree};
 use crate::plan::supervisord::{MARKER, Program, RemovedGroups};
@@ -52,6 +54,14 @@ pub(crate) struct Process {
     pub logs: Vec<String>,
 }
 
+/// Everything that is known about a process apart from its service.
+pub(super) struct ConvertedProcess<'a> {
+    pub process: Process,
+    pub program: Program,
+    pub details: Details,
+    pub section: &'a Section,
+}
+
 /// A `[group:x]`, or a program that is in no group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Group {
@@ -70,6 +80,9 @@ pub(crate) struct Programs {
     /// The processes by path, which the reader of the tree needs. The text of an earlier release has none.
     #[serde(default)]
     programs: BTreeMap<String, Program>,
+    /// The keys of the processes by path. The text of an earlier release has none.
+    #[serde(default)]
+    details: BTreeMap<String, Details>,
     /// The groups that the layers of the file may still name.
     #[serde(default, skip_serializing_if = "RemovedGroups::is_empty")]
     removed: RemovedGroups,
@@ -81,8 +94,9 @@ impl Programs {
         serde_json::from_str(std::str::from_utf8(text).ok()?.lines().next_back()?.strip_prefix(MARKER)?).ok()
     }
 
-    pub(crate) fn into_groups(self) -> Vec<Group> {
-        self.groups.into_iter().map(|(group, _)| group).collect()
+    /// Returns the groups, and the keys of their processes by path.
+    pub(crate) fn into_groups(self) -> (Vec<Group>, BTreeMap<String, Details>) {
+        (self.groups.into_iter().map(|(group, _)| group).collect(), self.details)
     }
 
     /// Removes the group with this name, or all groups.
@@ -93,6 +107,7 @@ impl Programs {
         }
 
         self.programs.retain(|_, program| name.is_some_and(|name| program.group != name));
+        self.details.retain(|path, _| self.programs.contains_key(path));
     }
 
     /// Takes the group with this name from `other`. Returns false if `other` has no such group.
@@ -105,6 +120,8 @@ impl Programs {
         self.removed.entry(stage(group.priority)).or_default().remove(&node.id);
         self.removed.retain(|_, ids| !ids.is_empty());
 
+        let is_added = |path: &String| group.processes.iter().any(|process| process.path == *path);
+        self.details.extend(other.details.into_iter().filter(|(path, _)| is_added(path)));
         self.groups.push((group, node));
         self.programs.extend(other.programs.into_iter().filter(|(_, program)| program.group == name));
         self.groups.stable_sort_by(|(a, _), (b, _)| (a.priority, &a.name).cmp(&(b.priority, &b.name)));
@@ -180,7 +197,8 @@ pub(super) fn convert_source(
         strips_ansi: strip_ansi.is_some(),
     });
 
-    let programs = importer.build_programs();
+    let mut sections = BTreeMap::new();
+    let programs = importer.build_programs(&mut sections);
     // A program with several processes repeats its warnings.
     importer.warnings.stable_sort();
     importer.warnings.dedup();
@@ -189,14 +207,21 @@ pub(super) fn convert_source(
     errors.dedup();
     errors.extend(importer.out.left.iter().map(ToString::to_string));
     if errors.is_empty() {
-        Ok(Converted { text: programs.to_text(), warnings: importer.warnings })
+        let text = programs.to_text();
+        let origins = origins::of_lines(&text, &request.file.display().to_string(), source, &sections);
+        Ok(Converted { text, warnings: importer.warnings, origins })
     } else {
         Err(errors)
     }
 }
 
-impl Importer<'_> {
-    fn build_programs(&mut self) -> Programs {
+impl<'a> Importer<'a> {
+    pub(super) fn is_drop_in(&self) -> bool {
+        self.direct.as_ref().is_some_and(|direct| direct.is_drop_in)
+    }
+
+    /// Converts the programs, and adds the section of each service to `sections`.
+    fn build_programs(&mut self, sections: &mut BTreeMap<String, &'a Section>) -> Programs {
         let mut root = self.new_root();
         // With these semantics, a start by an operator is retried `startretries` times like any other.
         root.set("semantics", string("otp"));
@@ -211,13 +236,15 @@ impl Importer<'_> {
         let mut groups = Vec::new();
         let mut ids = BTreeSet::new();
         let mut programs = BTreeMap::new();
+        let mut all_details = BTreeMap::new();
         for ((priority, name), node) in children {
             let node = Node { id: id(&name), ..node };
             let path = format!("{}/{}/{}", root.id, stage(priority), node.id);
             let mut processes = Vec::new();
             let mut configuration = node.to_toml();
             let mut is_unique = ids.insert(node.id.clone());
-            for (mut process, program) in self.processes.remove(&name).unwrap_or_default() {
+            for converted in self.processes.remove(&name).unwrap_or_default() {
+                let ConvertedProcess { mut process, program, details, section } = converted;
                 process.path = if node.children.is_empty() {
                     path.clone()
                 } else {
@@ -225,6 +252,8 @@ impl Importer<'_> {
                 };
                 configuration += &serde_json::to_string(&program).unwrap_or_default();
                 is_unique &= programs.insert(process.path.clone(), program).is_none();
+                all_details.insert(process.path.clone(), details);
+                sections.insert(process.path.clone(), section);
                 processes.push(process);
             }
 
@@ -241,13 +270,21 @@ impl Importer<'_> {
         }
 
         self.report_the_rest();
-        let sections = self.source.sections.iter().filter(|section| is_remote_interface(&section.name));
-        let sections: Vec<String> = sections.map(|section| format!("[{}]", section.name)).collect();
-        if !sections.is_empty() {
-            let why = "woodward serves neither XML-RPC nor supervisord's web page; supervisorctl uses the control socket";
-            self.warnings.push(format!("{file}: {}: {why}", sections.join(", ")));
+        self.warn_about_interfaces();
+        Programs { root, groups, programs, details: all_details, removed: RemovedGroups::new() }
+    }
+
+    fn warn_about_interfaces(&mut self) {
+        for section in self.source.sections.iter().filter(|section| is_remote_interface(&section.name)) {
+            let why = match section.name.as_str() {
+                "rpcinterface:supervisor" => continue,
+                "inet_http_server" if self.is_drop_in() => continue,
+                "inet_http_server" => "woodward listens on this port only if it is started as `supervisord`",
+                name if name.starts_with("rpcinterface:") => "woodward cannot load plugins of supervisord",
+                _ => "woodward serves only the section [inet_http_server]",
+            };
+            self.warnings.push(format!("{}: [{}]: {why}", section.location, section.name));
         }
-        Programs { root, groups, programs, removed: RemovedGroups::new() }
     }
 }
 

@@ -32,7 +32,7 @@ fn assert_lists_its_programs(text: &str) {
     let programs = Programs::from_text(text.as_bytes()).expect("the last line lists the programs");
     assert_eq!(programs.to_text(), text);
 
-    let processes = programs.into_groups().into_iter().flat_map(|group| group.processes);
+    let processes = programs.into_groups().0.into_iter().flat_map(|group| group.processes);
     let mut paths: Vec<String> = processes.map(|process| process.path).collect();
     paths.sort();
     assert_eq!(paths, Vec::from_iter(Conversion::of(text).unwrap_or_default().programs.into_keys()));

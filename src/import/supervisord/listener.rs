@@ -24,8 +24,12 @@ impl<'a> Importer<'a> {
         for event in &events {
             if !EVENT_TYPES.split(' ').any(|known| known == event) {
                 self.error(&section.location, format!("[{}]: {event} is not a type of event", section.name));
-            } else if event.contains("_COMMUNICATION") {
-                self.note_once(&section.location, event, "woodward never sends communication events");
+            } else if event.starts_with("PROCESS_COMMUNICATION") {
+                self.note_once(
+                    &section.location,
+                    event,
+                    "woodward has no capture mode, so it never sends this event",
+                );
             }
         }
 

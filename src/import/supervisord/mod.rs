@@ -10,10 +10,12 @@
 //! that none is dropped silently.
 
 mod daemon;
+pub(crate) mod details;
 pub(crate) mod direct;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(super) mod fuzz;
 mod listener;
+mod origins;
 mod output;
 pub(crate) mod own;
 mod program;
@@ -26,7 +28,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ini::Section;
 use super::size::Totals;
 use super::{Asked, Imported, UniqueIds};
-use crate::plan::supervisord::Program;
 use crate::tree::write::{Node, id, string};
 use crate::util::sort::StableSort;
 use source::Source;
@@ -47,7 +48,7 @@ struct Importer<'a> {
     /// Set if the file is run without an import.
     direct: Option<direct::Direct>,
     /// The processes of each group.
-    processes: BTreeMap<String, Vec<(direct::Process, Program)>>,
+    processes: BTreeMap<String, Vec<direct::ConvertedProcess<'a>>>,
     /// The differences in behaviour that are reported when the file is run without an import.
     warnings: Vec<String>,
 }

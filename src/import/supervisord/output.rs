@@ -1,6 +1,7 @@
 //! Converts the destinations of a program's standard output and standard error.
 
 use super::Importer;
+use super::details::Details;
 use super::values::{Names, is_one_variable, parse_size};
 use crate::import::ini::Section;
 use crate::import::{VARIABLE_OPEN, variable};
@@ -25,6 +26,14 @@ enum Target {
 }
 
 impl Target {
+    fn describe(&self, stream: &str, details: &mut Details) {
+        match self {
+            Target::File(file) | Target::Temporary(file) => details.set_log_file(stream, file.clone()),
+            Target::Own(own) => details.set_log_file(stream, format!("/dev/{own}")),
+            Target::Auto | Target::Memory | Target::Nowhere | Target::Syslog => {}
+        }
+    }
+
     fn named(file: &str) -> Target {
         match &*file.to_lowercase() {
             "auto" => Target::Auto,
@@ -45,8 +54,10 @@ impl<'a> Importer<'a> {
         names: &Names,
         node: &mut Node,
         program: &mut Program,
+        details: &mut Details,
     ) -> Vec<String> {
         let output = self.target(section, "stdout", names, &node.id, &mut program.stdout);
+        output.describe("stdout", details);
         let mut logs = Vec::from_iter((output != Target::Nowhere).then(|| "stdout".to_owned()));
         let destination = self.destination(section, "stdout", &output, names);
         if output != Target::Auto {
@@ -60,6 +71,7 @@ impl<'a> Importer<'a> {
         }
 
         let errors = self.target(section, "stderr", names, &node.id, &mut program.stderr);
+        errors.describe("stderr", details);
         let has_copies = [program.stdout, program.stderr] != [Copies::default(); 2];
         let is_joined = errors == output && !has_copies && errors != Target::Memory;
         logs.extend((errors != Target::Nowhere).then(|| "stderr".to_owned()));

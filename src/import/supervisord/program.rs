@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::direct::Process;
+use super::direct::{ConvertedProcess, Process};
 use super::values::{Names, environment_variables, parse_bool, parse_umask};
 use super::{DEFAULT_PRIORITY, Importer, Ranked, listener};
 use crate::import::ini::{IniValue, Section};
 use crate::import::{NO_AUTOSTART_NOTE, disable_autostart};
+use crate::plan::accounts;
 use crate::plan::command_line::split_plain;
 use crate::plan::supervisord::Program;
 use crate::tree::write::{Node, id, list, string, table};
@@ -124,10 +125,12 @@ impl<'a> Importer<'a> {
             }
 
             let mut program = Program { name: process.clone(), ..template.clone() };
-            let logs = self.convert_output(section, &names, &mut node, &mut program);
+            let mut details = self.details_of(section, &names);
+            let logs = self.convert_output(section, &names, &mut node, &mut program, &mut details);
             let listed =
                 Process { name: process.clone(), path: String::new(), priority, autostart, startsecs, logs };
-            self.processes.entry(group.to_owned()).or_default().push((listed, program));
+            let converted = ConvertedProcess { process: listed, program, details, section };
+            self.processes.entry(group.to_owned()).or_default().push(converted);
 
             node.lines.extend(common.lines.iter().cloned());
             if let Err(exceeded) = self.totals.add_service(&node) {
@@ -270,7 +273,13 @@ impl<'a> Importer<'a> {
         if self.flag(section, "killasgroup", names, signals_all) {
             stop.push(("kill", string(if signals_all { "group" } else { "mixed" })));
             let why = "with this key, woodward kills a program's remaining processes whenever its main process exits; supervisord leaves them running";
-            self.note_once(&section.location, if signals_all { "stopasgroup" } else { "killasgroup" }, why);
+            if self.direct.is_none() {
+                self.note_once(
+                    &section.location,
+                    if signals_all { "stopasgroup" } else { "killasgroup" },
+                    why,
+                );
+            }
         } else if signals_all {
             self.error(&section.location, "stopasgroup=true cannot be combined with killasgroup=false");
         }
@@ -283,6 +292,13 @@ impl<'a> Importer<'a> {
     fn convert_identity(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
         if let Some(entry) = self.take(section, "user") {
             let user = self.expand_for_run(entry, names);
+            let is_unknown =
+                |name: &String| name.parse::<u32>().is_err() && matches!(accounts::user(name), Ok(None));
+            if self.is_drop_in()
+                && let Some(name) = self.substitute(&user).filter(is_unknown)
+            {
+                self.error(&entry.location, format!("[{}]: user {name} does not exist", section.name));
+            }
             node.set("user", string(&user));
             self.note_login_variables(entry);
         }

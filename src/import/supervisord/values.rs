@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Importer;
 use crate::import::ini::{IniValue, Section};
-use crate::import::{VARIABLE_CLOSE, VARIABLE_OPEN, abbreviate, expansion, variable};
+use crate::import::{Asked, VARIABLE_CLOSE, VARIABLE_OPEN, abbreviate, expansion, variable};
 use crate::plan::accounts;
 
 /// The values of the `%(...)s` names that are specific to a program or to one of its processes.
@@ -98,18 +98,7 @@ impl<'a> Importer<'a> {
 
     /// Replaces the placeholders in a text by their present values, if all of them have one.
     pub(super) fn substitute(&self, text: &str) -> Option<String> {
-        let mut pieces = text.split(VARIABLE_OPEN);
-        let mut out = pieces.next()?.to_owned();
-        for piece in pieces {
-            let (name, rest) = piece.split_once(VARIABLE_CLOSE)?;
-            out += &match name {
-                "host" => self.request.host.clone(),
-                "dir" => self.request.tree.as_ref()?.display().to_string(),
-                name => self.request.environment.get(name.strip_prefix("env.")?)?.clone(),
-            };
-            out += rest;
-        }
-        Some(out)
+        substitute(self.request, text)
     }
 
     /// Returns the placeholder for a key whose whole value is one environment variable.
@@ -195,6 +184,22 @@ impl<'a> Importer<'a> {
         self.note_unset(entry, &home);
         home + rest
     }
+}
+
+/// Like [`Importer::substitute`], with the values of `asked`.
+pub(super) fn substitute(asked: &Asked, text: &str) -> Option<String> {
+    let mut pieces = text.split(VARIABLE_OPEN);
+    let mut out = pieces.next()?.to_owned();
+    for piece in pieces {
+        let (name, rest) = piece.split_once(VARIABLE_CLOSE)?;
+        out += &match name {
+            "host" => asked.host.clone(),
+            "dir" => asked.tree.as_ref()?.display().to_string(),
+            name => asked.environment.get(name.strip_prefix("env.")?)?.clone(),
+        };
+        out += rest;
+    }
+    Some(out)
 }
 
 fn home_of(user: &str) -> Option<String> {

@@ -188,6 +188,12 @@ impl LogPipe {
         Ok(pipe)
     }
 
+    /// Reduces the capacity of the FIFO, unless it contains more than that.
+    pub(crate) fn shrink(&mut self, bytes: usize) {
+        let wanted = i32::try_from(bytes).unwrap_or(CAPACITY);
+        self.capacity = fcntl(&self.fifo, FcntlArg::F_SETPIPE_SZ(wanted)).unwrap_or(self.capacity);
+    }
+
     /// Tells the keeper whether the service waits when the segment is full while no daemon reads it.
     pub(crate) fn set_waiting(&self, waits: bool) -> io::Result<()> {
         self.segment.set_permissions(Permissions::from_mode(if waits { 0o600 | drain::WAITS } else { 0o600 }))

@@ -455,6 +455,13 @@ impl Client {
         }
     }
 
+    /// See [`crate::os::Os::set_kill_mode`].
+    pub fn set_kill_mode(&self, path: &str, generation: u64, kill: KillMode) {
+        if let Some(child) = self.lock().children.get_mut(path).filter(|c| c.generation == generation) {
+            child.kill = kill;
+        }
+    }
+
     /// See [`crate::os::Os::resume_stop`].
     pub fn resume_stop(&self, path: &str, generation: u64, reached_leftovers: bool) {
         if let Some(child) = self.lock().children.get_mut(path).filter(|c| c.generation == generation) {

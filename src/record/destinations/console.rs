@@ -12,6 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::sink_thread::JobHandler;
 use super::supervisord::Entry;
+use crate::plan::supervisord::with_program_names;
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::{printable, rfc3339};
@@ -176,7 +177,10 @@ impl Console {
                 let name = if self.colour { "\x1b[1mwoodward:\x1b[0m " } else { "woodward: " };
                 let space = if line.path.is_empty() { "" } else { " " };
 
-                for part in [time.as_str(), name, line.path.as_str(), space, &inert(&line.text), "\n"] {
+                let path = with_program_names(&line.path);
+                let sentence = with_program_names(&line.text);
+
+                for part in [time.as_str(), name, &path, space, &inert(&sentence), "\n"] {
                     text.extend_from_slice(part.as_bytes());
                 }
             }

@@ -7,7 +7,7 @@ use super::console::StdStream;
 use super::sink_thread::{JobHandler, SinkThread};
 use super::sinks::Sinks;
 use crate::os::{clock, syslog};
-use crate::plan::supervisord::{DropIn, Level, Program};
+use crate::plan::supervisord::{DropIn, Level, Program, with_program_names};
 use crate::record::fact::FactLine;
 use crate::record::files::permissions::LogPermissions;
 use crate::record::files::rotate::RotatingFile;
@@ -201,12 +201,17 @@ impl Sinks {
 }
 
 impl Record {
+    /// Returns the options of a daemon that was started as `supervisord`.
+    pub(crate) fn drop_in(&self) -> Option<&DropIn> {
+        self.0.sinks.supervisord.drop_in.as_ref()
+    }
+
     /// Writes a line to supervisord's activity log. Without that log, only an error is printed.
     pub(crate) fn log_activity(&self, level: Level, message: &str) {
         if self.0.sinks.supervisord.drop_in.is_none() && level >= Level::Error {
             tracing::warn!("{message}");
         }
-        self.0.sinks.log_activity(level, message, None);
+        self.0.sinks.log_activity(level, &with_program_names(message), None);
     }
 
     /// Writes text to woodward's standard output or error without waiting.

@@ -14,6 +14,9 @@ use super::logger::Logger;
 
 /// No more is read from a pipe while this many of its bytes are on their way to the sinks.
 const WINDOW: usize = 256 << 10;
+/// The window, and the capacity of the pipe, of a program of a `supervisord.conf` that writes to the console.
+/// The exit waits for a slow reader to take both, so they are about as small as under supervisord.
+pub(in crate::record) const SMALL_WINDOW: usize = 32 << 10;
 /// The approximate memory of a batch without its bytes.
 const BATCH_OVERHEAD: usize = 256;
 
@@ -32,6 +35,7 @@ pub(in crate::record) struct Backpressure {
     token: u64,
     logger: Weak<Logger>,
     totals: Arc<Deliveries>,
+    window: usize,
     in_flight: AtomicUsize,
     /// Whether the logger waits for a batch to be written.
     is_awaited: AtomicBool,
@@ -40,11 +44,12 @@ pub(in crate::record) struct Backpressure {
 }
 
 impl Backpressure {
-    pub fn new(token: u64, logger: &Arc<Logger>, totals: Arc<Deliveries>) -> Backpressure {
+    pub fn new(token: u64, logger: &Arc<Logger>, totals: Arc<Deliveries>, is_small: bool) -> Backpressure {
         Backpressure {
             token,
             logger: Arc::downgrade(logger),
             totals,
+            window: if is_small { SMALL_WINDOW } else { WINDOW },
             in_flight: AtomicUsize::new(0),
             is_awaited: AtomicBool::new(false),
             is_lifted: AtomicBool::new(false),
@@ -61,7 +66,7 @@ impl Backpressure {
 
     /// Returns whether the window is full. If so, the pipe is polled when a batch has been written.
     pub fn is_full(&self) -> bool {
-        self.waits_above(WINDOW)
+        self.waits_above(self.window)
     }
 
     /// Returns whether any batch is unwritten. If so, the pipe is polled when one has been written.

@@ -141,7 +141,8 @@ impl Dispatcher {
             }
         }
         self.mark_reruns(&mut applied, &forecast, &already_run);
-        applied.keep()?;
+        // supervisord needs no free space for a reload.
+        if self.record.drop_in().is_some() { applied.keep_or_discard() } else { applied.keep() }?;
         self.configuration.applied.store(Arc::new(applied));
 
         self.requests.requester = Some(who);

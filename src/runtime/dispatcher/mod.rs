@@ -71,6 +71,7 @@ use super::publish::Publisher;
 use super::running_plan::RunningPlan;
 use super::saved::Saved;
 use super::state_log::StateLog;
+use super::supervisord::Supervisord;
 use super::table::WorkerTable;
 use super::task::Tasks;
 use super::worker::{Child, WorkerContext, WorkerEvent};
@@ -80,6 +81,7 @@ use crate::plan::Plan;
 use crate::record::format::rfc3339;
 use crate::record::{Record, steady};
 use crate::util::hash::FastMap;
+use crate::util::sync::Locked;
 use group::ActiveGroups;
 use persist::Persistence;
 use reporting::PendingFact;
@@ -130,6 +132,7 @@ pub(super) async fn start(
         waits: tokio::sync::watch::Sender::default(),
         clock_offset: Arc::new(clock::ahead().into()),
         deadlines: Arc::default(),
+        supervisord: Arc::default(),
     };
 
     let (end, ended) = oneshot::channel();
@@ -302,20 +305,21 @@ impl Dispatcher {
         credentials
             .retain(|| os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect());
 
+        let supervisord = Supervisord::start(os.clone(), record.clone(), handle.plans.clone());
+        *handle.supervisord.locked() = Arc::downgrade(&supervisord);
+        let step_runs = super::worker::StepRuns::open(run.as_deref(), os.has_earlier_run());
+
         let persistence = Persistence::new(state_log, handle.durable, run);
         let mut dispatcher = Dispatcher {
             engine,
             queues: TurnQueues::default(),
             context: Arc::new(WorkerContext {
-                supervisord: super::supervisord::Supervisord::start(
-                    os.clone(),
-                    record.clone(),
-                    handle.plans.clone(),
-                ),
+                supervisord,
                 shared_memory_limit: crate::os::SharedMemoryLimit::find(),
                 os,
                 notify,
                 credentials,
+                step_runs,
                 inbox: inbox.clone(),
                 actor: me,
                 faults,

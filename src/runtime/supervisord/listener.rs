@@ -37,7 +37,7 @@ fn kept_names(generation: u64) -> [String; 2] {
 }
 
 /// Lets a listener of any user open its end of a pipe again as `/dev/stdin` or `/dev/stdout`.
-fn share(end: impl Into<OwnedFd>) -> io::Result<Arc<OwnedFd>> {
+pub(super) fn share(end: impl Into<OwnedFd>) -> io::Result<Arc<OwnedFd>> {
     let file = File::from(end.into());
     file.set_permissions(Permissions::from_mode(0o666))?;
     Ok(Arc::new(file.into()))

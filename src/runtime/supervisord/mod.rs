@@ -2,6 +2,7 @@
 //! to event listeners. Nothing here affects supervision.
 //!
 //! `process`, `pool` and `protocol` are pure. This file routes between them, and `listener` has the pipes.
+//! `remote` has what only the XML-RPC interface needs.
 
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(super) mod fuzz;
@@ -9,6 +10,7 @@ mod listener;
 mod pool;
 mod process;
 mod protocol;
+mod remote;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, Weak};
@@ -30,6 +32,7 @@ use crate::util::task::spawn;
 pub(super) use listener::Run;
 use pool::{Notification, Pool};
 use process::{Input, Process, Report};
+pub(crate) use remote::LastRun;
 
 /// The periods of the tick events, in seconds.
 const TICKS: [u64; 3] = [5, 60, 3600];
@@ -76,6 +79,7 @@ struct Tracked {
     is_planned: bool,
     /// The output that was read before the keeper reported the start.
     early_output: Vec<ProgramOutput>,
+    last_run: LastRun,
 }
 
 struct Listener {
@@ -170,6 +174,7 @@ impl Supervisord {
             latest: 0,
             is_planned: true,
             early_output: Vec::new(),
+            last_run: LastRun::default(),
         });
         tracked.is_planned = true;
         tracked.process.program = program.clone();
@@ -189,6 +194,7 @@ impl Supervisord {
         let Some(tracked) = state.processes.get(path).filter(is_gone) else { return };
         let group = group_id(path, &tracked.process.program);
         state.processes.remove(path);
+        self.close_input(path);
 
         let members = state.groups.entry(group.clone()).or_default();
         members.remove(path);
@@ -263,7 +269,8 @@ impl Supervisord {
     }
 
     fn advance(&self, state: &mut State, path: &str, generation: u64, input: Input<'_>) {
-        let Some(Tracked { process, .. }) = state.processes.get_mut(path) else { return };
+        let Some(Tracked { process, last_run, .. }) = state.processes.get_mut(path) else { return };
+        last_run.note(process, input);
         let reports = process.handle(input);
 
         if let Some(listener) = state.listeners.get_mut(&generation) {

@@ -177,7 +177,7 @@ impl Process {
         }
     }
 
-    fn is_expected(&self, exit: Exit) -> bool {
+    pub fn is_expected(&self, exit: Exit) -> bool {
         self.program.exitcodes.iter().any(|code| exit == Exit::Code((*code).into()))
     }
 

@@ -50,7 +50,7 @@ use crate::os::SpawnError;
 use crate::record::typed::ProgramError;
 pub(crate) use execution::{Execution, Streams};
 pub(super) use probing::{probe_busy, probe_health, run_busy_command, run_reload_command};
-pub(super) use state::{Adoption, Child, ProbeStart, WorkerContext, WorkerState};
+pub(super) use state::{Adoption, Child, ProbeStart, StepRuns, WorkerContext, WorkerState};
 
 /// The message that tells a worker's actor that its state has changed. It is the unit type for the same
 /// reason as [`Turn`](super::inbox::Turn).

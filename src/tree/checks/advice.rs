@@ -159,7 +159,10 @@ pub fn worker(
     plan: &WorkerPlan,
     mode: Mode,
 ) {
-    warn_about_inline_secrets(report, own);
+    // A supervisord.conf has no other place for a secret.
+    if plan.supervisord.is_none() {
+        warn_about_inline_secrets(report, own);
+    }
 
     let span = settings.span("command").unwrap_or(own.span);
     let program = plan.command.first().map_or("", String::as_str);

@@ -177,6 +177,13 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
         refuse("apply_first", "`apply_first` is for one-shots only");
     }
 
+    if settings.keyword("kind") == Some("init") {
+        for key in ["restart", "limit", "backoff", "restart_force_exit_status", "essential", "autostart"] {
+            let why = "it runs once at each start of its supervisor, and its failure stops the tree";
+            refuse(key, &format!("`{key}` does not apply to an init step: {why}"));
+        }
+    }
+
     if settings.boolean("significant")
         && !oneshot
         && settings.keyword("restart").is_none_or(|word| word == "permanent")
@@ -261,6 +268,9 @@ pub fn check_siblings(
     made: &mut [PlannedChild],
     before: usize,
 ) {
+    if spec.order == Order::Dependencies {
+        wait_for_init_steps(made);
+    }
     if made.iter().all(|made| made.named.is_empty() && !made.child.significant) {
         return;
     }
@@ -322,6 +332,17 @@ pub fn check_siblings(
 
     report_cycles(reader, made);
     restart_with::check(reader, made, &left_out);
+}
+
+/// Makes each child depend on the last init step that is listed before it.
+fn wait_for_init_steps(made: &mut [PlannedChild]) {
+    let mut step: Option<Box<str>> = None;
+    for made in made {
+        made.child.after.extend(step.clone());
+        if matches!(&made.child.kind, Kind::Worker(worker) if worker.init) {
+            step = Some(made.child.id.clone());
+        }
+    }
 }
 
 /// Reports each cycle of `after` among siblings, and removes one edge to break it.

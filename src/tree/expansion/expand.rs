@@ -45,6 +45,8 @@ pub struct Reader {
     pub written: Option<Vec<WrittenKey>>,
     /// The listening sockets of all services, for detecting conflicts.
     pub sockets: Vec<sockets::Taken>,
+    /// Whether one of the services so far is an init step.
+    pub has_init_step: bool,
     /// The names in `after` that are not siblings. They are looked up in the rest of the tree at the end.
     pub unknown_siblings: Vec<rules::UnknownSibling>,
     /// The environment of woodward.
@@ -121,6 +123,7 @@ impl Reader {
             left_out: Vec::new(),
             written: None,
             sockets: Vec::new(),
+            has_init_step: false,
             unknown_siblings: Vec::new(),
             child_keys: None,
             programs: Programs::default(),

@@ -92,10 +92,11 @@ pub const WORKER: &[Key] = &[
         .sample("'https://wiki.example.org/web'"),
     key(
         "kind",
-        Kind::Choice(&["service", "oneshot", "task", "external"]),
+        Kind::Choice(&["service", "oneshot", "init", "task", "external"]),
         "service",
-        "A service keeps running, a one-shot does a job and exits, a task runs inside the program that \
-         embeds the tree, and an external child runs elsewhere and is only waited for and watched.",
+        "A service keeps running, a one-shot does a job and exits, an init step is a one-shot that the later \
+         siblings wait for and whose failure stops the tree, a task runs inside the program that embeds \
+         the tree, and an external child runs elsewhere and is only waited for and watched.",
     ).proof(Proof::EqualFor(&["service", "oneshot", "external"]))
     .means(Apply::Restart, Unit::Allowed, Container::OnHost)
     .sample("'oneshot'"),

@@ -6,7 +6,8 @@
 //! 2. For each supervisor from the root down, its `environment_file` and then its `environment`.
 //! 3. The service's `environment_file`, which may come from `[defaults]`, and its `environment`.
 //!
-//! Files are read together with the tree, not at each start, so `plan` shows exactly what will run.
+//! Files are read together with the tree, not at each start, so `plan` shows exactly what will run. The
+//! exception is a file that a one-shot writes: see [`crate::plan::step_environment`].
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::environment_file;
+use crate::plan::step_environment::{File, Source, StepEnvironment};
 use crate::plan::{EnvironmentFile, Passes};
 use crate::tree::expansion::variables::{Context, Variables};
 use crate::tree::keys;
@@ -45,9 +47,24 @@ pub struct Environment {
     added: BTreeMap<String, (String, EnvSource)>,
     /// Why one of the environment files was refused. The environment is then incomplete.
     pub(super) refusal: Option<String>,
+    /// The sources of the added variables, once there is a file among them.
+    sources: Vec<Source>,
 }
 
 impl Environment {
+    /// Returns the sources of the variables, if an environment file is among them.
+    pub(super) fn for_steps(&self) -> Option<Arc<StepEnvironment>> {
+        let in_files =
+            self.sources.iter().filter(|source| source.file.is_some()).flat_map(|file| &file.pairs);
+        // These apply again if a step removes a variable from its file.
+        let overridden =
+            in_files.filter_map(|(name, _)| Some((name.clone(), self.inherited.get(name)?.clone())));
+
+        let first = Source { file: None, pairs: overridden.collect() };
+        let sources = std::iter::once(first).chain(self.sources.iter().cloned());
+        (!self.sources.is_empty()).then(|| Arc::new(StepEnvironment { sources: sources.collect() }))
+    }
+
     /// Sets a variable, replacing its earlier value.
     pub fn set(&mut self, name: String, value: String, from: EnvSource) {
         self.added.insert(name, (value, from));
@@ -144,6 +161,8 @@ impl EnvironmentKeys {
 /// services with equal environments share it.
 #[derive(Debug, Default)]
 pub struct Environments {
+    /// Whether the service that is being read comes after an init step, which may create its files.
+    pub(super) awaits_init_step: bool,
     files: BTreeMap<PathBuf, Rc<Contents>>,
     inherited: Option<(Selection, Environment)>,
     last: Environment,
@@ -153,6 +172,7 @@ pub struct Environments {
 /// The parsed contents of an environment file.
 #[derive(Debug, Default)]
 struct Contents {
+    path: PathBuf,
     pairs: Vec<(String, String)>,
     exists: bool,
     plain: bool,
@@ -222,15 +242,25 @@ impl Environments {
             vars.report.warning(span, format!("{why}; the services that use this file will not start"));
             to.refusal = Some(why.to_owned());
         };
-        let variables = self.read_files(vars, env_keys, context, on_refusal);
+        let mut files = Vec::new();
+        let variables = self.read_files(vars, env_keys, context, &mut files, on_refusal);
+        if to.sources.is_empty() && !files.is_empty() {
+            let earlier = to.added().map(|(name, (value, _))| (name.to_owned(), value.to_owned()));
+            files.insert(0, Source { file: None, pairs: earlier.collect() });
+        }
+        to.sources.extend(files);
         for (name, value, span) in variables {
             to.set(name, value, EnvSource::File(span));
         }
+
         let Some(value) = &env_keys.table else { return };
         let at = Section { keys: &[], name: "", parent_keys: None };
         let pairs = keys::find(keys::AT_WORKER, "environment")
             .and_then(|key| decode::value(vars, key, value, at, context));
         if let (Some(TypedValue::Pairs(pairs)), Some(table)) = (pairs, value.table()) {
+            if !to.sources.is_empty() {
+                to.sources.push(Source { file: None, pairs: pairs.clone() });
+            }
             for (name, value) in pairs {
                 let span = table.get(&name).map_or(table.span, |value| value.span);
                 to.set(name, value, EnvSource::Table(span));
@@ -256,17 +286,18 @@ impl Environments {
         env_keys: &EnvironmentKeys,
         context: &Context<'_>,
     ) -> Vec<(String, String, Span)> {
-        self.read_files(vars, env_keys, context, |vars, span, why| {
+        self.read_files(vars, env_keys, context, &mut Vec::new(), |vars, span, why| {
             vars.report.error(span, why.to_owned());
         })
     }
 
-    /// Returns the variables from the files in `environment_file`, in order.
+    /// Returns the variables from the files in `environment_file`, in order, and adds the files to `sources`.
     fn read_files(
         &mut self,
         vars: &mut Variables,
         env_keys: &EnvironmentKeys,
         context: &Context<'_>,
+        sources: &mut Vec<Source>,
         mut on_refusal: impl FnMut(&mut Variables, Span, &str),
     ) -> Vec<(String, String, Span)> {
         let Some(value) = &env_keys.file else { return Vec::new() };
@@ -281,6 +312,11 @@ impl Environments {
                 if !vars.count_expanded(element.span, size(&contents.pairs)) {
                     return all;
                 }
+
+                let is_optional = split_optional(&file).1;
+                let file = File { path: contents.path.clone(), is_optional, was_missing: !contents.exists };
+                sources.push(Source { file: Some(file), pairs: contents.pairs.clone() });
+
                 let pairs = contents.pairs.iter();
                 all.extend(pairs.map(|(name, text)| (name.clone(), text.clone(), element.span)));
             }
@@ -357,14 +393,18 @@ impl Environments {
         let bytes = match read {
             Ok(bytes) => bytes,
             Err(_) if refusal.is_some() => Rc::default(),
-            Err(error) if may_miss && error.kind() == std::io::ErrorKind::NotFound => {
+            Err(error)
+                if (may_miss || self.awaits_init_step) && error.kind() == std::io::ErrorKind::NotFound =>
+            {
                 exists = false;
                 Rc::default()
             }
             Err(error) => {
                 let is_missing = error.kind() == std::io::ErrorKind::NotFound;
-                let hint =
-                    is_missing.then(|| "put `-` in front of the path if the file is optional".to_owned());
+                let hint = is_missing.then(|| {
+                    "put `-` in front of the path if the file is optional, or if a one-shot writes it"
+                        .to_owned()
+                });
                 let message = format!("cannot read {name}: {}", layers::describe_io_error(&error));
                 vars.report.error(span, message).maybe_hint(hint);
                 Rc::default()
@@ -373,7 +413,8 @@ impl Environments {
 
         let pairs = parse_file(vars, &bytes, name, span);
         warn_if_world_readable(vars, &path, name, &pairs, span);
-        let contents = Rc::new(Contents { pairs, exists, plain: is_plain(&bytes), refusal });
+        let contents =
+            Rc::new(Contents { path: path.clone(), pairs, exists, plain: is_plain(&bytes), refusal });
         self.files.insert(path, Rc::clone(&contents));
         contents
     }

@@ -67,12 +67,15 @@ pub fn worker(
     // Workers share equal environments, so an environment counts only where a copy of it is kept.
     let expanded = reader.vars.expanded;
     let program = reader.vars.programs.remove(&path);
+    let gets_step_files = ["container", "unit"].iter().all(|key| settings.get(key).is_none());
+    reader.environments.awaits_init_step = gets_step_files && reader.has_init_step;
     let mut environment = build_environment(reader, own, &settings, level, &context, program.is_none());
     console::set_term(&settings, &mut environment);
     credentials::check(&mut reader.vars, &settings, &mut environment, &path);
     reader.vars.expanded = expanded;
 
-    let oneshot = settings.keyword("kind") == Some("oneshot");
+    let oneshot = matches!(settings.keyword("kind"), Some("oneshot" | "init"));
+    reader.has_init_step |= settings.keyword("kind") == Some("init");
     let task = settings.keyword("kind") == Some("task");
     let is_external = settings.keyword("kind") == Some("external");
     match (task, is_external) {
@@ -122,6 +125,8 @@ pub fn worker(
     plan.environment_files =
         reader.environments.describe_files(&mut reader.vars, says, &context, &environment);
     plan.environment_refusal = environment.refusal.clone().filter(|_| !task);
+    plan.step_environment = environment.for_steps().filter(|_| gets_step_files && !task);
+    reader.environments.awaits_init_step = false;
 
     if is_external {
         let is_hardened = plan.sandbox.strict.is_some();
@@ -161,6 +166,7 @@ fn specification(
 ) -> spec::Child {
     let oneshot = plan.oneshot;
     let job = plan.schedule.is_some();
+    let init = settings.keyword("kind") == Some("init");
     // The `after_ready` hooks are part of readiness, so the engine must wait until the worker reports that
     // they are done.
     let probe = plan.ready.is_some() || !plan.after_ready.is_empty();
@@ -186,6 +192,9 @@ fn specification(
             key,
             oneshot,
             job,
+            init,
+            // Under supervisord, a priority only orders the first attempts.
+            retries_aside: plan.supervisord.is_some(),
             ready: if oneshot { spec::Ready::default() } else { ready(settings, probe) },
             limit: settings.table("limit").filter(|_| !job).map(|table| limit(table, otp)),
             ends: spec::Ends {
@@ -194,7 +203,7 @@ fn specification(
                 force: statuses(settings, "restart_force_exit_status"),
                 stop_signal: plan.stop.signal,
             },
-            essential: settings.boolean("essential") && !job,
+            essential: settings.boolean("essential") && !job && !init,
             runtime_max: settings.duration("runtime_max").filter(|_| oneshot),
             shutdown_if_sick: health::shutdown(settings),
             manual: settings.get("autostart") == Some(&TypedValue::Boolean(false)),
@@ -364,6 +373,7 @@ fn build_plan(
         secret_names: environment.added().filter_map(secret).collect(),
         environment_files: Vec::new(),
         environment_refusal: None,
+        step_environment: None,
         failsafe: false,
         bound: Bound::No,
         passes: passes(settings),

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::OnceLock;
 
+use crate::util::diagnostic::Origin;
+
 /// The format of another tool's file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Format {
@@ -26,6 +28,8 @@ pub(crate) struct Request<'a> {
 pub(crate) struct Converted {
     pub text: String,
     pub warnings: Vec<String>,
+    /// The origin of each line of the text, if the converter knows it.
+    pub origins: Vec<Origin>,
 }
 
 /// Returns the tree or all errors, or `None` for a format that has to be imported.

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::path::Path;
 
-use super::foreign::{self, Foreign};
+use super::foreign::{self, Converted, Foreign};
 use super::value::{self, Data, Table, TableEntry, Value};
 use crate::plan::supervisord::{Conversion, RemovedGroups};
 use crate::tree::expansion::variables::{Variables, align_declarations};
@@ -54,8 +54,9 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
     }
 
     let mut name = path.display().to_string();
+    let mut origins = Vec::new();
     if let Some(foreign) = Foreign::of(path, &text) {
-        text = convert(vars, path, foreign, named.is_none())?;
+        Converted { text, origins, .. } = convert(vars, path, foreign, named.is_none())?;
         // The lines of diagnostics are not those of the file.
         name += " (converted)";
     }
@@ -67,11 +68,14 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
 
     let dir = source::directory(path);
     let file = vars.report.sources.add(Source { name, dir, text, scope });
+    if !origins.is_empty() {
+        vars.report.origins = Some((file, origins));
+    }
     Some(value::parse(&mut vars.report, file))
 }
 
 /// Returns the tree that the file of another tool stands for, or reports why there is none.
-fn convert(vars: &mut Variables, path: &Path, foreign: Foreign, is_root: bool) -> Option<String> {
+fn convert(vars: &mut Variables, path: &Path, foreign: Foreign, is_root: bool) -> Option<Converted> {
     let request = foreign::Request {
         format: foreign.format,
         path,
@@ -83,12 +87,12 @@ fn convert(vars: &mut Variables, path: &Path, foreign: Foreign, is_root: bool) -
     let is_possible = is_root && vars.files.is_disk() && vars.relocation.is_none();
     match is_possible.then(|| foreign::convert(&request)).flatten() {
         Some(Ok(converted)) => {
-            for warning in converted.warnings {
+            for warning in &converted.warnings {
                 vars.report.without_span(Severity::Warning, warning);
             }
             vars.files.record_converted(path, &converted.text);
             vars.is_converted = true;
-            return Some(converted.text);
+            return Some(converted);
         }
         Some(Err(errors)) => {
             for error in errors {

@@ -178,7 +178,7 @@ impl ChildKeys {
 /// Returns the name and default of each key that is not set.
 fn defaults(settings: &DecodedTable, at: Keys, otp: bool) -> Vec<(String, String)> {
     let worker = keys::find(at, "command").is_some();
-    let oneshot = settings.keyword("kind") == Some("oneshot");
+    let oneshot = matches!(settings.keyword("kind"), Some("oneshot" | "init"));
     let has_provider = settings.table("ready").is_some_and(|ready| ready.get("service").is_some());
     let group = settings.table("failover").is_some();
 

@@ -85,7 +85,8 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
 
             let is_group = supervisor.order == Order::Listed && supervisor.strategy != Strategy::OneForOne;
             let is_last = layout.nodes[parent].children.last() == Some(&at);
-            if is_group && !is_last && (is_parked_at_once || can_be_parked(layout, at)) {
+            let is_step = supervisor.order == Order::Listed && super::waits::is_step(layout, at);
+            if (is_group || is_step) && !is_last && (is_parked_at_once || can_be_parked(layout, at)) {
                 let text = "if this child is parked after a failed start, its later siblings stay down until it is up";
                 says(Deviation::WaitsForParked, text.to_owned());
             }

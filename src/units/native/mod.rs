@@ -72,6 +72,10 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     }
     for node in &layout.nodes {
         let (NodeKind::Worker(worker) | NodeKind::Template(worker)) = &node.kind else { continue };
+        if worker.init {
+            let text = "it is an init step, and native units cannot exit with its status; the modes auto and supervised can";
+            return Err(Error::Impossible { path: node.path.clone(), text: text.to_owned() });
+        }
         if let Some(why) = plan.workers.get(worker.key.0 as usize).and_then(super::readiness::needs_daemon) {
             let text = format!("{why}; the modes auto and supervised can");
             return Err(Error::Impossible { path: node.path.clone(), text });

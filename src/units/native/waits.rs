@@ -16,7 +16,8 @@ use super::layout::{Layout, NodeIndex, NodeKind};
 pub(crate) enum Rule {
     /// The sibling is in the child's `after` list, and must be up.
     After,
-    /// The sibling is earlier in the child's restart group. Its last start must not have failed.
+    /// The sibling is earlier in the child's restart group, or is an earlier one-shot that must succeed. Its
+    /// last start must not have failed.
     Behind,
     /// The sibling is an earlier supervisor, which must finish starting before the child's first start.
     First,
@@ -103,8 +104,19 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
         }
     }
 
+    // The services in between pass nothing on, because a child does not wait for their failures.
+    let earlier = layout.nodes[parent].children[..node.position].iter().rev().copied();
+    waits.extend(earlier.filter(|at| !is_group && is_step(layout, *at)).map(|at| wait(Rule::Behind, at)));
+
     waits.reverse();
     waits
+}
+
+/// Returns whether a node is a one-shot that holds back its later siblings until it has succeeded.
+pub(super) fn is_step(layout: &Layout<'_>, at: NodeIndex) -> bool {
+    let node = &layout.nodes[at];
+    matches!(node.kind, NodeKind::Worker(worker) if worker.oneshot && !worker.job && !worker.manual)
+        && !node.has_restart_type(Restart::Temporary)
 }
 
 /// Returns the dependencies to which a node's failures are charged, by the rule of the engine's `suspects`.

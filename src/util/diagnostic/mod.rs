@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::fmt;
 
 pub use source::Place;
-use source::{Sources, Span};
+use source::{FileId, Sources, Span};
 
 use crate::util::input::limits::{self, Exceeded};
 use crate::util::sort::StableSort;
@@ -160,6 +160,28 @@ fn visible_part(line: &str, column: usize) -> (String, usize) {
     )
 }
 
+/// The line of another tool's file from which a line of a tree was converted.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Origin {
+    /// The file and the line, as `FILE:LINE`, or only the file.
+    pub location: String,
+    /// The path of the service that the line belongs to, and the name that it has in that file.
+    pub service: Option<(String, String)>,
+}
+
+impl Origin {
+    /// Moves a diagnostic to this origin. Its excerpt and its hint are dropped, because they are in the syntax
+    /// of a tree file.
+    fn relocate(&self, diagnostic: &mut Diagnostic) {
+        let message = match &self.service {
+            Some((path, name)) if diagnostic.message.contains(path) => diagnostic.message.replace(path, name),
+            Some((_, name)) => format!("{name}: {}", diagnostic.message),
+            None => diagnostic.message.clone(),
+        };
+        *diagnostic = Diagnostic::new(diagnostic.severity, format!("{}: {message}", self.location));
+    }
+}
+
 /// The diagnostics collected so far. The same message at the same position is kept only once.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -167,6 +189,8 @@ pub struct Report {
     pub sources: Sources,
     /// Whether the tree is being checked rather than run. See [`Report::error_if_strict`].
     pub strict: bool,
+    /// A file that was converted, and the origin of each of its lines.
+    pub(crate) origins: Option<(FileId, Vec<Origin>)>,
     diagnostics: Vec<(Option<Span>, Diagnostic)>,
     seen: HashSet<(Option<Span>, String)>,
     /// The latest dropped diagnostic, kept only so that the caller has something to add a hint to.
@@ -223,6 +247,15 @@ impl Report {
     /// Returns the source files and all diagnostics, sorted by file and position.
     pub fn finish(mut self) -> (Sources, Vec<Diagnostic>) {
         self.diagnostics.stable_sort_by_key(|(span, _)| *span);
+        for (span, diagnostic) in &mut self.diagnostics {
+            if let (Some((file, origins)), Some(place)) = (&self.origins, &diagnostic.place)
+                && span.is_some_and(|span| span.file == *file)
+                && let Some(origin) = origins.get(place.line as usize - 1)
+            {
+                origin.relocate(diagnostic);
+            }
+        }
+
         (self.sources, self.diagnostics.into_iter().map(|(_, d)| d).collect())
     }
 

@@ -45,6 +45,10 @@ pub(crate) const RAW_LINE: Limit = Limit::bytes("raw line length", MIB);
 pub(crate) const ERRORS: Limit = Limit::count("errors", 1000);
 /// The request line and headers in the small build, and of a client that is refused.
 pub(crate) const SMALL_REQUEST: Limit = Limit::bytes("small build request size", 8 * KIB);
+/// The body of an XML-RPC request.
+pub(crate) const RPC_REQUEST: Limit = Limit::bytes("XML-RPC request size", MIB);
+/// The part of a log that one XML-RPC call reads, and the results of one `system.multicall` together.
+pub(crate) const RPC_RESPONSE: Limit = Limit::bytes("XML-RPC response size", 64 * MIB);
 
 /// The path and query of a request. The `http` crate enforces this limit.
 pub(crate) const REQUEST_URL: Limit = Limit::bytes("request URL size", 65_534);
@@ -150,6 +154,8 @@ mod tests {
             RAW_LINE,
             ERRORS,
             SMALL_REQUEST,
+            RPC_REQUEST,
+            RPC_RESPONSE,
             RECORDING_SIZE,
             CDB_ENTRIES,
             XML_NODES,

@@ -3,6 +3,7 @@
 
 pub(crate) mod hang;
 pub(crate) mod limits;
+pub(crate) mod xml;
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};

@@ -58,15 +58,15 @@ fn a_missing_directory_parks_its_service_or_makes_the_tree_give_up() {
 fn a_parked_service_sends_one_alert_and_another_when_it_recovers() {
     let tree = r#"
         [[child]]
-        id = "loop"
-        kind = "oneshot"
-        command = "test -e /run/fixed"
-        limit = { intensity = 0, period = "1h", retry_after = "1s" }
-        [[child]]
         id = "config"
         command = ["sh", "-c", "exit 78"]
         restart_prevent_exit_status = [78]
         shutdown = "5m"
+        [[child]]
+        id = "loop"
+        kind = "oneshot"
+        command = "test -e /run/fixed"
+        limit = { intensity = 0, period = "1h", retry_after = "1s" }
     "#;
     let mut bed = Bed::with_tree(CHANNEL, tree, "");
 
@@ -119,4 +119,19 @@ fn on_failure_of_the_tree_fires_only_when_it_gives_up() {
 
     bed.sh("systemctl kill -s KILL t-a");
     bed.wait("test -e /run/alarm");
+}
+
+#[test]
+fn a_failed_oneshot_holds_back_the_units_listed_after_it() {
+    let service = |id: &str| format!("[[child]]\nid = '{id}'\ncommand = 'sleep 1000'\n");
+    let step =
+        "[[child]]\nid = 'step'\nkind = 'oneshot'\ncommand = 'test -e /run/fixed'\nlimit.intensity = 0\n";
+    let mut bed = Bed::with_tree(CHANNEL, &format!("{step}{}{}", service("a"), service("b")), "");
+
+    bed.sh("systemctl start t");
+    bed.wait("journalctl -o cat | grep -q '^t-b.service does not start until t-step.service is up'");
+    assert_eq!(bed.sh("systemctl is-active t-a t-b || :"), "inactive\ninactive");
+
+    bed.sh("touch /run/fixed; systemctl start t-step");
+    bed.wait("systemctl -q is-active t-a && systemctl -q is-active t-b");
 }

@@ -119,7 +119,10 @@ impl Shape {
         let place = |path: &str| self.nodes.iter().position(|node| node.path == path);
         match self.node(parent) {
             Node { order: Order::Dependencies, .. } => self.depends_on(parent, sibling, id),
-            Node { strategy, .. } => *strategy != Strategy::OneForOne && place(path) > place(failed),
+            Node { strategy, .. } => {
+                let must_succeed = id == "f" && self.node(failed).restart != Restart::Temporary;
+                (*strategy != Strategy::OneForOne || must_succeed) && place(path) > place(failed)
+            }
         }
     }
 

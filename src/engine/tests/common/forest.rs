@@ -119,6 +119,8 @@ pub fn random_child(
                 key: Key(0),
                 oneshot,
                 job,
+                init: oneshot && !job && level % 2 == 1 && restart == Restart::Transient,
+                retries_aside: beyond && !oneshot && level % 2 == 1 && restart == Restart::Transient,
                 ready: Ready {
                     probe: beyond && random.chance(30),
                     within: (beyond && random.chance(30)).then(|| ms(random, 2000)),

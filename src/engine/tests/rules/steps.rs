@@ -117,3 +117,125 @@ fn a_backoff_continues_when_its_supervisor_restarts() {
          s/a exit 1 => restart s/a 1, start s/a",
     );
 }
+
+const MIGRATION: &str = "supervisor t initial_start=retry
+     worker t/db
+     worker t/step oneshot restart=transient limit=1,600,park
+     worker t/web
+     worker t/top";
+const PARKED: &str = "boot => open t, start db, start step
+     step exit 3 => restart step 1, start step
+     step exit 3 => limit step, parked step, ready t, reply ok";
+
+#[test]
+fn a_failed_oneshot_holds_back_the_children_listed_after_it() {
+    check(
+        MIGRATION,
+        &format!(
+            "{PARKED}
+             db exit 1 => restart db 1, start db
+             step: start => start step
+             step exit 0 => reply ok, start web, start top"
+        ),
+    );
+}
+
+#[test]
+fn an_operator_can_start_a_child_that_a_oneshot_holds_back() {
+    check(
+        MIGRATION,
+        &format!(
+            "{PARKED}
+             web: start => start web, reply ok
+             web exit 1 => restart web 1, start web"
+        ),
+    );
+}
+
+#[test]
+fn stopping_a_failing_oneshot_releases_nothing() {
+    check(
+        &MIGRATION.replace("limit=1,600,park", "backoff=0,1000,2,60000,0,90000"),
+        "boot => open t, start db, start step
+         step exit 3 => restart step 1, backoff step 1000
+         step: stop => reply ok, ready t, reply ok
+         step: start => start step
+         step exit 0 => reply ok, start web, start top",
+    );
+}
+
+#[test]
+fn a_parked_oneshot_still_holds_back_after_its_supervisor_has_restarted() {
+    for strategy in ["one_for_one", "rest_for_one"] {
+        check(
+            &format!(
+                "supervisor t
+                 supervisor t/s initial_start=retry strategy={strategy}
+                 worker t/s/step oneshot restart=transient limit=0,600,park
+                 worker t/s/web"
+            ),
+            "boot => open t, open s, start s/step
+             s/step exit 3 => limit s/step, parked s/step, ready s, ready t, reply ok
+             s: stop_self normal => reply ok, close s, restart s 1, open s, ready s
+             s/step: start => start s/step
+             s/step exit 0 => reply ok, start s/web",
+        );
+    }
+}
+
+#[test]
+fn an_apply_that_removes_a_failed_oneshot_starts_the_children_after_it() {
+    check_apply(
+        MIGRATION,
+        &[
+            ("same", MIGRATION),
+            ("new", "supervisor t initial_start=retry\n worker t/db\n worker t/web\n worker t/top"),
+        ],
+        &format!(
+            "{PARKED}
+             apply of same => reply ok
+             apply of new => start web, start top, reply ok"
+        ),
+    );
+}
+
+#[test]
+fn an_optional_or_manual_oneshot_holds_back_nothing() {
+    check(
+        "supervisor t initial_start=retry
+         worker t/tool oneshot restart=transient manual
+         worker t/step oneshot restart=temporary
+         worker t/web",
+        "boot => open t, start step
+         step exit 3 => parked step, start web, ready t, reply ok",
+    );
+}
+
+#[test]
+fn a_failed_init_step_ends_the_tree_with_its_status() {
+    let tree = "supervisor t initial_start=retry
+         worker t/step oneshot init restart=transient
+         worker t/web";
+    check(
+        tree,
+        "boot => open t, start step
+         step exit 7 => parked step, close t, reply Overtaken, ended by essential Code(7)",
+    );
+    check(
+        tree,
+        "boot => open t, start step
+         step exit 0 => start web, ready t, reply ok",
+    );
+}
+
+#[test]
+fn a_supervisor_is_ready_while_a_child_is_retried_aside() {
+    check(
+        "supervisor t
+         supervisor t/s order=dependencies initial_start=retry
+         worker t/s/agent retries_aside key=1 backoff=0,1000,2,60000,0,90000
+         worker t/web",
+        "boot => open t, open s, start s/agent
+         s/agent failed => ready s, restart s/agent 1, backoff s/agent 1000, start web, ready t, reply ok",
+    );
+}

@@ -112,13 +112,16 @@ impl WorkerState {
             }
         }
 
+        // Probes and hooks need the variables too. A file that is gone by now does not affect the service.
+        let _ = worker.read_step_files();
         adoption.hook.iter().for_each(|hook| worker.adopt_hook(hook));
         if let Err(error) = os.limit(path, &plan.cgroup_limits()) {
             worker.report(WorkerEvent::Note("limits_missing", format!("cannot enforce its limits: {error}")));
         }
         worker.record_hooks(if let Step::AfterStopHook(n) = step { n } else { 0 });
         if let Some(main) = &adoption.main {
-            worker.adopt_main(main, step);
+            let kill = if adoption.is_stopping() { plan.stop.kill } else { plan.kill_mode_until_stopped() };
+            worker.adopt_main(main, step, kill);
         }
 
         if adoption.leftovers_signalled {
@@ -160,7 +163,7 @@ impl WorkerState {
         self.lock().helper = ended.map_or(Helper::Running(number), |status| Helper::Finished(Ok(status)));
     }
 
-    fn adopt_main(self: &Arc<WorkerState>, main: &Found, step: Step) {
+    fn adopt_main(self: &Arc<WorkerState>, main: &Found, step: Step, kill: crate::plan::KillMode) {
         let os = &self.context.os;
         let path = &self.child.path;
         let plan = &self.child.plan;
@@ -184,7 +187,7 @@ impl WorkerState {
             self.lock().rare().newline = newline;
         }
 
-        if let Some(pid) = os.adopt(path, generation, plan.stop.kill, self.main_sink()) {
+        if let Some(pid) = os.adopt(path, generation, kill, self.main_sink()) {
             // Set the PID now, because the row is published before the `Started` event arrives.
             self.lock().main = MainProcess::Running { pid };
         }

@@ -103,13 +103,13 @@ impl WorkerState {
 
         self.lock().main = MainProcess::Launched;
         self.context.os.launch(Launch {
-            program: self.with_limits(self.child.program(self.first)),
+            program: self.up_to_date(self.child.program(self.first)),
             generation: self.generation.0,
             role: Role::Main,
             additions,
             output,
             descriptors,
-            kill: plan.stop.kill,
+            kill: plan.kill_mode_until_stopped(),
             sink: self.main_sink(),
         });
     }
@@ -240,11 +240,15 @@ impl WorkerState {
         })
     }
 
-    /// Gives a program the latest resource limits, which may have changed since the generation started.
-    fn with_limits(&self, mut program: Arc<Program>) -> Arc<Program> {
+    /// Gives a program the latest resource limits, which may have changed since the generation started, and
+    /// the variables that one-shots have written.
+    fn up_to_date(&self, mut program: Arc<Program>) -> Arc<Program> {
         let limits = self.plan().cgroup_limits();
         if program.resources != limits {
             Arc::make_mut(&mut program).resources = limits;
+        }
+        if let Some(Ok(variables)) = self.step_variables.get().map(|read| &**read) {
+            Arc::make_mut(&mut program).environment = variables.clone();
         }
         program
     }
@@ -301,7 +305,7 @@ impl WorkerState {
         additions.extend(self.identity_variables());
         additions.extend(self.context.groups.variables(&self.child.path));
         Launch {
-            program: self.with_limits(commands::helper(&self.child.path, &self.child.plan, command)),
+            program: self.up_to_date(commands::helper(&self.child.path, &self.child.plan, command)),
             generation: self.generation.0,
             role: Role::Helper(number),
             additions,

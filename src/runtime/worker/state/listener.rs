@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::WorkerState;
+use crate::plan::Stdin;
 use crate::runtime::supervisord::Run;
 use crate::runtime::worker::listening::Descriptors;
 use crate::util::task::spawn;
@@ -24,10 +25,16 @@ impl WorkerState {
         })
     }
 
-    /// Returns the standard output of a main process without a terminal. For a listener, it also adds the
-    /// standard input to `descriptors`.
+    /// Returns the standard output of a main process without a terminal. For a program of a
+    /// `supervisord.conf`, it also adds the standard input to `descriptors`.
     pub(super) fn open_output(&self, descriptors: &mut Descriptors) -> io::Result<Option<Arc<OwnedFd>>> {
-        let Some(run) = self.listener_run() else { return Ok(self.log_pipe()) };
+        let Some(run) = self.listener_run() else {
+            if self.child.plan.supervisord.is_some() && self.child.plan.stdin == Stdin::Open {
+                let input = self.context.supervisord.open_input(&self.child.path)?;
+                descriptors.extend(input.map(|input| (libc::STDIN_FILENO, input)));
+            }
+            return Ok(self.log_pipe());
+        };
 
         // Standard error must not follow standard output into the protocol.
         if descriptors.iter().all(|(number, _)| *number != libc::STDERR_FILENO) {

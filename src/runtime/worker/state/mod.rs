@@ -8,6 +8,7 @@
 //! * `launch` starts the processes of a generation and handles their events.
 //! * `adoption` continues a generation of an earlier daemon.
 //! * `credentials` installs and removes its credentials.
+//! * `step_files` reads the environment files that a one-shot has written.
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `last_stop` saves how to stop a service if the program that embeds the tree dies.
 //! * `external` has the generation of an external child, which runs nothing.
@@ -22,6 +23,7 @@ mod external;
 mod last_stop;
 mod launch;
 mod listener;
+mod step_files;
 mod steps;
 mod task;
 mod terminal;
@@ -56,6 +58,7 @@ use crate::runtime::task::{TaskHandle, Tasks};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 pub(in crate::runtime) use adoption::Adoption;
+pub(in crate::runtime) use step_files::StepRuns;
 pub(in crate::runtime) use timeouts::ProbeStart;
 
 /// The services that all workers share.
@@ -63,6 +66,7 @@ pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) os: Os,
     pub(in crate::runtime) notify: Option<NotifyServer>,
     pub(in crate::runtime) credentials: CredentialStore,
+    pub(in crate::runtime) step_runs: StepRuns,
     pub(in crate::runtime) inbox: Inbox,
     /// The dispatcher's actor, to which the workers' actors are linked.
     pub(in crate::runtime) actor: ActorRef<Turn>,
@@ -142,6 +146,8 @@ pub(in crate::runtime) struct WorkerState {
     updated_plan: Mutex<Option<WorkerRef>>,
     /// Serializes the generation's reload commands.
     reload_lock: OnceLock<Box<tokio::sync::Mutex<()>>>,
+    /// The environment with the files that one-shots have written, if the tree has such files.
+    step_variables: OnceLock<Box<step_files::Variables>>,
     progress: Mutex<Progress>,
 }
 
@@ -179,6 +185,7 @@ struct Rare {
     /// The pseudo-terminal of a service that has a console.
     terminal: Option<OpenTerminal>,
     credentials: credentials::Credentials,
+    reading_step_files: Option<crate::util::input::hang::Task>,
     previous_run: task::PreviousRun,
     /// The stamp of the readiness file from before the start.
     file_stamp: Option<FileStamp>,
@@ -348,6 +355,7 @@ impl WorkerState {
             incident,
             updated_plan,
             reload_lock,
+            step_variables: OnceLock::new(),
             progress,
         })
     }

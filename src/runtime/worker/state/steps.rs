@@ -60,6 +60,7 @@ impl WorkerState {
         if let Some(stream) = &self.child.stream {
             stream.begin(self.generation.0, self.incident.0);
         }
+        self.note_step_start();
         if self.child.plan.lazy { Step::Listening } else { Step::BeforeStartHook(0) }
     }
 
@@ -73,8 +74,9 @@ impl WorkerState {
             if let Err(error) = self.await_previous_run()? {
                 return Some(self.end_with(Outcome::Failed(Box::new(error))));
             }
-            if let Some(why) = &self.child.plan.environment_refusal {
-                let source = std::io::Error::other(why.clone());
+            let refusal = self.child.plan.environment_refusal.clone();
+            if let Err(why) = refusal.map_or_else(|| self.read_step_files(), |why| Some(Err(why)))? {
+                let source = std::io::Error::other(why);
                 let error = SpawnError::Step { step: "environment_file".to_owned(), source };
                 return Some(self.end_with(Outcome::Failed(Box::new((&error).into()))));
             }
@@ -215,6 +217,10 @@ impl WorkerState {
 
     fn begin_stop(self: &Arc<WorkerState>) -> Step {
         self.cancel_readiness_probe();
+        if self.child.plan.supervisord.is_some() {
+            self.context.os.set_kill_mode(&self.child.path, self.generation.0, self.child.plan.stop.kill);
+        }
+
         let aim = self.lock().goal;
         if aim == Goal::Stop {
             self.include_leftovers_in_stop();
@@ -480,6 +486,7 @@ impl WorkerState {
     }
 
     fn step_closing(&self) -> Step {
+        self.note_step_end();
         if let Some(stream) = &self.child.stream {
             stream.end();
         }

@@ -1,0 +1,155 @@
+//! The actions of `supervisorctl` that show or clear logs.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use http::Method;
+use serde_json::Value;
+
+use super::connection::Connection;
+use super::print_line;
+use super::processes::{or_all, usage_error};
+use crate::control::client::{Client, encode};
+use crate::control::message::Problem;
+use crate::control::processes::select;
+use crate::record::Line;
+use crate::util::report;
+
+/// The number of bytes that `tail` and `maintail` print by default.
+const TAIL_BYTES: usize = 1600;
+/// The time between two reads of `maintail -f`.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns the offset of the last `bytes` of a log.
+fn from_end(bytes: usize) -> Value {
+    (-i64::try_from(bytes).unwrap_or(i64::MAX)).into()
+}
+
+pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
+    if names.is_empty() {
+        return usage_error("clear requires a process name", 1);
+    }
+
+    let all = connection.processes()?;
+    let mut code = 0;
+    for name in or_all(names) {
+        let Some(selection) = select(&all, name).ok().filter(|found| !found.is_many || *name == "all") else {
+            print_line(format_args!("{name}: ERROR (no such process)"));
+            code = 1;
+            continue;
+        };
+
+        for name in selection.processes.iter().map(|info| info.name()) {
+            let is_cleared = connection.call("supervisor.clearProcessLogs", &[name.as_str().into()])?.is_ok();
+            print_line(format_args!("{name}: {}", if is_cleared { "cleared" } else { "ERROR (failed)" }));
+            code = if is_cleared { code } else { 1 };
+        }
+    }
+    Ok(code)
+}
+
+pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8, Problem> {
+    let bytes = match arguments {
+        [] | ["-f"] => Some(TAIL_BYTES),
+        [option] => option.strip_prefix('-').and_then(|bytes| bytes.parse().ok()),
+        _ => return usage_error("too many arguments", 1),
+    };
+    let Some(bytes) = bytes else { return usage_error(&format!("bad argument {}", arguments.concat()), 1) };
+
+    let read = |offset: Value| connection.call("supervisor.readLog", &[offset, 0.into()]);
+    let follows = arguments == ["-f"];
+    let Ok(Value::String(text)) = read(if follows { 0.into() } else { from_end(bytes) })? else {
+        print_line("supervisord: ERROR (no log file)");
+        return Ok(1);
+    };
+    if !follows {
+        print_output(&(text + "\n"));
+        return Ok(0);
+    }
+
+    print_line("==> Press Ctrl-C to exit <==");
+    print_output(&String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]));
+    let mut offset = text.len();
+    loop {
+        Client::pause(POLL_INTERVAL);
+        // The last known byte is read again. If it is gone, the file has been rotated or cleared.
+        let known = usize::from(offset > 0);
+        let text = read((offset - known).into())?.unwrap_or_default();
+        match text.as_str().and_then(|text| text.get(known..)) {
+            Some(new) => {
+                print_output(new);
+                offset += new.len();
+            }
+            None => offset = 0,
+        }
+        report::exit_if_output_closed();
+    }
+}
+
+pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Problem> {
+    let (option, rest) = match arguments {
+        [option, rest @ ..] if option.starts_with('-') => (Some(&option[1..]), rest),
+        rest => (None, rest),
+    };
+    let (name, stream) = match rest {
+        [name] => (name, "stdout".to_owned()),
+        [name, stream] => (name, stream.to_lowercase()),
+        _ => return usage_error(if rest.is_empty() { "too few arguments" } else { "too many arguments" }, 1),
+    };
+    if stream != "stdout" && stream != "stderr" {
+        return usage_error(&format!("bad channel '{stream}'"), 1);
+    }
+    let Ok(bytes) = option.filter(|option| *option != "f").map_or(Ok(TAIL_BYTES), str::parse::<usize>) else {
+        return usage_error(&format!("bad argument -{}", option.unwrap_or_default()), 1);
+    };
+
+    let all = connection.processes()?;
+    let found = select(&all, name)
+        .ok()
+        .filter(|found| !found.is_many)
+        .and_then(|found| found.processes.first().copied());
+    let Some(info) = found.filter(|info| info.process.logs.contains(&stream)) else {
+        print_line(format_args!(
+            "{name}: ERROR ({})",
+            if found.is_some() { "no log file" } else { "no such process name" }
+        ));
+        return Ok(1);
+    };
+
+    let method = if stream == "stdout" {
+        "supervisor.readProcessStdoutLog"
+    } else {
+        "supervisor.readProcessStderrLog"
+    };
+    // Lines have no stream if both streams go to the same place.
+    let text_of = |line: Line| line.stream.is_none_or(|own| own == stream).then(|| line.text + "\n");
+    let uri = format!("/v1/logs?path={}", encode(&info.process.path));
+    if option == Some("f") {
+        print_line("==> Press Ctrl-C to exit <==");
+        connection.client.stream(
+            &Method::GET,
+            vec![(&connection.endpoint, uri + "&follow=true")],
+            |json| {
+                print_output(&serde_json::from_str(json).ok().and_then(text_of).unwrap_or_default());
+                report::exit_if_output_closed();
+                Ok(())
+            },
+        )?;
+        return Ok(0);
+    }
+
+    // The lines in memory outlast `clear` and a rotation, so the file limits how many of them are shown.
+    let in_file =
+        connection.call(method, &[(*name).into(), from_end(bytes), 0.into()]).ok().and_then(Result::ok);
+    let bytes = in_file.as_ref().and_then(Value::as_str).map_or(bytes, |text| text.len().min(bytes));
+
+    let lines: Vec<Line> = connection.client.get(&connection.endpoint, &format!("{uri}&n={}", u32::MAX))?;
+    let text: String = lines.into_iter().filter_map(text_of).collect();
+    print_output(&(String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]) + "\n"));
+    Ok(0)
+}
+
+/// Prints a program's output. A script gets it unchanged, as from the real `supervisorctl`.
+fn print_output(text: &str) {
+    if std::io::stdout().is_terminal() { report::print(text) } else { report::print_unfiltered(text) }
+}

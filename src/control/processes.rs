@@ -1,0 +1,182 @@
+//! Presents the services of a `supervisord.conf` as supervisord's processes, for `supervisorctl` and for the
+//! XML-RPC interface.
+
+use std::collections::HashMap;
+
+use crate::import::supervisord::direct::{Group, Process};
+use crate::os::clock;
+use crate::plan::supervisord::with_program_names;
+use crate::record::format::from_rfc3339;
+use crate::record::state::{Cause, ChildState};
+use crate::record::typed::ProgramError;
+use crate::runtime::view::State;
+use crate::util::sort::StableSort;
+
+/// The release of supervisor whose interface woodward has.
+pub(crate) const VERSION: &str = "4.3.0";
+
+/// A process and its present state.
+pub(crate) struct Info<'c> {
+    pub group: &'c str,
+    pub process: &'c Process,
+    /// A service that is never restarted has no row after it has exited.
+    pub row: Option<ChildState>,
+    /// supervisord's name for the state.
+    pub state: &'static str,
+}
+
+impl Info<'_> {
+    pub fn name(&self) -> String {
+        full_name(self.group, &self.process.name)
+    }
+
+    pub fn is_running(&self) -> bool {
+        matches!(self.state, "RUNNING" | "STARTING" | "BACKOFF")
+    }
+
+    /// Returns whether the process keeps its group from being removed.
+    pub fn is_active(&self) -> bool {
+        self.is_running() || self.state == "STOPPING"
+    }
+
+    pub fn pid(&self) -> i32 {
+        self.row.as_ref().and_then(|row| row.pid).unwrap_or(0)
+    }
+}
+
+pub(crate) fn full_name(group: &str, process: &str) -> String {
+    if group == process { process.to_owned() } else { format!("{group}:{process}") }
+}
+
+/// Returns the milliseconds since a service entered its state.
+pub(crate) fn age(row: &ChildState) -> u64 {
+    from_rfc3339(&row.since).map_or(0, |since| clock::wall().saturating_sub(since))
+}
+
+fn state_of(process: &Process, row: Option<&ChildState>) -> &'static str {
+    let Some(row) = row else { return "EXITED" };
+    let has_given_up = matches!(
+        row.cause(),
+        Some(Cause::LimitExceeded { .. } | Cause::StartFailed { .. } | Cause::ExitedBeforeReady { .. })
+    );
+
+    match row.state {
+        State::Up if age(row) >= process.startsecs.saturating_mul(1000) => "RUNNING",
+        State::Up | State::Starting | State::Waiting => "STARTING",
+        State::Backoff => "BACKOFF",
+        State::Stopping => "STOPPING",
+        _ if row.manual
+            || row.generation == 0
+            || matches!(row.cause(), Some(Cause::Stopped { .. } | Cause::Removed)) =>
+        {
+            "STOPPED"
+        }
+        // A service that is never restarted is also parked after a crash, but then no limit was exceeded.
+        State::Parked if row.limit.is_some_and(|limit| limit.used > limit.intensity) => "FATAL",
+        // A program that cannot be executed has no exit status.
+        State::Parked if row.exit.is_none() || has_given_up => "FATAL",
+        State::Parked | State::Stopped | State::Done => "EXITED",
+    }
+}
+
+/// Why a command has failed for one process.
+pub(crate) enum CommandError {
+    Program(ProgramError),
+    /// The daemon's message.
+    Other(String),
+}
+
+/// The processes that one argument names.
+pub(crate) struct Selection<'a, 'c> {
+    pub processes: Vec<&'a Info<'c>>,
+    /// Whether it names a group or `all`. Processes that are already in the wanted state are then skipped
+    /// silently.
+    pub is_many: bool,
+}
+
+/// A name that matches nothing. It displays as the line that supervisorctl prints.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unknown {
+    #[error("{0}: ERROR (no such group)")]
+    Group(String),
+    #[error("{0}: ERROR (no such process)")]
+    Process(String),
+}
+
+/// Resolves `all`, `GROUP:*`, `GROUP:PROCESS` or `PROCESS`.
+pub(crate) fn select<'a, 'c>(all: &'a [Info<'c>], name: &str) -> Result<Selection<'a, 'c>, Unknown> {
+    let (group, process) = name.split_once(':').unwrap_or((name, name));
+    let is_many = name == "all" || name.contains(':') && matches!(process, "" | "*");
+    let is_meant =
+        |info: &&Info<'_>| name == "all" || info.group == group && (is_many || info.process.name == process);
+    let processes: Vec<&Info<'_>> = all.iter().filter(is_meant).collect();
+    match (processes.is_empty() && name != "all", is_many) {
+        (false, _) => Ok(Selection { processes, is_many }),
+        (true, true) => Err(Unknown::Group(group.to_owned())),
+        (true, false) => Err(Unknown::Process(full_name(group, process))),
+    }
+}
+
+pub(crate) fn description(info: &Info<'_>) -> String {
+    let Some(row) = &info.row else { return String::new() };
+
+    match info.state {
+        "RUNNING" => {
+            let seconds = age(row) / 1000;
+            let days = match seconds / 86_400 {
+                0 => String::new(),
+                1 => "1 day, ".to_owned(),
+                days => format!("{days} days, "),
+            };
+            let (hours, minutes, seconds) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+            format!("pid {}, uptime {days}{hours}:{minutes:02}:{seconds:02}", info.pid())
+        }
+        "STOPPED" if row.generation == 0 => "Not started".to_owned(),
+        "STOPPED" | "EXITED" => local_time(from_rfc3339(&row.since).unwrap_or(0)),
+        "BACKOFF" | "FATAL" => match row.cause().map(Cause::innermost) {
+            Some(Cause::ExitedBeforeReady { .. }) => "Exited too quickly (process log may have details)",
+            _ => return with_program_names(row.reason.as_deref().unwrap_or_default()).into_owned(),
+        }
+        .to_owned(),
+        _ => String::new(),
+    }
+}
+
+pub(crate) fn has(groups: &[Group], name: &str) -> bool {
+    groups.iter().any(|group| group.name == name)
+}
+
+/// Returns the groups that the file has removed, changed and added, in this order, each with the word that
+/// `reread` prints.
+pub(crate) fn differences<'g>(running: &'g [Group], in_file: &'g [Group]) -> Vec<(&'g str, &'static str)> {
+    let removed = running.iter().filter(|group| !has(in_file, &group.name));
+    let different = in_file.iter().filter(|group| !running.contains(group));
+    let (changed, added): (Vec<&Group>, Vec<&Group>) = different.partition(|group| has(running, &group.name));
+    let lists = [(removed.collect(), "disappeared"), (changed, "changed"), (added, "available")];
+    lists
+        .into_iter()
+        .flat_map(|(list, word)| list.into_iter().map(move |group| (group.name.as_str(), word)))
+        .collect()
+}
+
+/// Returns the processes of these groups, sorted by group and name.
+pub(crate) fn list(groups: &[Group], rows: Vec<ChildState>) -> Vec<Info<'_>> {
+    let mut rows: HashMap<String, ChildState> = rows.into_iter().map(|row| (row.path.clone(), row)).collect();
+    let mut all = Vec::new();
+    for group in groups {
+        for process in &group.processes {
+            let row = rows.remove(&process.path);
+            all.push(Info { group: &group.name, process, state: state_of(process, row.as_ref()), row });
+        }
+    }
+
+    all.stable_sort_by_key(|info| (info.group, info.process.name.clone()));
+    all
+}
+
+/// Formats the milliseconds since 1970 as supervisord shows the time of an exit.
+pub(crate) fn local_time(at: u64) -> String {
+    let local = i64::try_from(at / 1000).unwrap_or(0) + i64::from(clock::zone(at));
+    let time = jiff::Timestamp::from_second(local);
+    time.map(|time| time.strftime("%b %d %I:%M %p").to_string()).unwrap_or_default()
+}

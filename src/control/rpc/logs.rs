@@ -1,0 +1,136 @@
+//! Reads, follows and clears the log files of programs and the activity log.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use http::StatusCode;
+use serde_json::Value;
+use tokio::io::AsyncReadExt;
+use tokio::time::timeout;
+
+use super::methods::{BAD_ARGUMENTS, FAILED, NO_FILE};
+use super::{Fault, Stream, send};
+use crate::safe_path::{self, Accept, Entry};
+use crate::util::input::hang;
+use crate::util::input::limits::RPC_RESPONSE;
+
+/// The time between two reads of a log that is followed.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of existing bytes that a follower gets.
+const FOLLOW_FROM: u64 = 1024;
+/// The most bytes that a follower gets at once.
+const MAX_CHUNK: u64 = 256 << 10;
+
+/// Finds a log. One such as `/dev/stdout` counts as missing, because it is the daemon's own output.
+fn find(path: &Path) -> io::Result<Entry> {
+    let entry = safe_path::resolve(path)?;
+    let is_file = !entry.is_descriptor() && entry.metadata()?.is_file();
+    if is_file { Ok(entry) } else { Err(io::ErrorKind::NotFound.into()) }
+}
+
+/// The size and the inode number of a log, and a part of its contents.
+type Part = (u64, u64, Vec<u8>);
+
+/// Reads the range of a log that `range` chooses, given its size and its inode number.
+async fn read_part(
+    path: PathBuf,
+    range: impl Fn(u64, u64) -> (u64, u64) + Clone + Send + 'static,
+) -> io::Result<Part> {
+    let own = path.clone();
+    let read = move || {
+        let file: File = find(&own)?.open_to_read(Accept::Regular)?;
+        let metadata = file.metadata()?;
+        let (start, end) = range(metadata.len(), metadata.ino());
+
+        let length = usize::try_from(end.min(metadata.len()).saturating_sub(start)).unwrap_or(usize::MAX);
+        RPC_RESPONSE.check(length)?;
+        let mut bytes = vec![0; length];
+        file.read_exact_at(&mut bytes, start.min(metadata.len()))?;
+        Ok((metadata.len(), metadata.ino(), bytes))
+    };
+    hang::in_background("log", &[&path], read).await
+}
+
+fn fault(error: &io::Error) -> Fault {
+    if error.kind() == io::ErrorKind::NotFound { NO_FILE.into() } else { FAILED.with(error) }
+}
+
+/// Reads `length` bytes from `offset`. A length of 0 means the rest, and a negative offset counts from the end.
+pub(super) async fn read(file: Option<PathBuf>, offset: i64, length: i64) -> Result<Value, Fault> {
+    let file = file.ok_or(NO_FILE)?;
+    if length < 0 || offset < 0 && length != 0 {
+        return Err(BAD_ARGUMENTS.into());
+    }
+
+    let range = move |size: u64, _| {
+        let start =
+            if offset < 0 { size.saturating_sub(offset.unsigned_abs()) } else { offset.unsigned_abs() };
+        (start, if length == 0 { size } else { start.saturating_add(length.unsigned_abs()) })
+    };
+    let (_, _, bytes) = read_part(file, range).await.map_err(|error| fault(&error))?;
+    Ok(String::from_utf8_lossy(&bytes).into())
+}
+
+/// Returns the last `length` bytes unless the log ends at `offset`, the size, and whether more than `length`
+/// bytes follow `offset`.
+pub(super) async fn tail(file: Option<PathBuf>, offset: i64, length: i64) -> Result<Value, Fault> {
+    let overflows = move |size: u64| i128::from(size) > i128::from(offset) + i128::from(length);
+    let range = move |size: u64, _| {
+        let has_news = overflows(size) || i128::from(size) > i128::from(offset);
+        (size.saturating_sub(if has_news { length.max(0).unsigned_abs() } else { 0 }), size)
+    };
+
+    let part = match file {
+        Some(file) => read_part(file, range).await,
+        None => Err(io::ErrorKind::NotFound.into()),
+    };
+    let (size, has_overflow, bytes) = match part {
+        Ok((size, _, bytes)) => (size, overflows(size), bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (0, false, Vec::new()),
+        Err(error) => return Err(fault(&error)),
+    };
+    Ok(Value::Array(vec![String::from_utf8_lossy(&bytes).into(), size.into(), has_overflow.into()]))
+}
+
+/// Empties a log. Its writer notices that, as it does after logrotate.
+pub(super) async fn clear(path: PathBuf) -> Result<(), Fault> {
+    let own = path.clone();
+    let clear = move || find(&own)?.open_to_append(Accept::Regular)?.set_len(0);
+
+    match hang::in_background("log", &[&path], clear).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(fault(&error)),
+        _ => Ok(()),
+    }
+}
+
+/// Sends the end of a log and everything that is added to it, until the client disconnects.
+pub(super) async fn follow(stream: &mut dyn Stream, file: Option<PathBuf>) -> Result<(), StatusCode> {
+    let file = file.ok_or(StatusCode::NOT_FOUND)?;
+    let (size, mut inode, _) =
+        read_part(file.clone(), |_, _| (0, 0)).await.map_err(|_| StatusCode::NOT_FOUND)?;
+    let mut offset = size.saturating_sub(FOLLOW_FROM);
+
+    let head =
+        "HTTP/1.1 200 OK\r\nContent-Type: text/plain;charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let mut is_connected = send(stream, head.as_bytes()).await;
+    while is_connected {
+        // A file that was rotated or cleared is read from its beginning.
+        let start = move |size: u64, now: u64| if now == inode && size >= offset { offset } else { 0 };
+        let range = move |size, now| (start(size, now), start(size, now) + MAX_CHUNK);
+        let mut bytes = Vec::new();
+        if let Ok((size, now, part)) = read_part(file.clone(), range).await {
+            (offset, inode) = (start(size, now) + part.len() as u64, now);
+            bytes = part;
+        }
+
+        is_connected = if bytes.is_empty() {
+            !matches!(timeout(POLL_INTERVAL, stream.read(&mut [0; 256])).await, Ok(Ok(0) | Err(_)))
+        } else {
+            send(stream, &[format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n"].concat()).await
+        };
+    }
+    Ok(())
+}

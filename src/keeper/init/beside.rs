@@ -1,0 +1,139 @@
+//! Runs a tree beside the command of an init: `woodward run TREE -- COMMAND`.
+//!
+//! The init has two children, the keeper of the tree and the command. The keeper has a session of its own, so
+//! the terminal and its signals belong to the command.
+//!
+//! | Event | Effect |
+//! |---|---|
+//! | The command exits | The tree is stopped, and the init exits with the command's code. |
+//! | The command is still running `grace` after a stop signal | The tree is stopped. |
+//! | The tree exits by itself | The command gets SIGTERM, and SIGKILL after `grace`. If the tree has failed, the init exits with the tree's code. |
+
+use super::{Command, Init, Reach, State, supervise_with};
+use crate::daemon::STOP_SIGNALS;
+use crate::log::write_line;
+use crate::{Config, sys};
+
+/// The tree beside the command.
+pub(super) struct Tree {
+    /// The PID of its keeper, until that has exited.
+    keeper: Option<i32>,
+    /// Whether the keeper has been sent SIGTERM.
+    is_stopping: bool,
+    /// When the command's grace period ends.
+    deadline: Option<u64>,
+    /// The exit code of a tree that has failed by itself.
+    failure: Option<u8>,
+}
+
+/// Runs a keeper, and beside it a command like [`super::supervise`]. The command's process first calls
+/// `await_tree`, which returns whether the tree has started. Call this while the process has only one thread.
+pub fn supervise_beside(command: Command, config: Config, await_tree: &dyn Fn() -> bool) -> u8 {
+    // SAFETY: the process has only one thread.
+    let keeper = match sys::check(unsafe { libc::fork() }) {
+        Ok(0) => {
+            leave_terminal();
+            std::process::exit(crate::run(config).into())
+        }
+        Ok(pid) => pid,
+        Err(error) => {
+            write_line(format_args!("error: cannot start the keeper: {error}"));
+            return 1;
+        }
+    };
+
+    let tree = Tree { keeper: Some(keeper), is_stopping: false, deadline: None, failure: None };
+    supervise_with(command, Some(tree), await_tree)
+}
+
+/// Leaves the terminal and the input to the command, and has the tree stopped if the init is killed.
+fn leave_terminal() {
+    // SAFETY: the path is a valid C string, and the other calls take no pointers.
+    unsafe {
+        libc::setsid();
+        libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM as libc::c_ulong, 0, 0, 0);
+
+        let null = libc::open(c"/dev/null".as_ptr(), libc::O_RDONLY);
+        if null > 0 {
+            libc::dup2(null, 0);
+            libc::close(null);
+        }
+    }
+}
+
+fn is_stop_signal(signal: i32) -> bool {
+    signal > 0 && STOP_SIGNALS >> (signal - 1) & 1 == 1
+}
+
+impl Tree {
+    fn stop(&mut self) {
+        self.deadline = None;
+        if let Some(keeper) = self.keeper.filter(|_| !self.is_stopping) {
+            sys::kill(keeper, libc::SIGTERM, false);
+            self.is_stopping = true;
+        }
+    }
+}
+
+impl Init {
+    pub(super) fn keeper(&self) -> Option<i32> {
+        self.tree.as_ref()?.keeper
+    }
+
+    fn begin_grace(&mut self) {
+        let until = sys::now() + self.command.grace.as_nanos() as u64;
+        if let Some(tree) = &mut self.tree {
+            tree.deadline.get_or_insert(until);
+        }
+    }
+
+    /// Starts the grace period at a stop signal. An interactive shell ignores SIGTERM, and the services must
+    /// stop in order even so.
+    pub(super) fn note_stop_signal(&mut self, signal: i32) {
+        if is_stop_signal(signal) && self.keeper().is_some() {
+            self.begin_grace();
+        }
+    }
+
+    /// Acts if the grace period is over. Otherwise returns when it ends.
+    pub(super) fn enforce_grace(&mut self, now: u64) -> Option<u64> {
+        let tree = self.tree.as_mut()?;
+        if tree.deadline.take_if(|until| *until <= now).is_some() {
+            match tree.keeper {
+                Some(_) => tree.stop(),
+                None => sys::kill(self.pid, libc::SIGKILL, self.command.reach != Reach::Process),
+            }
+        }
+        tree.deadline
+    }
+
+    /// Stops the tree because the command has exited with `code`. Returns the exit code of the init, or `None`
+    /// if the tree is still running.
+    pub(super) fn stop_tree_after_command(&mut self, code: u8) -> Option<u8> {
+        let Some(tree) = &mut self.tree else { return Some(code) };
+        tree.stop();
+        tree.keeper.is_none().then_some(tree.failure.unwrap_or(code))
+    }
+
+    /// Passes on a stop signal while the tree is stopping, which makes the daemon kill the services.
+    pub(super) fn forward_to_tree(&self, signal: i32) {
+        if let Some(keeper) = self.keeper().filter(|_| is_stop_signal(signal)) {
+            sys::kill(keeper, signal, false);
+        }
+    }
+
+    pub(super) fn handle_tree_exit(&mut self, code: u8) {
+        let Some(tree) = &mut self.tree else { return };
+        (tree.keeper, tree.deadline) = (None, None);
+
+        match self.state {
+            State::StoppingTree { code } => self.terminate_leftovers(code),
+            State::Running if !tree.is_stopping => {
+                tree.failure = (code != 0).then_some(code);
+                self.forward_signal(libc::SIGTERM);
+                self.begin_grace();
+            }
+            State::Running | State::Terminating { .. } | State::Killing { .. } => {}
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Reads the environment files that a one-shot has written, before the first process of a generation starts.
+//!
+//! A file counts as written by a one-shot if it was missing when the tree was read, or if it last changed
+//! while a one-shot was running. Any other edit takes effect only with an apply.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use super::WorkerState;
+use crate::os::clock;
+use crate::plan::step_environment::{File, Pairs};
+use crate::safe_path;
+use crate::tree::{describe_io_error, environment_file};
+use crate::util::atomic_file;
+use crate::util::input::hang::{self, Task};
+use crate::util::sync::Locked;
+use crate::util::task::spawn;
+
+/// The number of runs that are remembered.
+const MAX_RUNS: usize = 256;
+/// File times come from a coarse clock, which lags by up to this many milliseconds.
+const CLOCK_LAG: u64 = 20;
+
+/// The variables of a generation, or why it cannot start.
+pub(super) type Variables = Result<Arc<Pairs>, String>;
+
+/// The generation of a one-shot, and the wall-clock times of its start and its exit.
+type Run = [u64; 3];
+
+/// The latest runs of one-shots. They are stored in the run state for the next daemon.
+pub(in crate::runtime) struct StepRuns {
+    file: Option<PathBuf>,
+    runs: Mutex<Vec<Run>>,
+}
+
+impl StepRuns {
+    pub(in crate::runtime) fn open(run: Option<&Path>, has_earlier_run: bool) -> StepRuns {
+        let file = run.map(|run| run.join("steps.json"));
+        let stored = file.as_ref().filter(|_| has_earlier_run).and_then(|file| safe_path::read(file).ok());
+        let runs = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        StepRuns { file, runs: Mutex::new(runs) }
+    }
+
+    fn change(&self, change: &dyn Fn(&mut Vec<Run>)) {
+        let runs = &mut *self.runs.locked();
+        change(runs);
+        runs.drain(..runs.len().saturating_sub(MAX_RUNS));
+
+        if let Some(file) = &self.file
+            && let Ok(bytes) = serde_json::to_vec(runs)
+            && let Err(error) = atomic_file::replace_unsynced(file, bytes, 0o600)
+        {
+            tracing::warn!(%error, "cannot store when the one-shots ran");
+        }
+    }
+}
+
+/// Returns the variables of a file if a one-shot has written it.
+fn read_if_written(file: &File, runs: &[Run]) -> Result<Option<Pairs>, String> {
+    let cannot = |why: String| format!("cannot read {}: {why}", file.path.display());
+    let is_in_run = |changed: u64| runs.iter().any(|[_, start, end]| (*start..=*end).contains(&changed));
+    let changed = |metadata: std::fs::Metadata| metadata.ctime() * 1000 + metadata.ctime_nsec() / 1_000_000;
+
+    if !file.was_missing
+        && !safe_path::metadata(&file.path).is_ok_and(|it| is_in_run(changed(it).unsigned_abs()))
+    {
+        return Ok(None);
+    }
+    match safe_path::read(&file.path) {
+        Ok(bytes) => Ok(Some(environment_file::read_values(&bytes).map_err(cannot)?.into_iter().collect())),
+        Err(error) if file.is_optional && error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(cannot(describe_io_error(&error))),
+    }
+}
+
+impl WorkerState {
+    /// Reads the files that one-shots have written, unless that has been done for this generation. Returns
+    /// `None` if a file system has not responded yet. The worker is then woken later.
+    pub(super) fn read_step_files(self: &Arc<WorkerState>) -> Option<Result<(), String>> {
+        let Some(sources) = self.child.plan.step_environment.clone() else { return Some(Ok(())) };
+        if let Some(variables) = self.step_variables.get() {
+            return Some((**variables).clone().map(drop));
+        }
+        if self.lock().rare().reading_step_files.is_some() {
+            return None;
+        }
+
+        let planned = self.child.plan.environment.clone();
+        let runs = self.context.step_runs.runs.locked().clone();
+        let reading = async move {
+            let paths: Vec<PathBuf> = sources.files().map(|file| file.path.clone()).collect();
+            let paths: Vec<&Path> = paths.iter().map(PathBuf::as_path).collect();
+            let read = move || sources.updated(&planned, &|file| read_if_written(file, &runs)).map(Arc::new);
+            Box::new(hang::in_background("environment files", &paths, read).await)
+        };
+
+        match hang::try_now(reading) {
+            Ok(variables) => Some((**self.step_variables.get_or_init(|| variables)).clone().map(drop)),
+            Err(unfinished) => {
+                let worker = Arc::downgrade(self);
+                let task = spawn(async move {
+                    let variables = unfinished.await;
+                    if let Some(worker) = worker.upgrade() {
+                        worker.step_variables.get_or_init(|| variables);
+                        worker.update(|_| {});
+                    }
+                });
+                self.lock().rare().reading_step_files = Some(Task(task.abort_handle()));
+                None
+            }
+        }
+    }
+
+    fn may_write_files(&self) -> bool {
+        self.child.plan.step_environment.is_some() && self.child.plan.is_step()
+    }
+
+    pub(super) fn note_step_start(&self) {
+        if self.may_write_files() {
+            let run = [self.generation.0, clock::wall().saturating_sub(CLOCK_LAG), u64::MAX];
+            self.context.step_runs.change(&|runs| runs.push(run));
+        }
+    }
+
+    pub(super) fn note_step_end(&self) {
+        if self.may_write_files() {
+            let is_own = |run: &&mut Run| run[0] == self.generation.0;
+            let end =
+                |runs: &mut Vec<Run>| runs.iter_mut().filter(is_own).for_each(|run| run[2] = clock::wall());
+            self.context.step_runs.change(&end);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Tests `run TREE -- COMMAND`.
+
+use super::*;
+
+/// A service that notes its start and its stop.
+const SERVICE: &str =
+    "trap 'echo stopped >> log; exit' TERM; echo started >> log; echo ready; while :; do sleep 0.01; done";
+
+/// Returns a tree with the service `side`, and before it a step with these keys.
+fn tree(step: &str) -> String {
+    format!(
+        "id = 'box'\nshutdown = '50s'\n[[child]]\nid = 'step'\n{step}\n\
+         [[child]]\nid = 'side'\nready.log = 'ready'\nshutdown = '40s'\ncommand = ['sh', '-c', \"{SERVICE}\"]\n"
+    )
+}
+
+fn run_in(how: InitMode, dir: tempfile::TempDir, options: &[&str], script: &str) -> Init {
+    fs::write(dir.path().join("input"), "typed\n").expect("a file can be written");
+    let start = ["run", "tree.toml", "--socket", "sock", "--state", "state"];
+    Init::shell(how, dir, "exec < input", &[&start, options, &["--", "sh", "-c", script]].concat())
+}
+
+fn run(how: InitMode, tree: &str, options: &[&str], script: &str) -> Init {
+    let dir = directory();
+    fs::write(dir.path().join("tree.toml"), tree).expect("a file can be written");
+    run_in(how, dir, options, script)
+}
+
+const GOOD_STEP: &str = "kind = 'init'\ncommand = 'true'";
+
+#[test]
+fn the_command_runs_with_the_input_between_the_start_and_the_stop_of_the_tree() {
+    for how in BOTH_MODES {
+        let mut init = run(how, &tree(GOOD_STEP), &[], "cat >> log; exit 7");
+        assert_eq!(init.exit_code(), 7, "{}", init.output());
+        assert_eq!(init.read("log"), "started\ntyped\nstopped\n");
+    }
+}
+
+#[test]
+fn the_command_runs_only_if_the_steps_that_must_succeed_have() {
+    for (keys, code, log) in [
+        ("kind = 'init'", 3, ""),
+        ("kind = 'oneshot'\nlimit.intensity = 0", 1, ""),
+        ("kind = 'oneshot'\nrestart = 'temporary'", 0, "started\nran\nstopped\n"),
+    ] {
+        let tree = tree(&format!("{keys}\ncommand = ['sh', '-c', 'exit 3']"));
+        let mut init = run(InitMode::Pid1, &tree, &[], "echo ran >> log");
+        assert_eq!((init.exit_code(), init.read("log").as_str()), (code, log), "{keys}: {}", init.output());
+    }
+}
+
+#[test]
+fn a_stop_signal_reaches_the_command_before_the_services() {
+    let script = "trap 'echo command >> log; exit 5' TERM; echo waiting; while :; do sleep 0.01; done";
+    let mut init = run(InitMode::Pid1, &tree(GOOD_STEP), &["--grace", "10m"], script);
+    init.wait_for_output("waiting\n");
+
+    init.signal(libc::SIGTERM);
+    assert_eq!(init.exit_code(), 5, "{}", init.output());
+    assert_eq!(init.read("log"), "started\ncommand\nstopped\n");
+}
+
+#[test]
+fn the_services_stop_even_if_the_command_ignores_the_stop_signal() {
+    let script = "trap '' TERM; echo ignoring; until grep -q stopped log; do sleep 0.01; done; exit 6";
+    let mut init = run(InitMode::Pid1, &tree(GOOD_STEP), &["--grace", "50ms"], script);
+    init.wait_for_output("ignoring");
+
+    init.signal(libc::SIGTERM);
+    assert_eq!(init.exit_code(), 6, "{}", init.output());
+}
+
+#[test]
+fn a_tree_that_fails_stops_the_command_and_sets_the_exit_code() {
+    let service = "essential = true\nrestart = 'temporary'\ncommand = ['sh', '-c', 'until [ -e go ]; do sleep 0.01; done; exit 9']";
+    let mut init =
+        run(InitMode::Pid1, &tree(service), &["--grace", "50ms"], "trap '' TERM; touch go; sleep 1000");
+    assert_eq!(init.exit_code(), 9, "{}", init.output());
+}
+
+#[test]
+fn the_example_outlasts_a_crashing_service_and_stops_within_the_time_of_docker() {
+    let dir = directory();
+    let example = bed::repository("examples/beside/tree.toml");
+    fs::copy(&example, dir.path().join("tree.toml")).expect("the example is there");
+    for (name, script) in [
+        ("prepare", "echo KEY=generated > generated.env"),
+        ("cron", "trap '' TERM; echo $KEY > key; exec sleep 1000"),
+        ("proxy", "echo >> crashes; exit 1"),
+    ] {
+        bed::write_program(&dir.path().join(name), &format!("#!/bin/sh\n{script}\n"));
+    }
+
+    let script =
+        "until [ -s key ] && [ -e crashes ] && [ $(wc -l < crashes) -gt 1 ]; do sleep 0.01; done; exit 4";
+    let mut init = run_in(InitMode::Pid1, dir, &[], script);
+    assert_eq!((init.exit_code(), init.read("key").as_str()), (4, "generated\n"), "{}", init.output());
+    assert!(!init.output().contains("warning"), "{}", init.output());
+
+    let (plan, _) =
+        woodward::tree::load(&init.path().join("tree.toml"), &Default::default()).expect("it is valid");
+    let longest = woodward::tree::outline::longest_stop(&plan).expect("the stop has a limit");
+    assert!(woodward_keeper::init::GRACE + longest < std::time::Duration::from_secs(10));
+}
