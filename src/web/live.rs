@@ -302,7 +302,7 @@ impl Live {
         let mut rows = Report::default();
         let mut lists = Vec::new();
         for (report, problems) in responses {
-            rows.extend(report);
+            rows.extend_with_new(report);
             lists.push(problems);
         }
         self.absent.note_rows(&rows);

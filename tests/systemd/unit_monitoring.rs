@@ -37,7 +37,7 @@ fn assert_contains(text: &str, parts: &[&str]) {
 #[test]
 fn the_metrics_the_console_and_other_hosts_show_native_units() {
     let bed = started(TREE, "--mode native");
-    bed.wait("woodward status | grep -q 'broken.*exited with.* 3'");
+    bed.wait("woodward status | grep -q 'broken.*exit 3'");
 
     let series = [
         "woodward_up 1",
@@ -96,10 +96,7 @@ fn an_alert_has_the_exit_status_the_last_lines_and_the_runbook_and_ends_with_its
     bed.wait("grep -q wiki.example /run/alerts");
 
     let alert = bed.sh("cat /run/alerts");
-    assert_contains(
-        &alert,
-        &["parked t/broken", "exited with code 3", "no license for", "https://wiki.example/a%20b"],
-    );
+    assert_contains(&alert, &["parked t/broken", "exit 3", "no license for", "https://wiki.example/a%20b"]);
     assert!(!alert.contains("hunter22"), "{alert}");
 
     bed.sh("sed -i 's/\"broken\"/\"fixed\"/; s/exit 3/exec sleep 1000/' /etc/woodward/trees/t.toml");
@@ -129,11 +126,11 @@ fn a_failed_job_stays_failed_until_it_succeeds_and_sends_alerts() {
     bed.wait("woodward status | grep -q 'backup.*has not run yet.*next run in'");
 
     bed.sh("systemctl start t.target; ! systemctl start t-backup");
-    bed.wait("grep -qx 'job_failed t/backup' /run/alerts && grep -q 'exited with code 4' /run/alerts");
+    bed.wait("grep -qx 'job_failed t/backup' /run/alerts && grep -q 'exit 4' /run/alerts");
 
     // A skipped run does not hide the failure.
     bed.sh("systemctl stop t-db; systemctl start t-backup; systemctl start t-db");
-    assert_contains(&bed.sh("woodward status backup"), &["failed", "exited with code 4"]);
+    assert_contains(&bed.sh("woodward status backup"), &["failed", "exit 4"]);
 
     bed.sh("touch /run/fixed; systemctl start t-backup");
     bed.wait("grep -q 't/backup has succeeded again' /run/alerts");

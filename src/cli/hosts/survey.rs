@@ -88,6 +88,9 @@ pub(super) fn survey(query: &Query) -> Survey {
         Err(problem) => survey.problem = Some(problem),
     }
 
+    let mut seen = std::collections::HashSet::new();
+    rows.retain(|row| seen.insert(row["path"].to_string()));
+
     let running: Vec<String> =
         survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name)).cloned().collect();
     // A tree that gave up has no daemon any more, but it is the first thing that an operator must see.
@@ -201,7 +204,7 @@ fn read_daemons(
 
         let own_problems = client.problems_beside(endpoint, "", &parsed);
         survey.open_problems = ProblemList::merge([take(&mut survey.open_problems), own_problems]);
-        report.extend(parsed);
+        report.extend_with_new(parsed);
     }
 
     Ok(())

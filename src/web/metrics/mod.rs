@@ -96,7 +96,7 @@ pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
         }
     };
     let asked: Vec<_> = endpoints.into_iter().map(|endpoint| spawn(ask(endpoint))).collect();
-    let mut all = Vec::new();
+    let mut all: Vec<DaemonAnswer> = Vec::new();
     let mut missing = Vec::from_iter(silent);
     for answer in asked {
         match answer.await {
@@ -104,6 +104,12 @@ pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
             Ok(Err(problem)) => missing.push(problem),
             Err(_) => {}
         }
+    }
+
+    // The daemon of a subtree also has rows for the supervisors above it, and a series must be unique.
+    let mut seen = std::collections::HashSet::new();
+    for answer in &mut all {
+        answer.report.rows.retain(|row| seen.insert(row.path.clone()));
     }
     Told { all, silent: client::together(missing) }
 }

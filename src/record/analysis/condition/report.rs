@@ -311,6 +311,18 @@ impl Report {
         self
     }
 
+    /// Appends the rows that this report lacks. The daemon of a subtree also has rows for the supervisors above
+    /// it, but knows nothing about their other children.
+    #[cfg(feature = "full")]
+    pub(crate) fn extend_with_new(&mut self, mut other: Report) {
+        let known: std::collections::HashSet<&str> = self.rows.iter().map(|row| row.path.as_str()).collect();
+        other.rows.retain(|row| !known.contains(row.path.as_str()));
+        other.conditions.0.retain(|path, _| !known.contains(path.as_str()));
+        other.externals.retain(|path, _| !known.contains(path.as_str()));
+
+        self.extend(other);
+    }
+
     /// Appends the rows of other trees.
     pub(crate) fn extend(&mut self, other: Report) {
         self.rows.extend(other.rows);

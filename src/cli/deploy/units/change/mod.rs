@@ -15,6 +15,7 @@ mod report;
 mod startup;
 mod steps;
 mod supervised;
+mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

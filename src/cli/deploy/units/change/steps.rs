@@ -15,7 +15,7 @@ use crate::runtime::verdict::Proof;
 use crate::tools::systemd::installed::{Node, Role, forget_units};
 use crate::tools::systemd::{environment, needrestart};
 use crate::ui::wait::WaitMonitor;
-use crate::units::forecast::{What, differing};
+use crate::units::forecast::What;
 use crate::util::report::Failure;
 
 impl Change<'_> {
@@ -44,13 +44,10 @@ impl Change<'_> {
             stops.extend(self.changing_mode());
         }
 
-        let timers = self.rescheduled();
-        stops.extend(timers.iter().cloned());
+        stops.extend(self.rescheduled());
 
         self.record()?;
-        self.systemctl(&["stop", "--job-mode=ignore-requirements"], &stops)?;
-        self.forget_last_triggers(&timers);
-        Ok(())
+        self.systemctl(&["stop", "--job-mode=ignore-requirements"], &stops)
     }
 
     /// Performs the steps that need the new files, and waits until the services are up.
@@ -66,8 +63,7 @@ impl Change<'_> {
         self.forget_removed();
 
         let timers = self.rescheduled();
-        self.forget_last_triggers(&timers);
-        self.systemctl(&["start", "--no-block"], &timers).map_err(with_recovery_hint)?;
+        self.rearm(&timers).map_err(with_recovery_hint)?;
         self.progress.unstarted.retain(|unit| !timers.contains(unit));
         self.progress.save()?;
         if self.request.extent == Extent::FilesOnly {
@@ -98,24 +94,6 @@ impl Change<'_> {
         self.progress.discard();
         self.warn_about_the_rest();
         Ok(())
-    }
-
-    /// Returns the armed timers whose schedule changes. systemd would apply the new one from the timer's start
-    /// or last trigger, and run the job at once for a due time in the past.
-    fn rescheduled(&self) -> Vec<String> {
-        let has_new_schedule = |name: &&String| {
-            let pair = self.old.model.unit(name).zip(self.new.model.unit(name));
-            pair.is_some_and(|(old, new)| differing(old, new).iter().any(|(section, _)| section == "Timer"))
-        };
-        self.active.iter().filter(has_new_schedule).cloned().collect()
-    }
-
-    /// Removes what stopped timers with `Persistent=` have stored.
-    fn forget_last_triggers(&self, timers: &[String]) {
-        // This fails for the other timers, which store nothing.
-        timers
-            .iter()
-            .for_each(|timer| drop(self.manager.systemctl(&["clean", "--what=state"], [timer.as_str()])));
     }
 
     /// Clears the failures of the units that are no longer in the tree. Nothing else would ever do that.
