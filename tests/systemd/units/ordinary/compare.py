@@ -225,7 +225,8 @@ class Comparison:
         self.held = child = self.random.choice(slow)
         self.begin("backoff", child)
         self.signal([child], signal.SIGUSR2)
-        self.wait("the backoff", lambda side: side.states().get(child.path) == "backoff" or side.states().get(self.root.id) != "up")
+        # There is no backoff if a dependency is to blame, or the tree gives up.
+        self.wait("the backoff", lambda side: side.states().get(child.path) in ["backoff", "up", "down", "parked"])
         self.settle()
 
         self.crash_one()
