@@ -63,6 +63,23 @@ fn a_client_waits_behind_a_failed_migration_without_repeated_starts() {
 }
 
 #[test]
+fn the_sockets_below_a_supervisor_are_closed_while_it_waits_or_is_stopped() {
+    let head = "order = 'dependencies'\n[[child]]\nid = 'migrate'\nkind = 'oneshot'\n\
+                command = 'test -e /run/fixed'\nlimit.intensity = 0\n[[child]]\nid = 's'\nafter = ['migrate']\n";
+    let mut bed =
+        Bed::with_tree("", &(head.to_owned() + &app("child.child", "exec sleep infinity", "", "")), "");
+
+    bed.sh("systemctl start t.target");
+    bed.wait("systemctl -q is-failed t-migrate && [ ! -e /run/app/socket ]");
+
+    bed.sh("touch /run/fixed; systemctl start t-migrate");
+    bed.wait("systemctl -q is-active t-s-app.service && [ -S /run/app/socket ]");
+
+    bed.sh("systemctl stop t-s");
+    bed.wait("[ ! -e /run/app/socket ]");
+}
+
+#[test]
 fn a_socket_that_cannot_be_opened_is_retried() {
     let tree = format!("intensity = 10000\n{}", app("child", "exec sleep infinity", "", ""));
     let mut bed = Bed::with_tree("touch /run/app", &tree, "");

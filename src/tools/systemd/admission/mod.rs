@@ -224,6 +224,9 @@ pub fn close(args: &Args) -> ExitCode {
 
     if !closing {
         supervisor.remove_environment_copies();
+        if supervisor.is_stopped_alone() {
+            supervisor.close_sockets_below();
+        }
         if says("pool") {
             supervisor.record_instances_to_skip(&started);
         }
@@ -240,8 +243,7 @@ pub fn close(args: &Args) -> ExitCode {
         started.into_iter().chain(wanted.split_whitespace().map(str::to_owned)).collect();
     let is_restarted = supervisor.is_always_restarted();
     if !is_restarted {
-        let services = supervisor.descendants(&supervisor.unit);
-        supervisor.close_sockets(&services.iter().map(String::as_str).collect::<Vec<_>>());
+        supervisor.close_sockets_below();
     }
     supervisor.systemctl(&["stop"], &supervisor.in_stop_order(&below));
 
@@ -418,6 +420,15 @@ impl Supervisor {
     /// Returns whether systemd was asked to stop or restart a unit.
     fn is_being_stopped(&self, unit: &str) -> bool {
         self.jobs().iter().any(|job| job.unit == unit && ["stop", "restart"].contains(&&*job.kind))
+    }
+
+    /// Returns whether this supervisor is being stopped, but not restarted, while its parent keeps running.
+    fn is_stopped_alone(&self) -> bool {
+        let Some(parent) = self.parent() else { return false };
+        let jobs = self.jobs();
+        let is_stopped = |unit: &str| jobs.iter().any(|job| job.unit == unit && job.kind == "stop");
+
+        is_stopped(&self.unit) && !is_stopped(&parent.unit)
     }
 
     fn skip_list_path(&self) -> PathBuf {

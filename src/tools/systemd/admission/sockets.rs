@@ -34,6 +34,13 @@ impl Supervisor {
         self.systemctl(&["stop", "--job-mode=ignore-dependencies"], &self.sockets_of(services));
     }
 
+    /// Closes the sockets of all services below this supervisor, which cannot start while it is down.
+    pub(super) fn close_sockets_below(&self) {
+        let services = self.descendants(&self.unit);
+
+        self.close_sockets(&services.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+
     pub(super) fn sockets_of(&self, services: &[&str]) -> Vec<String> {
         if services.is_empty() {
             return Vec::new();

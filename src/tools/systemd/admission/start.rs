@@ -252,7 +252,13 @@ impl Start<'_> {
         supervisor.wait_for_siblings(unit, &self.settings.waits, job, may_have_client, self.signals.as_ref())
     }
 
+    /// Skips the start. Only an anchor has a state directory.
     fn skipped(&self) -> ExitCode {
+        let own = self.supervisor.of_anchor(self.unit);
+        if own.state_dir.exists() {
+            own.close_sockets_below();
+        }
+
         ExitCode::from(self.settings.skip)
     }
 }

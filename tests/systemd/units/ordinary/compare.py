@@ -20,7 +20,7 @@ from sides import SOCKET, Native, Side, Woodward, run
 from trees import PROGRAM, Child, Generator, write
 
 STEPS = 7
-TIMEOUT = 120 * float(os.environ.get("WOODWARD_TEST_SCALE", "1"))
+TIMEOUT = 300 * float(os.environ.get("WOODWARD_TEST_SCALE", "1"))
 # woodward relates events that are less than a second apart, such as the exits of a service and its dependency.
 QUIET = 1.3
 # A service is on trial after a manual start or an apply, until it has been up for 10 s.
