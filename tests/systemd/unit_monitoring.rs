@@ -51,7 +51,7 @@ fn the_metrics_the_console_and_other_hosts_show_native_units() {
     assert!(!metrics.contains("woodward_daemon_info{"), "{metrics}");
 
     // The bridge runs on this host, in the place of ssh.
-    bed.sh(r#"echo 'for last; do :; done; exec sh -c "$last"' >/run/ssh
+    bed.sh(r#"echo 'shift $(($# - 2)); exec "$@"' >/run/ssh
         echo 'ssh_command = "/bin/sh /run/ssh"' >>/etc/woodward/woodward.toml"#);
     let hosts: Value = serde_json::from_str(&bed.sh("woodward status -H here --json")).expect("JSON");
     assert_eq!(hosts[0]["rows"].as_array().map(Vec::len), Some(3), "{hosts}");
