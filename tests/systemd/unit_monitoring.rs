@@ -55,7 +55,7 @@ fn the_metrics_the_console_and_other_hosts_show_native_units() {
         echo 'ssh_command = "/bin/sh /run/ssh"' >>/etc/woodward/woodward.toml"#);
     let hosts: Value = serde_json::from_str(&bed.sh("woodward status -H here --json")).expect("JSON");
     assert_eq!(hosts[0]["rows"].as_array().map(Vec::len), Some(3), "{hosts}");
-    assert_eq!(hosts[0]["open_problems"][0]["path"], "t/broken", "{hosts}");
+    assert_eq!(hosts[0]["open_problems"][0]["next_step"], "journalctl -u t-broken.service", "{hosts}");
     bed.sh("woodward is-up -H here web && ! woodward is-up -H here");
     assert_contains(&bed.sh("woodward logs -H here broken"), &["no license"]);
 

@@ -203,20 +203,28 @@ impl Trees {
         Ok(snapshot)
     }
 
+    fn about(&self) -> Value {
+        let mut about = json!(Daemon {
+            woodward: env!("CARGO_PKG_VERSION").to_owned(),
+            commit: None,
+            pid: std::process::id(),
+            host: crate::tree::Options::of_this_process().host,
+            started: String::new(),
+            trees: self.roots(),
+            dropped: 0,
+        });
+
+        // A client would otherwise derive the problems itself, with commands that need a daemon.
+        about["has_problems"] = Value::Bool(true);
+        about
+    }
+
     fn answer(&self, address: &str, asked: &str) -> Result<Value, Problem> {
         let snapshot =
             || self.snapshot().map_err(|failure| Problem::with_code(Code::TryAgain, failure.message));
 
         Ok(match address {
-            "/v1" => json!(Daemon {
-                woodward: env!("CARGO_PKG_VERSION").to_owned(),
-                commit: None,
-                pid: std::process::id(),
-                host: crate::tree::Options::of_this_process().host,
-                started: String::new(),
-                trees: self.roots(),
-                dropped: 0,
-            }),
+            "/v1" => self.about(),
             "/v1/status" => json!(snapshot()?.report),
             "/v1/problems" => json!(snapshot()?.problems),
             "/v1/actions" | "/v1/revisions" => json!([]),
