@@ -11,6 +11,7 @@ pub(super) mod texts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use woodward_engine::Time;
 use woodward_engine::cluster::failsafe::Status;
@@ -52,6 +53,8 @@ pub(super) struct ClusterProblems {
     is_loss_announced: bool,
     is_leaving: bool,
     etcd: EtcdState,
+    /// Until when this node counts as isolated. It needs a moment to rejoin after its network is back.
+    isolated_until: Time,
     /// What would keep the groups from surviving the loss of their hosts.
     survival: Survey,
     /// The groups that had another node in service when this node last had etcd.
@@ -172,7 +175,11 @@ impl ClusterProblems {
 
     /// Judges whether the groups in the latest view would survive the loss of their hosts.
     pub(super) fn assess(&mut self, etcd: EtcdState) {
+        if etcd.contact.is_isolated {
+            self.isolated_until = self.now() + Duration::from_millis(2 * REJOIN);
+        }
         self.etcd = etcd;
+
         let Some(view) = &self.view else { return };
         let evidence = Evidence { view, etcd: &self.etcd };
         self.survival = survival::survey(evidence);
@@ -188,10 +195,14 @@ impl ClusterProblems {
         self.view.as_ref().map(|view| view.now).unwrap_or_default()
     }
 
+    fn is_isolated(&self) -> bool {
+        self.now() < self.isolated_until
+    }
+
     /// Returns whether the fault may be this node's own network, so that another node can run a group. If the
     /// hosts of etcd answer, they show that etcd fails for every node.
     fn may_run_elsewhere(&self, group: &Name) -> bool {
-        self.etcd.contact.is_isolated && self.backed.contains(group)
+        self.is_isolated() && self.backed.contains(group)
     }
 
     pub(super) fn leave(&mut self) {
@@ -233,7 +244,7 @@ impl ClusterProblems {
             let wait = if self.is_store_away || self.has_had_lease { ELECTION } else { GENERAL };
             let mut finding = after(wait, texts::store_away(&self.me, is_failsafe, &self.etcd.contact));
             if let Some(details) = &mut finding.cluster {
-                details.is_delegated = self.is_loss_announced && self.etcd.contact.is_isolated;
+                details.is_delegated = self.is_loss_announced && self.is_isolated();
             }
             survey.faults.push(finding);
         }

@@ -244,5 +244,10 @@ fn an_isolated_owner_sends_one_warning_and_waits_with_the_critical_alert() {
         site.etcd.contact.is_isolated = is_isolated;
         site.show_to(&mut problems);
         assert_eq!(alerts(&problems), expected);
+
+        // The network is back, but the node has not rejoined yet.
+        site.etcd.contact.is_isolated = false;
+        site.show_to(&mut problems);
+        assert_eq!(alerts(&problems), expected);
     }
 }
