@@ -57,7 +57,7 @@ def stable(value: object) -> object:
         return sorted(items, key=str) if value and isinstance(value[0], dict) and "status" in value[0] else items
     if isinstance(value, str):
         value = re.sub(r"pid \d+, uptime \S+|\w{3} \d\d \d\d:\d\d [AP]M", "TIME", value)
-        return re.sub(r"---supervisor-\S+\.log", "---AUTO", value)
+        return re.sub(r"\S+---\S+\.log", "auto", value)
     return value
 
 
