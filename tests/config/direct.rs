@@ -163,7 +163,7 @@ fn a_priority_waits_for_nothing_and_messages_name_the_programs_and_their_lines()
     bed.write(
         "site.conf",
         "[supervisord]\nnodaemon=true\nchildlogdir=%(here)s\n\
-         [program:agent]\npriority=1\ncommand=/no/such/agent\nstartretries=9999\n\
+         [program:agent]\npriority=1\ncommand=/no/such/agent\nstartretries=999\n\
          [program:forks]\ncommand=sh -c '(until [ -e go ]; do sleep 0.05; done; echo alive > child) &'\n\
          stopasgroup=true\nstartsecs=0\nenvironment=PASSWORD=example\n\
          [rpcinterface:supervisor]\nsupervisor.rpcinterface_factory=supervisor.rpcinterface:make_main_rpcinterface\n",
