@@ -104,7 +104,7 @@ fn an_alert_has_the_exit_status_the_last_lines_and_the_runbook_and_ends_with_its
     bed.wait(
         "! systemctl -q is-active woodward-alert-t-broken && grep -q 't/broken was removed' /run/alerts",
     );
-    assert_eq!(bed.sh("systemctl --failed --no-legend 't*'"), "");
+    assert_eq!(bed.sh("systemctl list-units --failed --no-legend 't*'"), "");
 }
 
 #[test]
