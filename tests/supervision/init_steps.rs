@@ -15,6 +15,7 @@ fn a_failed_migration_holds_back_the_application_even_across_a_daemon_crash() {
     let step = step("kind = 'oneshot'\nlimit.intensity = 1", "test -e fixed");
     bed.write("tree.toml", &format!("id = 't'\n{step}{WEB}"));
     bed.run(&["tree.toml"]);
+    bed.wait("the daemon", |bed| bed.client(&["status"]).status.success());
 
     let is_held_back = |bed: &Bed| {
         let rows = bed.status();
