@@ -140,7 +140,8 @@ impl Supervisor {
         if lingers {
             // Without the file, the waiters only keep waiting in their admission.
             let _ = fs::write(self.lingering_file(unit), "");
-        } else if fs::remove_file(self.lingering_file(unit)).is_ok() {
+        } else if fs::remove_file(self.lingering_file(unit)).is_ok() && !self.is_being_stopped(&self.unit) {
+            // During a stop of the supervisor, such a start would cancel that stop.
             self.start_waiters(unit);
         }
     }
