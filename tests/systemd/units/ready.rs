@@ -220,14 +220,14 @@ fn an_unhealthy_service_is_killed_by_the_watchdog() {
     bed.sh("systemctl stop stops");
     assert_eq!(bed.show("Result", "stops"), "success");
 
-    // Checks are paused while a service that it relies on is down, and resume afterwards.
+    // Failed checks are excused while a service that it relies on is down, and count again afterwards.
     let main = bed.show("MainPID", "relies");
     bed.sh(&format!("systemctl stop other; kill -USR1 {main}"));
     bed.wait(
-        "[ \"$(systemctl show -P StatusText relies)\" = 'health checks are paused while a dependency is not up' ]",
+        "[ \"$(systemctl show -P StatusText relies)\" = 'failed health checks cause no restart while a dependency is down' ]",
     );
     assert_eq!(bed.show("MainPID", "relies"), main);
-    // The watchdog is still fed while the checks are paused.
+    // The watchdog is still fed while the checks are excused.
     let told = bed.show("WatchdogTimestampMonotonic", "relies");
     bed.wait(&format!("[ $(systemctl show -P WatchdogTimestampMonotonic relies) != {told} ]"));
     bed.sh("systemctl start other");

@@ -266,11 +266,23 @@ impl Dependencies {
             output.split_terminator("\n\n").map(|unit| UnitProperties(unit.to_owned())).collect();
         let doubt = units.iter().any(|unit| unit.get("StatusText").starts_with(FAILING_PREFIX));
 
-        let was_started =
-            |unit: &UnitProperties| unit.has_job() || unit.number("InactiveExitTimestampMonotonic") > 0;
+        // systemd forgets the timestamps of a stopped unit that no other unit names. A generated unit is never
+        // forgotten, so one without them has not been started.
+        let is_forgotten = |unit: &UnitProperties| unit.number("InactiveExitTimestampMonotonic") == 0;
+        let is_unused = |unit: &UnitProperties| {
+            is_forgotten(unit) && !unit.has_job() && !unit.get("Requisite").is_empty()
+        };
+        let left = |unit: &&UnitProperties| {
+            if is_forgotten(unit) {
+                clock::now()
+            } else {
+                Time(unit.number("ActiveExitTimestampMonotonic") / 1000)
+            }
+        };
+
         let down: Vec<&UnitProperties> =
-            units.iter().filter(|unit| !unit.is_active() && was_started(unit)).collect();
-        let Some(since) = down.iter().map(|unit| unit.number("ActiveExitTimestampMonotonic")).max() else {
+            units.iter().filter(|unit| !unit.is_active() && !is_unused(unit)).collect();
+        let Some(since) = down.iter().map(left).max() else {
             return DependencyState { down: None, doubt };
         };
 
@@ -283,8 +295,7 @@ impl Dependencies {
                 .is_none_or(|above| above.split(['=', ' ', '\n']).any(|it| it == unit.get("Requisite")))
         };
 
-        let outage =
-            DependencyOutage { since: Time(since / 1000), blocks_start: down.iter().any(is_sibling) };
+        let outage = DependencyOutage { since, blocks_start: down.iter().any(is_sibling) };
         DependencyState { down: Some(outage), doubt }
     }
 }
