@@ -8,9 +8,11 @@ use tokio::time::{Instant, sleep};
 use super::change::Change;
 use super::site::{Running, Site, Surveyed, surveys};
 use crate::cli::deploy::cluster::survival;
+use crate::cluster::starts::{Start, VERDICT_DELAY};
+use crate::control::cluster::condition::ClusterReport;
 use crate::control::hosts::protocol::{Group, Request};
 use crate::control::message::Problem;
-use crate::record::condition::Condition;
+use crate::record::condition::{Condition, Verdict};
 use crate::record::format::printable;
 use crate::ui::page::clause;
 use crate::util::report::{Code, print_stderr};
@@ -136,8 +138,11 @@ async fn judge(
 ) -> Result<(), Problem> {
     let name = &earlier.name;
     let is_same = |group: &&Group| group.name == *name && group.cluster == earlier.cluster;
-    // A node that was removed from `nodes` no longer reports the group.
-    let Some(group) = groups(&now[host..=host]).chain(groups(now)).find(is_same) else { return Ok(()) };
+    let reported = match groups(&now[host..=host]).chain(groups(now)).find(is_same) {
+        Some(group) => Some(group.clone()),
+        None => follow_departed_group(site, &now[host], earlier).await,
+    };
+    let Some(group) = &reported else { return Ok(()) };
 
     let unmet = |code, why: &str| {
         Err(Problem::with_code(code, format!("the apply is done, but {why}"))
@@ -165,9 +170,7 @@ async fn judge(
     let Ok((link, _)) = &owner.answer else { return Ok(()) };
 
     let wait = format!("--wait={}ms", end.saturating_duration_since(Instant::now()).as_millis());
-    let socket = site.invocation.values("socket").map(|socket| format!("--socket={socket}"));
-    let words = ["is-up".to_owned(), name.clone(), wait].into_iter().chain(socket).collect();
-    let request = Request::Run(site.command(words));
+    let request = request_for(site, &["is-up", name.as_str(), wait.as_str()]);
     let (_, problem) = tokio::select! {
         outcome = async { Running::start(&owner.name, link, &request).await.finish().await } => outcome,
         () = next_move(site, now) => return unmet(Code::TryAgain, &format!("{name} is changing its node")),
@@ -176,4 +179,36 @@ async fn judge(
     problem.map_or(Ok(()), |problem| {
         unmet(Code::Failed, &format!("{name} has moved to {}: {}", owner.name, problem.error))
     })
+}
+
+/// Returns a group as the cluster status of `host` shows it. The survey of a node that was removed from
+/// `nodes` no longer has the group.
+async fn follow_departed_group(site: &Site, host: &Surveyed, earlier: &Group) -> Option<Group> {
+    let (link, _) = host.answer.as_ref().ok()?;
+    let request = request_for(site, &["cluster", "status", "--json"]);
+    let verdict_due = Instant::now() + VERDICT_DELAY;
+
+    loop {
+        let (text, _) = Running::start(&host.name, link, &request).await.finish().await;
+        let report: ClusterReport = serde_json::from_str(&text).ok()?;
+        let part = report.sheet.group(&earlier.name)?;
+
+        let verdict = match report.start(part) {
+            Some(start) if start.is_pending => {
+                Verdict::new(Condition::Starting, "Its services are starting.")
+            }
+            Some(Start { failure: Some(why), .. }) => Verdict::new(Condition::Failed, format!("{why}.")),
+            None if report.sheet.is_up(part) && Instant::now() < verdict_due => {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            _ => report.verdict(part),
+        };
+        return Some(Group { owner: part.node.clone(), verdict, ..earlier.clone() });
+    }
+}
+
+fn request_for(site: &Site, words: &[&str]) -> Request {
+    let socket = site.invocation.values("socket").map(|socket| format!("--socket={socket}"));
+    Request::Run(site.command(words.iter().map(|word| (*word).to_owned()).chain(socket).collect()))
 }

@@ -63,7 +63,7 @@ impl Task {
     fn judge_start(&mut self, group: &Name, epoch: Epoch) {
         let view = self.view.load();
         let why = view.register.owner(group).map(|(_, owner)| &owner.why);
-        if !matches!(why, Some(Why::Moved(_) | Why::Drained(_) | Why::First)) {
+        if !matches!(why, Some(Why::Moved(_) | Why::Drained(_) | Why::Left | Why::First)) {
             return;
         }
 

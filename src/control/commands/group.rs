@@ -10,6 +10,7 @@ use woodward_engine::{Reply, Verb};
 use super::outcome::{Concern, Follower, SeenEvents};
 use super::{ChildCommand, CommandTask, refusal};
 use crate::cluster::Handle;
+use crate::cluster::starts::VERDICT_DELAY;
 use crate::control::api::DaemonApi;
 use crate::control::cluster::condition::{is_retained, is_stopped, why_nowhere_to_go};
 use crate::control::cluster::sheet::{Seen, Sheet};
@@ -30,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The node on which a group has become active.
 enum Placement {
     Here,
-    /// Another node, whose services the cluster status does not show.
+    /// Another node, which has judged its services itself.
     Elsewhere,
 }
 
@@ -127,6 +128,7 @@ impl<H: DaemonApi> CommandTask<H> {
 
     async fn wait_for_placement(&self, cluster: &Handle, epoch_before: u64) -> Result<Placement, Problem> {
         let cannot = |why: &str| refusal::cannot("start", &self.path, why);
+        let mut verdict_due = clock::now() + VERDICT_DELAY;
 
         loop {
             let sheet = self.cluster_status(cluster).await?;
@@ -134,13 +136,25 @@ impl<H: DaemonApi> CommandTask<H> {
             let is_active = part.phase.as_deref() == Some("active");
             let is_new = part.epoch > epoch_before;
 
+            if !is_active {
+                verdict_due = clock::now() + VERDICT_DELAY;
+            }
+            let start = cluster.start(&self.path).filter(|start| start.epoch == part.epoch);
+            let is_pending = start.as_ref().map_or(is_new && clock::now() < verdict_due, |it| it.is_pending);
+            // The failure of an earlier start may have been repaired since.
+            let failure =
+                start.and_then(|it| it.failure).filter(|_| is_new || cluster.trouble(&self.path).is_some());
+
             match &part.node {
                 Some(node) if is_active && *node == sheet.node => return Ok(Placement::Here),
+                Some(_) if is_active && is_pending => {}
                 Some(node) if is_active && sheet.node(node).is_some_and(|it| it.state == Seen::Alive) => {
-                    let text = format!(
-                        "is active on {node}; check its services with woodward is-up {} -H {node}",
-                        self.path
-                    );
+                    if let Some(why) = failure {
+                        let problem = cannot(&format!("{} is on {node}, but {why}", self.path));
+                        return Err(problem.hint(format!("woodward why {} -H {node}", self.path)));
+                    }
+
+                    let text = format!("is active on {node}");
                     let event =
                         FactLine::note(clock::wall(), 0, &self.path, 0, EventKind::GroupActive.name(), text);
                     self.send(&Step::Fact(event.with_part(Marks { remote: true, ..Marks::default() }))).await;

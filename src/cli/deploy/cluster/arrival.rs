@@ -1,11 +1,10 @@
 //! Waits for the verdict on the services of a group that a command has started or moved, on whichever node.
 
-use std::time::Duration;
-
 use woodward_engine::Time;
 
 use super::Connection;
 use super::act::{POLL_INTERVAL, describe_next_step, is_settled};
+use crate::cluster::starts::VERDICT_DELAY;
 use crate::control::client::Client;
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Part;
@@ -14,10 +13,6 @@ use crate::record::condition::Condition;
 use crate::ui::page::clause;
 use crate::ui::wait::WaitMonitor;
 use crate::util::report::{Code, Failure};
-
-/// A node that has published no verdict in this time runs an earlier release, or did not start the group for
-/// an operator. Its condition counts instead, which takes two seconds to appear.
-const WITHOUT_VERDICT: Duration = Duration::from_secs(5);
 
 /// Waits until the services of each group have stayed up on the node that it has `arrived` at, or until `end`.
 /// `action` completes the words "cannot".
@@ -34,7 +29,7 @@ pub(super) fn await_services(
     while let Some(first) = open.first().copied() {
         // Pacemaker's resource agent has judged the start already.
         let Some(report) = member.get::<ClusterReport>("/v1/cluster")? else { return Ok(()) };
-        let is_overdue = clock::now() > began + WITHOUT_VERDICT;
+        let is_overdue = clock::now() > began + VERDICT_DELAY;
 
         let mut pending = Vec::new();
         for part in open {
