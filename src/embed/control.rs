@@ -161,7 +161,8 @@ impl Control {
     }
 
     /// Restarts a child, together with the siblings that its crash would restart. This does not count toward
-    /// the restart limit. Returns when the child is ready.
+    /// the restart limit. Returns when the child is ready, and does not wait for the siblings that start
+    /// after it. Use [`Control::ready`] for those.
     ///
     /// # Errors
     /// Fails if there is no such child, if it is stopped or held, if its start fails, or if the tree is

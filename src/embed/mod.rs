@@ -573,7 +573,8 @@ impl Builder {
     /// as in [`Builder::directory`].
     ///
     /// The next program that uses the same directory takes the services over, and restarts only those whose
-    /// definition has changed. Tasks always end with the program.
+    /// definition has changed. Tasks always end with the program. The next program starts them again, unless
+    /// they are stopped or held.
     ///
     /// To stop the services, call [`Running::stop`], or send SIGTERM to the keeper, whose PID is in
     /// `keeper.pid` in that directory. Killing the keeper also terminates them.

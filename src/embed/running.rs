@@ -385,7 +385,7 @@ impl Hosted {
         };
         tasks.set_host(Arc::new(control.clone()));
         if options.reports_readiness {
-            spawn(report_readiness(control.clone()));
+            spawn(report_readiness(control.clone(), options.outlives));
         }
 
         if ended.is_empty() {
@@ -481,10 +481,15 @@ impl Hosted {
 }
 
 /// Sends `READY=1` to the program's service manager when the root supervisor is ready.
-async fn report_readiness(control: Control) {
+async fn report_readiness(control: Control, may_take_over: bool) {
+    let is_starting_task =
+        |row: &Row| row.kind == Kind::Task && matches!(row.state, State::Starting | State::Backoff);
+
     let mut statuses = control.statuses();
     while let Some(view) = statuses.changed().await {
-        if view.row(&control.root).is_some_and(|root| root.state == State::Up) {
+        // A root that was taken over is up before the tasks of this program are.
+        let awaits_tasks = may_take_over && view.rows().any(is_starting_task);
+        if !awaits_tasks && view.row(&control.root).is_some_and(|root| root.state == State::Up) {
             // The socket blocks while the manager's queue is full.
             spawn_blocking(|| {
                 if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {

@@ -2,7 +2,7 @@
 //!
 //! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program, whose
 //! service has a background process. With `telescope` or `driver`, it is the telescope example. With
-//! `ending WAY`, it is the program of `ending.rs`, and with `guest WAY` that of `guest.rs`.
+//! `ending WAY`, it is the program of `ending.rs`, and likewise with `guest WAY` and `outliving WAY`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -19,6 +19,7 @@ mod inherited;
 mod isolation;
 mod mailbox;
 mod otp;
+mod outliving;
 mod reporting;
 #[path = "../../examples/telescope.rs"]
 mod telescope;
@@ -53,6 +54,10 @@ fn main() -> Outcome {
     }
     if let ["guest", way] = args[1..] {
         return harness::multi_thread_runtime().block_on(guest::program(way));
+    }
+    if let ["outliving", way] = args[1..] {
+        harness::run_multi_thread(outliving::program(way));
+        return Ok(());
     }
     if let ["telescope"] | ["driver", _] = args[1..] {
         return telescope::main().map_err(|error| error as _);
@@ -89,7 +94,8 @@ fn main() -> Outcome {
         .chain(cancelling::TESTS)
         .chain(guest::TESTS)
         .chain(mailbox::TESTS)
-        .chain(everyday::TESTS);
+        .chain(everyday::TESTS)
+        .chain(outliving::TESTS);
     for (name, test) in tests.filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter))) {
         println!("test {name} ...");
         test();

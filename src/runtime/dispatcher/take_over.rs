@@ -47,12 +47,7 @@ impl Dispatcher {
             .restore(std::mem::take(&mut remembered.deferred), std::mem::take(&mut remembered.operations));
         self.engine.reserve_generations(self.persistence.generation_bound.bound());
         let mut saved = self.restore_state(remembered);
-        // Tasks died with the previous program, which must not count as a crash.
-        let is_task = |path: &str| {
-            let worker = self.table.find(path).and_then(|key| self.table.worker(key));
-            worker.is_some_and(|worker| worker.plan.task)
-        };
-        saved.paths.iter_mut().filter(|saved| is_task(&saved.path)).for_each(|saved| saved.child = None);
+        saved.paths.retain_mut(|path| self.renew_task(path));
         let found = self.adopt_processes(&mut saved, stops.as_ref());
         self.reopen_logs(&saved);
         self.add_all_trees(&saved, found);
@@ -60,6 +55,34 @@ impl Dispatcher {
         self.report_adopted_groups();
         self.save_everything();
         self.watch_run_state();
+    }
+
+    /// Changes the saved state of a task so that it starts again. It has ended with the previous program,
+    /// which must not count as a crash. Returns whether to keep the state, because a planned child without
+    /// saved state starts like a new one.
+    fn renew_task(&self, saved: &mut adopt::SavedPath) -> bool {
+        let planned = self.table.find(&saved.path);
+        let key = planned.or(saved.child.as_ref().and_then(|child| child.key));
+        let Some(task) = key.and_then(|key| self.table.worker(key)).filter(|worker| worker.plan.task) else {
+            return true;
+        };
+
+        let is_kept_down = saved.stopped || saved.hold.is_some();
+        let Some(child) = &mut saved.child else { return is_kept_down };
+        if planned.is_some() && !is_kept_down {
+            return false;
+        }
+
+        // An instance exists only in the saved state. The usual rules apply to it unless they count a crash.
+        let would_crash =
+            matches!(child.state, SavedState::Up { .. }) && task.restart != spec::Restart::Temporary;
+        if planned.is_some() || would_crash {
+            child.state = if is_kept_down { SavedState::Down } else { SavedState::Waiting };
+            (child.stops, child.starts) = (false, !is_kept_down);
+            child.wanted = !saved.stopped;
+            saved.parked = None;
+        }
+        true
     }
 
     /// Restores the dispatcher's own part of the saved state, and returns the engine's part.
