@@ -6,5 +6,3 @@ pub mod http;
 pub mod renewed;
 pub(crate) mod server;
 pub mod tls;
-#[cfg(feature = "tls")]
-mod validity;

@@ -74,9 +74,9 @@ pub(crate) mod real {
         CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, RootCertStore,
         SignatureScheme,
     };
+    use x509_cert::der::Decode;
 
     use super::{Files, Path, TlsError};
-    use crate::net::validity::not_after;
     use crate::settings;
     use crate::util::values::encoding;
 
@@ -86,6 +86,13 @@ pub(crate) mod real {
         connector: TlsConnector,
         /// The configured certificates, each with its expiry in milliseconds since 1970.
         expiries: Vec<(String, u64)>,
+    }
+
+    /// Returns when a certificate expires, in milliseconds since 1970. `rustls` checks that date, but does not
+    /// expose it.
+    fn not_after(certificate: &[u8]) -> Option<u64> {
+        let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
+        certificate.tbs_certificate().validity().not_after.to_unix_duration().as_millis().try_into().ok()
     }
 
     impl std::fmt::Debug for Tls {
