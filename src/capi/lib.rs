@@ -63,7 +63,7 @@ enum ControlState {
     Unavailable,
     /// The tree is starting, so callers wait for the control.
     Pending,
-    Available(Control),
+    Available(Box<Control>),
 }
 
 /// A readiness or health check of the C program. It returns 0 on success.
@@ -118,7 +118,7 @@ impl Host {
         let listeners = self.listeners.clone();
         let builder = builder.steered_by(move |control| {
             listeners.start(&control, since);
-            steering.send_replace(ControlState::Available(control));
+            steering.send_replace(ControlState::Available(Box::new(control)));
         });
         match self.runtime.block_on(builder.start()) {
             Ok(running) => {
@@ -136,7 +136,7 @@ impl Host {
         let mut steering = self.control_state.subscribe();
         let known = steering.wait_for(|steering| !matches!(steering, ControlState::Pending));
         match &*self.runtime.block_on(known).ok()? {
-            ControlState::Available(control) => Some(control.clone()),
+            ControlState::Available(control) => Some(Control::clone(control)),
             ControlState::Unavailable | ControlState::Pending => None,
         }
     }

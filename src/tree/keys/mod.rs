@@ -41,6 +41,7 @@ pub struct Key {
     /// The key's part in a probe.
     pub role: Role,
     /// What is known about the key in native systemd units.
+    #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build generates no units"))]
     pub proof: Proof,
     /// A use of the key for the tests. Every key of a service needs it, unless its value is always a table.
     #[cfg(test)]

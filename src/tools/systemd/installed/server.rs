@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::extract::{Query, Request, State};
 use axum::response::{IntoResponse, Response};
@@ -46,7 +46,7 @@ pub(crate) struct UnitServer(PathBuf);
 struct Trees {
     host: Host,
     installed: Vec<Installed>,
-    latest: Mutex<Option<(Instant, Arc<Snapshot>)>>,
+    latest: Mutex<Option<(Duration, Arc<Snapshot>)>>,
 }
 
 #[derive(Default)]
@@ -191,7 +191,9 @@ impl Trees {
 
     fn snapshot(&self) -> Result<Arc<Snapshot>, Failure> {
         let mut latest = self.latest.locked();
-        if let Some((_, snapshot)) = latest.as_ref().filter(|(at, _)| at.elapsed() < RECORD_LIFETIME) {
+        if let Some((_, snapshot)) =
+            latest.as_ref().filter(|(at, _)| clock::precise().saturating_sub(*at) < RECORD_LIFETIME)
+        {
             return Ok(snapshot.clone());
         }
 
@@ -199,7 +201,7 @@ impl Trees {
         self.installed.iter().try_for_each(|units| snapshot.add(units))?;
 
         let snapshot = Arc::new(snapshot);
-        *latest = Some((Instant::now(), snapshot.clone()));
+        *latest = Some((clock::precise(), snapshot.clone()));
         Ok(snapshot)
     }
 
