@@ -14,9 +14,11 @@ use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 
 /// The messages in the first column of the table. The tests below produce each of them, except that
-/// `failsafe.rs` produces the first.
-const TABLE_MESSAGES: [&str; 17] = [
+/// `failsafe.rs` produces the first, and `survival.rs` the next two.
+const TABLE_MESSAGES: [&str; 19] = [
     "It is running in failsafe mode",
+    "would not survive the loss of",
+    "etcd is not one cluster",
     "failsafe mode is unavailable",
     "its node was dead",
     "no quorum",
