@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use woodward_engine::spec::{Kind, Strategy, Supervisor};
+use woodward_engine::spec::{Kind, Restart, Strategy, Supervisor};
 
 use super::{Deviation, Options, Rendering};
 use crate::plan::{Plan, WorkerPlan};
@@ -29,11 +29,13 @@ pub(crate) enum AnyDeviation {
     StopWhileWaiting,
     /// The children of an anchor start after it, so its start cannot wait for them.
     StartDoesNotWait,
+    /// An anchor is active before its children start, so giving up is never a failed start.
+    TransientStaysDown,
 }
 
 use AnyDeviation::{
     DependentsCount, FewerAlerts, LeftoversKilled, ManualStartCounts, NoBusy, Rendered, StartDoesNotWait,
-    StopWhileWaiting,
+    StopWhileWaiting, TransientStaysDown,
 };
 
 impl AnyDeviation {
@@ -47,6 +49,7 @@ impl AnyDeviation {
             FewerAlerts,
             StopWhileWaiting,
             StartDoesNotWait,
+            TransientStaysDown,
         ])
     }
 
@@ -61,6 +64,7 @@ impl AnyDeviation {
             StopWhileWaiting => "stop-while-waiting",
             LeftoversKilled => "leftovers-killed",
             StartDoesNotWait => "start-does-not-wait",
+            TransientStaysDown => "transient-stays-down",
         }
     }
 
@@ -82,6 +86,9 @@ impl AnyDeviation {
             StartDoesNotWait => {
                 "systemctl start of a supervisor returns before its children are up; to wait, start the tree's target"
             }
+            TransientStaysDown => {
+                "a `transient` supervisor that gives up during its start stays down, and its parent does not treat that as a failed start"
+            }
             NoBusy => {
                 "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`"
             }
@@ -102,7 +109,7 @@ impl AnyDeviation {
             Rendered(deviation) => deviation.is_heavy(),
             NoBusy => true,
             DependentsCount | ManualStartCounts | LeftoversKilled | FewerAlerts | StopWhileWaiting
-            | StartDoesNotWait => false,
+            | StartDoesNotWait | TransientStaysDown => false,
         }
     }
 }
@@ -154,6 +161,7 @@ pub(crate) fn find<'a>(
         supervisors_of(plan, WorkerPlan::signals_leftovers).map(|path| Occurrence::at(path, LeftoversKilled)),
     );
     planned.extend(counted_dependents(plan).iter().map(|path| Occurrence::at(path, DependentsCount)));
+    planned.extend(transient_supervisors(plan).iter().map(|path| Occurrence::at(path, TransientStaysDown)));
     planned.push(Occurrence::at(&plan.tree.id, FewerAlerts));
     planned.push(Occurrence::at(&plan.tree.id, StartDoesNotWait));
     planned.retain(|found| is_native(&found.path));
@@ -179,6 +187,23 @@ pub(super) fn counted_dependents(plan: &Plan) -> Vec<String> {
             if let Kind::Supervisor(below) = &child.kind {
                 find(below, &format!("{path}/{}", child.id), into);
             }
+        }
+    }
+
+    let mut found = Vec::new();
+    find(&plan.tree.root, &plan.tree.id, &mut found);
+    found
+}
+
+/// Returns the paths of the supervisors whose restart type is `transient`.
+pub(super) fn transient_supervisors(plan: &Plan) -> Vec<String> {
+    fn find(supervisor: &Supervisor, path: &str, into: &mut Vec<String>) {
+        for child in supervisor.list() {
+            let Kind::Supervisor(below) = &child.kind else { continue };
+            let path = format!("{path}/{}", child.id);
+
+            into.extend((child.restart == Restart::Transient).then(|| path.clone()));
+            find(below, &path, into);
         }
     }
 

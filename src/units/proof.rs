@@ -18,11 +18,22 @@ pub(crate) fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTre
         key: "after".to_owned(),
         deviation: Some(AnyDeviation::DependentsCount.name()),
     }));
+    let transient = AnyDeviation::TransientStaysDown.name();
+    found.extend(all_deviations::transient_supervisors(plan).into_iter().map(|path| UnprovedKey {
+        path,
+        key: "restart".to_owned(),
+        deviation: Some(transient),
+    }));
     found.retain(|key| key.deviation.is_none_or(|name| !accepted.iter().any(|it| it == name)));
 
     let mut by_supervisor: BTreeMap<String, Vec<&UnprovedKey>> = BTreeMap::new();
     for key in &found {
-        by_supervisor.entry(enclosing_supervisor(plan, &key.path)).or_default().push(key);
+        // A transient supervisor would stay down as a supervised unit too, so woodward must run its parent.
+        let supervisor = match key.path.rsplit_once('/') {
+            Some((parent, _)) if key.deviation == Some(transient) => parent.to_owned(),
+            _ => enclosing_supervisor(plan, &key.path),
+        };
+        by_supervisor.entry(supervisor).or_default().push(key);
     }
 
     let mut reasons = BTreeMap::new();

@@ -54,7 +54,8 @@ fn every_deviation_has_a_row_and_a_test() {
         assert!(readme.contains(&row), "docs/reference/unit-deviations.md has no row\n{row}");
         assert!(tests.contains(&format!("fn {test}()")), "no test {test}");
     }
-    let tested_elsewhere = ["no-busy", "fewer-alerts", "stop-while-waiting", "start-does-not-wait"];
+    let tested_elsewhere =
+        ["no-busy", "fewer-alerts", "stop-while-waiting", "start-does-not-wait", "transient-stays-down"];
     for name in WITHOUT_VARIANT.into_iter().chain(tested_elsewhere) {
         assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");
     }

@@ -292,6 +292,12 @@ impl TreeUnderTest {
             self.diverged = true;
             self.story.require_reset();
         }
+        // woodward retries a transient supervisor whose start has failed, and its unit stays down.
+        if !found.is_empty() && woodward.failed().is_some_and(|path| self.shape.is_below_transient(path)) {
+            *self.verdict.deviations.entry("transient-stays-down").or_default() += 1;
+            self.diverged = true;
+            self.story.require_reset();
+        }
         let at_root = matches!(incident, Incident::Stop(path) if *path == self.case.id);
         if self.diverged {
             // The sides have diverged, so only check that stopping the whole tree makes them the same again.

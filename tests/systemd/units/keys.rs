@@ -135,6 +135,24 @@ fn auto_supervises_the_smallest_subtree_with_a_key_that_is_not_proved() {
 }
 
 #[test]
+fn auto_supervises_the_parent_of_a_transient_supervisor() {
+    let bed = Bed::new();
+    let inner = "[[child.child]]\nid = 'u'\nrestart = 'transient'\n\
+                 [[child.child.child]]\nid = 'b'\ncommand = 'sleep infinity'";
+    bed.write("t.toml", &nested(inner));
+
+    let reason = "t/s: with plain units, `restart` of t/s/u would have the deviation transient-stays-down";
+    assert_eq!(supervised(&bed, "t.toml", &[]), [reason]);
+    assert_eq!(supervised(&bed, "t.toml", &["--accept=transient-stays-down"]), [""; 0]);
+
+    let report = bed.client_ok(&["units", "generate", "t.toml", "--json", "--systemd=252", "--mode=native"]);
+    assert!(report.contains("transient-stays-down"), "{report}");
+
+    bed.write("t.toml", &nested("restart = 'transient'"));
+    assert_eq!(supervised(&bed, "t.toml", &[]), [""; 0]);
+}
+
+#[test]
 fn the_acs_trees_stay_native() {
     let bed = Bed::new();
     let imported =

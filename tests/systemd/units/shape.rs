@@ -94,6 +94,12 @@ impl Shape {
         self.nodes.iter().filter(|node| node.worker)
     }
 
+    /// Returns whether a `transient` supervisor is above `path`.
+    pub fn is_below_transient(&self, path: &str) -> bool {
+        let mut transient = self.nodes.iter().filter(|node| node.restart == Restart::Transient);
+        transient.any(|node| path.starts_with(&format!("{}/", node.path)))
+    }
+
     /// Returns whether the tree determines which of two workers starts or stops first.
     pub fn in_order(&self, a: &str, b: &str) -> bool {
         let (mut at, mut rest_a, mut rest_b) = (self.id.clone(), ids(a), ids(b));
