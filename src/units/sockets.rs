@@ -3,6 +3,7 @@
 //!
 //! * Each socket has its own unit, because a unit has only one `FileDescriptorName=` and one file mode.
 //! * A socket is `PartOf=` the root, so it stays open until the tree stops.
+//! * A Unix socket opens only once the root has claimed the tree, because systemd replaces an existing file.
 //! * The supervisor of a lazy service wants its sockets instead of the service, which starts on the first
 //!   connection.
 
@@ -111,6 +112,15 @@ fn socket_unit(
 
     let rule = "The service's restart limit applies to a socket that cannot be opened.";
     unit.set(Section::Unit, "StartLimitIntervalSec", "0", "listen", rule);
+
+    if matches!(listen.address, Address::Unix(_)) {
+        let rule = "The socket opens only while the tree runs, so it cannot replace that of another copy.";
+        unit.set(Section::Unit, "Requisite", root, "listen.unix", rule);
+        unit.set(Section::Unit, "After", root, "listen.unix", rule);
+
+        let rule = "By default, a socket opens before all services, including the tree's own unit.";
+        unit.set(Section::Unit, "DefaultDependencies", "no", "listen.unix", rule);
+    }
 
     let mut set = |key, value: String, tree_key, rule| unit.set(Section::Socket, key, value, tree_key, rule);
     match &listen.address {

@@ -60,6 +60,20 @@ fn units_do_not_start_a_tree_that_woodward_runs() {
 }
 
 #[test]
+fn refused_units_leave_the_socket_of_the_running_copy_alone() {
+    let bed = Systemd::up(&(tree("t", 1001) + "listen = [{ unix = \"/run/a.sock\" }]\n"), unchanged);
+    bed.sh(&format!("systemctl start woodward && woodward units install {FILE} --mode native"));
+    assert_eq!(units_of(&bed, 1001), "woodward.service");
+    let inode = bed.sh("stat -c %i /run/a.sock");
+
+    for unit in ["t.service", "t-a.service", "t-a.socket"] {
+        refused(&bed, &format!("systemctl start {unit}"), 1);
+        bed.wait("[ -z \"$(systemctl list-jobs --no-legend)\" ]");
+        assert_eq!(bed.sh("stat -c %i /run/a.sock"), inode, "{unit}");
+    }
+}
+
+#[test]
 fn the_boot_unit_leaves_out_a_tree_that_has_units_and_starts_the_others() {
     for (mode, unit) in [("native", "t-a.service"), ("supervised", "t.service")] {
         let bed = with_two_trees();

@@ -84,7 +84,11 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
         ledger.left.push(left);
     }
 
-    ledger.note("Unit", "DefaultDependencies", "a tree has no implicit dependencies");
+    if is_generated && loaded.name.kind == "socket" {
+        ledger.take_derived("Unit", "DefaultDependencies");
+    } else {
+        ledger.note("Unit", "DefaultDependencies", "a tree has no implicit dependencies");
+    }
     ledger.note("Install", "Alias", "the tree uses only the unit's own name");
     for key in ["WantedBy", "RequiredBy", "UpheldBy", "Also"] {
         for line in ledger.take_all("Install", key) {
