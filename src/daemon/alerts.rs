@@ -12,7 +12,7 @@ use crate::os::{Os, clock};
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
-use crate::settings::Settings;
+use crate::settings::{Loaded, Settings};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::task::spawn;
 
@@ -50,8 +50,11 @@ pub(crate) fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter
 
 /// Returns a tester for a host without a daemon. It leaves out the dead man's switch, which only a daemon may
 /// call.
-pub(crate) fn tester_without_daemon(settings: &mut Settings) -> Result<Tester, String> {
-    let invalid = disable_invalid(settings);
+pub(crate) fn tester_without_daemon(mut loaded: Loaded) -> Result<Tester, String> {
+    let mut invalid: Vec<String> = loaded.ignored().cloned().collect();
+    let settings = &mut loaded.settings;
+    invalid.extend(disable_invalid(settings));
+
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let channels = Alerter::new(alert_settings(settings, settings.node(&host)), None)?;
 

@@ -147,4 +147,8 @@ fn test_alert_needs_no_daemon() {
     bed.sh("woodward test-alert --socket /run/none.sock; [ $? = 69 ]");
 
     bed.sh(r#"echo 'alert_command = "false"' >/etc/woodward/woodward.toml; woodward test-alert; [ $? = 1 ]"#);
+
+    // A working channel does not hide a setting that cannot be read.
+    bed.sh(r#"printf 'alert_command = "true"\nwebhook = 5\n' >/etc/woodward/woodward.toml"#);
+    assert_contains(&bed.sh("woodward test-alert; [ $? = 1 ]"), &["invalid alert setting", "accepted"]);
 }

@@ -63,8 +63,8 @@ fn send(args: &Args) -> Result<Code, Failure> {
 /// Sends the alert with the settings of this process.
 fn send_here() -> Result<Vec<TestResult>, Failure> {
     let cannot = |why: String| Failure::new(Code::Failed, format!("cannot send a test alert: {why}"));
-    let mut settings = settings::load(&[]).map_err(cannot_read_settings)?.settings;
-    let tester = tester_without_daemon(&mut settings).map_err(cannot)?;
+    let loaded = settings::load(&[]).map_err(cannot_read_settings)?;
+    let tester = tester_without_daemon(loaded).map_err(cannot)?;
 
     let uid = nix::unistd::geteuid().as_raw();
     let operator =

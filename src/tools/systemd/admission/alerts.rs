@@ -86,6 +86,7 @@ fn load_channels() -> Option<(Settings, Alerter)> {
         return None;
     };
 
+    loaded.ignored().for_each(print_stderr);
     let channels = channels_without_daemon(&mut loaded.settings).filter(Alerter::has_channels)?;
     Some((loaded.settings, channels))
 }
