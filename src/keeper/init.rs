@@ -408,10 +408,15 @@ fn start(
             let ignore = [libc::SIG_IGN, 0, 0, 0];
             sys::raw(libc::SYS_rt_sigaction, [signal, ignore.as_ptr() as usize, 0, 8, 0]);
         }
+
+        // `may_start` writes to a daemon that may be exiting. Death by SIGPIPE would pass for the command's exit.
+        let on_broken_pipe = libc::signal(libc::SIGPIPE, libc::SIG_IGN);
         first::set_mask(blocked);
         if !may_start() {
             libc::_exit(1);
         }
+        libc::signal(libc::SIGPIPE, on_broken_pipe);
+
         let mut argv: Vec<*const libc::c_char> = command.arguments.iter().map(|a| a.as_ptr()).collect();
         argv.push(std::ptr::null());
         libc::execvp(argv[0], argv.as_ptr());

@@ -50,6 +50,33 @@ fn the_command_runs_only_if_the_steps_that_must_succeed_have() {
     }
 }
 
+/// The process that waits for the tree gets SIGPIPE if the daemon closes a connection early.
+#[test]
+fn sigpipe_kills_the_command_but_not_the_process_that_waits_for_the_tree() {
+    let step = "kind = 'init'\ncommand = ['sh', '-c', 'until [ -e go ]; do sleep 0.01; done']";
+    let mut init = run(InitMode::Pid1, &tree(step), &[], "echo ran >> log; kill -PIPE $$");
+    init.wait_for_output("box/step started");
+
+    // The first child is the keeper.
+    let waiting = until("the process of the command", || children(init.pid()).get(1).copied());
+    send_signal(waiting, libc::SIGPIPE);
+    init.write("go", "");
+
+    assert_eq!(init.exit_code(), 128 + libc::SIGPIPE, "{}", init.output());
+    assert_eq!(init.read("log"), "started\nran\nstopped\n");
+}
+
+#[test]
+fn a_step_that_fails_at_once_leaves_no_data_unwritten() {
+    // An exiting daemon rightly gives up on a disk that takes this long.
+    const DISK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+
+    let begun = std::time::Instant::now();
+    let mut init = run(InitMode::Pid1, &tree("kind = 'init'\ncommand = 'false'"), &[], "true");
+    assert_eq!(init.exit_code(), 1, "{}", init.output());
+    assert!(!init.output().contains("unwritten") || begun.elapsed() >= DISK_TIMEOUT, "{}", init.output());
+}
+
 #[test]
 fn a_stop_signal_reaches_the_command_before_the_services() {
     let script = "trap 'echo command >> log; exit 5' TERM; echo waiting; while :; do sleep 0.01; done";
