@@ -180,17 +180,22 @@ impl Durable {
     /// Waits briefly for the pending writes, before a successor replaces this daemon.
     pub(crate) async fn flush(&self) {
         let version = self.shared.files.locked().version;
+        // After a timeout, the successor finds the same data in the run state.
+        self.flush_up_to(version).await;
+    }
+
+    async fn flush_up_to(&self, version: u64) {
         self.shared.retry_copies();
         self.shared.work.notify_one();
 
-        // The successor finds the same data in the run state.
         let _ = timeout(EXIT_TIMEOUT, self.shared.attempted(None, version)).await;
     }
 
     /// Checks and repairs all files a last time before woodward exits, and reports what stays unwritten.
     pub(crate) async fn close(&self) {
         self.shared.files.locked().check_all();
-        self.flush().await;
+        // Stores may still put files meanwhile, such as the revision of a tree that has failed at once.
+        self.flush_up_to(u64::MAX).await;
         self.shared.drop_secret_copies();
 
         let unwritten = self.shared.files.locked().unwritten(&hang::timed_out());
