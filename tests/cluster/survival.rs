@@ -72,6 +72,7 @@ fn the_verdict_follows_the_programs_of_the_standby_and_the_members_of_etcd() {
     }
     std::fs::remove_file(standby.path().join("server")).expect("the program exists");
     wait_for_verdict(&owner, "no", "server is missing");
+    wait_for_text(&owner, &["cluster", "status"], "it would not survive the loss of m0");
     wait_for_text(&owner, &preview, "stays down m1 cannot start g");
     wait_for_text(
         &owner,
