@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use woodward_engine::cluster::{Name, Term};
 
 use super::runner::RunnerContext;
@@ -26,6 +27,13 @@ pub(super) fn stop_times(plans: &[Arc<Plan>]) -> BTreeMap<Name, Duration> {
         .collect_map()
 }
 
+/// The contents of an [`EndedTermFile`]. The writer takes anything but a JSON object for a damaged file.
+#[derive(Serialize, Deserialize)]
+struct Contents {
+    term: u64,
+    since: u64,
+}
+
 /// The file in the state directory that identifies a long lease which this node has given up without etcd.
 pub(super) struct EndedTermFile {
     durable: Durable,
@@ -42,15 +50,16 @@ impl EndedTermFile {
 
         let stored =
             file.as_ref().filter(|_| !has_lease).and_then(|file| durable.read(&Data::EndedLease, file));
-        EndedTermFile { durable, file, ended: stored.map(|[term, since]: [u64; 2]| (Term(term), since)) }
+        EndedTermFile { durable, file, ended: stored.map(|Contents { term, since }| (Term(term), since)) }
     }
 
     pub(super) fn set(&mut self, ended: Option<(Term, u64)>) {
         if std::mem::replace(&mut self.ended, ended) != ended
             && let Some(file) = &self.file
         {
+            let contents = ended.map(|(Term(term), since)| Contents { term, since });
             let json: Option<Arc<[u8]>> =
-                ended.map(|(term, since)| serde_json::json!([term.0, since]).to_string().into_bytes().into());
+                contents.map(|it| serde_json::to_vec(&it).unwrap_or_default().into());
             self.durable.put(Data::EndedLease, file.clone(), json.into());
         }
     }

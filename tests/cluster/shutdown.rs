@@ -40,6 +40,7 @@ fn a_node_that_shuts_down_after_its_standby_and_etcd_finishes_its_stop_and_start
     kill(owner.keeper_pid(), libc::SIGTERM);
     assert_stop_outlasts_lease(&owner);
     assert!(owner.wait_for_exit().success());
+    assert!(!owner.output().contains("damaged"), "{}", owner.output());
 
     // etcd still has the lease of ten minutes.
     etcd.start(0);
