@@ -2,9 +2,12 @@
 
 use serde_json::Value;
 
+use super::namespace::{events, wait_until_on};
+use crate::supervision::problems::{messages, start};
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
+use crate::support::wait;
 
 const GROUP: &str = r#"id = "g"
 vars = { release = "1" }
@@ -85,6 +88,73 @@ fn a_restore_after_a_power_cut_needs_a_confirmation_and_undoes_no_command() {
     bed.wait("the second start", |bed| tokens(bed).len() == 2);
     assert!(tokens(&bed)[1] > seen, "{:?} after {seen}", tokens(&bed));
     assert_eq!(bed.state("g/motor"), "stopped");
+}
+
+/// Returns n0, which runs the group, and n1. Both record their alerts.
+fn pair(etcd: &Etcd) -> [Bed; 2] {
+    ["n0", "n1"].map(|name| {
+        let bed = start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), GROUP);
+        wait_until_on(&bed, "n0");
+        wait_for_text(&bed, &["events"], "joined the cluster");
+        bed
+    })
+}
+
+/// Stops a node in order, so that its files are on the disk.
+fn shut_down(bed: &mut Bed) {
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    assert!(bed.wait_for_exit().success(), "{}", bed.output());
+}
+
+/// Waits for an `order_lost` alert, which may share its message with other problems, and returns its cause.
+fn lost_order(bed: &Bed) -> String {
+    wait::until_some("the alert about a lost order", || {
+        let messages = messages(bed);
+        let mut problems = messages.iter().filter_map(|message| message["problems"].as_array()).flatten();
+        problems.find(|problem| problem["kind"] == "order_lost").map(|problem| problem["cause"].to_string())
+    })
+}
+
+#[test]
+fn an_order_that_the_confirming_node_did_not_know_is_announced_as_lost() {
+    let mut etcd = Etcd::with_members(1);
+    let [mut n0, mut n1] = pair(&etcd);
+    let backup = etcd.file("backup");
+    etcd.ctl(&["snapshot", "save", &backup.display().to_string()]);
+
+    n1.client_ok(&["cluster", "maintenance", "on"]);
+    shut_down(&mut n1);
+    n0.client_ok(&["cluster", "drain", "n1"]);
+    shut_down(&mut n0);
+    etcd.restore_as_documented(0, &backup);
+
+    n1.run(&["tree.toml"]);
+    wait_for_text(&n1, &["cluster", "status"], "etcd has lost data");
+    n1.wait("the confirmation", |bed| {
+        bed.client(&["cluster", "confirm", "--etcd"]);
+        String::from_utf8_lossy(&bed.client(&["events"]).stdout).contains("still in effect after the restore")
+    });
+    n0.run(&["tree.toml"]);
+
+    let cause = lost_order(&n0);
+    assert!(cause.contains("the drain of n1") && !cause.contains("maintenance"), "{cause}");
+}
+
+#[test]
+fn a_stop_during_an_outage_that_a_takeover_overrides_is_announced() {
+    let mut etcd = Etcd::with_members(1);
+    let [mut n0, n1] = pair(&etcd);
+
+    etcd.kill(0);
+    n0.client_ok(&["stop", "g"]);
+    shut_down(&mut n0);
+    etcd.start(0);
+    n1.wait("the takeover", |bed| bed.client(&["is-up", "g"]).status.success());
+    n0.run(&["tree.toml"]);
+
+    let cause = lost_order(&n0);
+    assert!(cause.contains("so n1 never heard of the stop"), "{cause}");
+    assert!(!events(&n0).contains("killed: g"), "{}", events(&n0));
 }
 
 /// Returns the key and the value of a node's membership record, and the time of its last deploy there.

@@ -53,6 +53,11 @@ impl Cluster {
         self.outage.retained.contains_key(group)
     }
 
+    /// Returns whether an operator has stopped a group that this node still owns in `epoch`.
+    pub(super) fn was_stopped(&self, group: &Name, epoch: Epoch) -> bool {
+        self.is_retained(group) || self.outage.stops.get(group) == Some(&epoch)
+    }
+
     pub(super) fn retained_groups(&self) -> BTreeMap<Name, Epoch> {
         let groups = self.outage.retained.keys();
         groups.filter_map(|group| Some((group.clone(), self.local_group(group)?.epoch()?))).collect()

@@ -474,12 +474,10 @@ impl Cluster {
     }
 
     fn report_term_end(&self, term: Term, why: String, effects: &mut Vec<Effect>) {
-        let held = self
-            .config
-            .groups
-            .iter()
-            .zip(&self.local_groups)
-            .filter(|(group, part)| part.epoch().is_some() && !self.is_retained(&group.name));
+        let held =
+            self.config.groups.iter().zip(&self.local_groups).filter(|(group, part)| {
+                part.epoch().is_some_and(|epoch| !self.was_stopped(&group.name, epoch))
+            });
         let groups = held.map(|(group, _)| group.name.clone()).collect();
         effects.push(Effect::Fact(Fact::TermOver { term, groups, why }));
     }
