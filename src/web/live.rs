@@ -559,7 +559,9 @@ mod tests {
     /// Starts a fake daemon that responds as the small build does.
     fn small_daemon(dir: &Path, tree: &str) {
         let listener = UnixListener::bind(dir.join(format!("{tree}.sock"))).unwrap();
-        let daemon = json!({ "woodward": "0.1.0", "pid": 7, "host": "h", "started": "", "trees": [tree], "dropped": 0 });
+        let daemon = json!({
+            "woodward": "0.1.0", "pid": 7, "host": "h", "started": "2026-01-01T00:00:00.000Z", "trees": [tree], "dropped": 0,
+        });
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut question = [0; 1024];
