@@ -94,6 +94,8 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>
             ledger.take_derived("Unit", "Description");
             ledger.take_derived("Unit", "StartLimitIntervalSec");
             ledger.take_derived("Socket", "ExecStartPre");
+            ledger.take_derived("Socket", "RemoveOnStop");
+            ledger.take_derived("Socket", "TriggerLimitBurst");
         }
         None => ledger.note_descriptions(),
     }
