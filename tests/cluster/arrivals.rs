@@ -1,6 +1,6 @@
 //! Tests that moves, drains and starts end with the verdict on the services, on whichever node they run.
 
-use super::namespace::{cluster_status, node, wait_until_on};
+use super::namespace::{cluster_status, node, wait_for_heartbeats, wait_until_on};
 use crate::support::bed::Bed;
 use crate::support::etcd::Etcd;
 
@@ -29,7 +29,10 @@ const PARKS: &str = "limit = { intensity = 1, period = \"10m\", exhausted = \"pa
 fn pair(etcd: &Etcd, tree: &str) -> [Bed; 2] {
     let first = node(etcd, "n0", tree);
     wait_until_on(&first, "n0");
-    [first, node(etcd, "n1", tree)]
+    let second = node(etcd, "n1", tree);
+    wait_for_heartbeats(&first, "n0");
+    wait_for_heartbeats(&second, "n1");
+    [first, second]
 }
 
 fn failure(bed: &Bed, args: &[&str]) -> String {

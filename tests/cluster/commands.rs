@@ -6,6 +6,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
+use super::namespace::wait_for_heartbeats;
 use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 use crate::support::etcd::Etcd;
@@ -53,30 +54,8 @@ impl Site {
                     .as_array()
                     .is_some_and(|all| all.iter().all(|node| node["state"] == "alive"))
         });
-        site.nodes.iter().for_each(|(name, _)| site.wait_for_heartbeats(name));
+        site.nodes.iter().for_each(|(name, bed)| wait_for_heartbeats(bed, name));
         site
-    }
-
-    /// Waits until `node` has seen a new heartbeat from every other node. Until then it does not place groups
-    /// on them.
-    fn wait_for_heartbeats(&self, node: &str) {
-        let silent = || -> Vec<(String, Option<u64>)> {
-            let sheet = self.status_on(node);
-            let nodes = sheet["nodes"].as_array().cloned().unwrap_or_default();
-            let others = nodes.iter().filter(|other| other["name"] != node);
-            others.map(|other| (other["name"].to_string(), other["silent"].as_u64())).collect()
-        };
-        let deadline = wait::Deadline::normal();
-        let mut before = silent();
-        while before.iter().any(|(_, silent)| *silent != Some(0)) {
-            deadline.pause(|| format!("{node} does not hear {before:?}"));
-            for ((_, before), (_, now)) in before.iter_mut().zip(silent()) {
-                // If the silence has become shorter, a heartbeat arrived in between. That is recorded as zero
-                // silence.
-                let heard = *before == Some(0) || before.zip(now).is_some_and(|(before, now)| now < before);
-                *before = if heard { Some(0) } else { now.map(|now| now.max(1)) };
-            }
-        }
     }
 
     fn start(&mut self, node: &str) {

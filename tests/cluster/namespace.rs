@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::support::bed::Bed;
 use crate::support::etcd::Etcd;
+use crate::support::wait;
 
 /// Runs a test in a new network namespace that has the device `v0` with the host address 10.9.0.1/24.
 pub fn in_a_network(test: fn(&Etcd)) {
@@ -47,6 +48,28 @@ pub fn node(etcd: &Etcd, name: &str, tree: &str) -> Bed {
     bed.run(&["g.toml"]);
     bed.wait("the node to join", |bed| events(bed).contains("\"cluster_joined\""));
     bed
+}
+
+/// Waits until `node`, which runs in `bed`, has seen a new heartbeat from every other node. Until then it does
+/// not place groups on them.
+pub fn wait_for_heartbeats(bed: &Bed, node: &str) {
+    let silent = || -> Vec<(String, Option<u64>)> {
+        let nodes = cluster_status(bed)["nodes"].as_array().cloned().unwrap_or_default();
+        let others = nodes.iter().filter(|other| other["name"] != node);
+        others.map(|other| (other["name"].to_string(), other["silent"].as_u64())).collect()
+    };
+
+    let deadline = wait::Deadline::normal();
+    let mut before = silent();
+    while before.iter().any(|(_, silent)| *silent != Some(0)) {
+        deadline.pause(|| format!("{node} does not hear {before:?}"));
+        for ((_, before), (_, now)) in before.iter_mut().zip(silent()) {
+            // If the silence has become shorter, a heartbeat arrived in between. That is recorded as zero
+            // silence.
+            let heard = *before == Some(0) || before.zip(now).is_some_and(|(before, now)| now < before);
+            *before = if heard { Some(0) } else { now.map(|now| now.max(1)) };
+        }
+    }
 }
 
 pub fn events(bed: &Bed) -> String {
