@@ -185,6 +185,7 @@ fn paths_from_an_environment_file_are_shown_and_secrets_that_look_like_paths_are
     bed.write("env", &variables.join("\n"));
     let tree = r#"id = "t"
         environment_file = "${dir}/env"
+        order = "dependencies"
         defaults.restart = "temporary"
         [[child]]
         id = "app"
@@ -198,7 +199,7 @@ fn paths_from_an_environment_file_are_shown_and_secrets_that_look_like_paths_are
 
     let events = |bed: &Bed| output_without_secrets(bed, &["events", "--json"]);
     bed.wait("the failed start", |bed| events(bed).contains("/not-installed/ACE/bin/tao_ifr"));
-    assert!(events(&bed).contains("/usr/lib/acs:/usr/share/acs: (not shown)"), "{}", events(&bed));
+    bed.wait("the last line", |bed| events(bed).contains("/usr/lib/acs:/usr/share/acs: (not shown)"));
     assert_masked(&bed, &["status", "t/repository"], "/not-installed/ACE/bin/tao_ifr");
     bed.stop();
 }
