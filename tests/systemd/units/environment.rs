@@ -39,7 +39,8 @@ fn files_are_read_as_by_woodward_and_lose_to_the_tree_and_to_drop_ins() {
         "COLOUR=red\nLATE=1\nODD=a\\b\"c$d`e\nSHAPE=square\nWORDS=two words"
     );
     assert_eq!(bed.sh("stat -c '%U %a' /run/woodward-units/environment.t/*"), "root 600");
-    assert_eq!(bed.sh("systemctl stop t; cat /tmp/stopped; ls /run/woodward-units"), "two words");
+    assert_eq!(bed.sh("systemctl stop t; cat /tmp/stopped"), "two words");
+    assert_eq!(bed.sh("ls /run/woodward-units"), "t.claim", "only the lock file remains");
 }
 
 #[test]
