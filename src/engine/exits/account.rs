@@ -99,6 +99,7 @@ pub struct Look {
 /// The state of a unit to which the failures of a child can be charged.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct Dependency {
     /// When the unit went down, if it is down and expected back.
     pub missing_since: Option<Time>,
@@ -106,9 +107,17 @@ pub struct Dependency {
     pub ready: Time,
 }
 
+impl Dependency {
+    /// Returns the state of a unit with these times.
+    pub fn new(missing_since: Option<Time>, ready: Time) -> Dependency {
+        Dependency { missing_since, ready }
+    }
+}
+
 /// Why systemd starts a child again.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Origin {
     /// The child has crashed.
     Crash,

@@ -69,9 +69,9 @@ impl Supervisor {
             text.split_terminator("\n\n").map(|unit| dependency(&UnitProperties(unit.to_owned())));
 
         // A pool is missing only if all of its instances are.
-        let join = |one: Dependency, other: Dependency| Dependency {
-            missing_since: one.missing_since.zip(other.missing_since).map(|(one, other)| one.max(other)),
-            ready: one.ready.max(other.ready),
+        let join = |one: Dependency, other: Dependency| {
+            let missing_since = one.missing_since.zip(other.missing_since).map(|(one, other)| one.max(other));
+            Dependency::new(missing_since, one.ready.max(other.ready))
         };
         waits.iter().filter_map(|wait| states.by_ref().take(wait.units().count()).reduce(join)).collect()
     }
@@ -99,9 +99,8 @@ pub(super) fn dependency(run: &UnitProperties) -> Dependency {
         _ => true,
     };
 
-    Dependency {
-        missing_since: is_missing.then(|| if left >= ready { left } else { clock::now() }),
-        // A one-shot that runs again breaks no connection.
-        ready: if run.is_active() && run.get("RemainAfterExit") != "yes" { ready } else { Time(0) },
-    }
+    let missing_since = is_missing.then(|| if left >= ready { left } else { clock::now() });
+    // A one-shot that runs again breaks no connection.
+    let is_service = run.is_active() && run.get("RemainAfterExit") != "yes";
+    Dependency::new(missing_since, if is_service { ready } else { Time(0) })
 }
