@@ -23,7 +23,7 @@ import { problemText } from "./widgets.js";
 const REFRESH_INTERVAL = 2000;
 
 /** Returns whether a group would survive the loss of its host, and what to do if not. @param {Group} group */
-function survival({ survival, node }) {
+function survivalLine({ survival, node }) {
   if (!survival) return "";
 
   const verb = { yes: "would", no: "would not" }[survival.verdict] ?? "is not known to";
@@ -101,7 +101,7 @@ export function clusterView(signal) {
       el("th", { scope: "row", class: `condition-${group.condition ?? "unknown"}` }, el("span", { class: "dot", "aria-hidden": true }), group.node === status.node ? el("a", { href: `#/${group.group}` }, group.group) : group.group),
       el("td", {}, group.node ? `${group.phase ?? "unknown"} on ${group.node}` : "nowhere"),
       el("td", {}, [group.condition === "degraded" && `degraded: ${group.condition_reason}`, group.why, group.waits, group.wish && `${group.wish.to === "no node" ? "stop" : `move to ${group.wish.to ?? "another node"}`} requested by ${group.wish.by.by}`]
-        .filter(Boolean).join(" · "), group.since ? ` (${dateTime(group.since)})` : "", survival(group)),
+        .filter(Boolean).join(" · "), group.since ? ` (${dateTime(group.since)})` : "", survivalLine(group)),
       el("td", { class: "buttons" }, hasRole("operator") && button(() => move(group), "Move"))));
     const faults = status.store.filter((member) => member.fault);
     put(name, status.cluster);

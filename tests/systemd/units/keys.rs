@@ -18,7 +18,11 @@ type Used = BTreeMap<(String, &'static str), BTreeSet<String>>;
 fn random_trees() -> Vec<String> {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let mut python = Command::new("python3");
-    python.arg("-B").arg(repository("tests/systemd/units/ordinary/trees.py")).arg(dir.path()).arg("150");
+    python
+        .arg("-B")
+        .arg(repository("tests/systemd/units/ordinary/random_trees.py"))
+        .arg(dir.path())
+        .arg("150");
     let files = String::from_utf8(python.output().expect("Python is installed").stdout).expect("it is text");
 
     let mut texts: Vec<String> = files.lines().map(|file| fs::read_to_string(file).expect(file)).collect();

@@ -16,8 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
 
+from random_trees import PROGRAM, Child, Generator, write
 from sides import SOCKET, Native, Side, Woodward, run
-from trees import PROGRAM, Child, Generator, write
 
 STEPS = 7
 TIMEOUT = 300 * float(os.environ.get("WOODWARD_TEST_SCALE", "1"))

@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from functools import lru_cache
 from pathlib import Path
 
-from trees import HOST, RUN, Child, write
+from random_trees import HOST, RUN, Child, write
 
 SOCKET = "/run/compared.sock"
 # The lines of /proc/PID/status and /proc/PID/limits that show the effect of a key.

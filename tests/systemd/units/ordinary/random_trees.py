@@ -1,6 +1,6 @@
 """Generates the ordinary random trees: the default semantics and limit, and the keys that sites commonly use.
 
-usage: trees.py DIRECTORY COUNT    Writes the trees of the first COUNT seeds.
+usage: random_trees.py DIRECTORY COUNT    Writes the trees of the first COUNT seeds.
 """
 
 import json
