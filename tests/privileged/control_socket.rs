@@ -242,7 +242,7 @@ fn supervisord_reads_no_personal_settings() {
     fs::create_dir_all(dir.join("woodward")).expect("a directory can be made");
     fs::set_permissions(&dir, Permissions::from_mode(0o777)).expect("it is ours");
     fs::write(dir.join("woodward/woodward.toml"), "invalid").expect("a file can be written");
-    let program = "[program:once]\ncommand=sh -c 'kill $PPID; exec sleep 1000'\n";
+    let program = "[program:once]\ncommand=sh -c 'touch %(here)s/ran; kill $PPID; exec sleep 1000'\n";
     fs::write(dir.join("own.conf"), format!("[supervisord]\nuser=daemon\nchildlogdir=%(here)s\n{program}"))
         .expect("written");
 
@@ -256,10 +256,7 @@ fn supervisord_reads_no_personal_settings() {
         .env("WOODWARD_RUNTIME_DIRECTORY", dir.join("run"))
         .env("WOODWARD_STATE_DIRECTORY", dir.join("state"));
     let output = command.env("WOODWARD_JOURNAL", "off").output().expect("it starts");
-    assert!(
-        output.status.success() && String::from_utf8_lossy(&output.stdout).contains("spawned: 'once'"),
-        "{output:?}"
-    );
+    assert!(output.status.success() && dir.join("ran").exists(), "{output:?}");
 }
 
 #[test]
