@@ -574,7 +574,8 @@ impl Builder {
     ///
     /// The next program that uses the same directory takes the services over, and restarts only those whose
     /// definition has changed. Tasks always end with the program. The next program starts them again, unless
-    /// they are stopped or held.
+    /// they are stopped or held. If the previous program was killed while it stopped the tree, the next one
+    /// finishes that stop and then starts the tree.
     ///
     /// To stop the services, call [`Running::stop`], or send SIGTERM to the keeper, whose PID is in
     /// `keeper.pid` in that directory. Killing the keeper also terminates them.

@@ -374,6 +374,10 @@ impl Hosted {
             tasks: tasks.clone(),
         };
         let (handle, ended) = runtime::start(kernel_config, vec![plan]).await;
+        if options.outlives {
+            // The previous program may have been killed while it stopped the tree, and this one wants it to run.
+            handle.start_after_stop(&root);
+        }
 
         // No task can start before this function yields again.
         let control = Control {

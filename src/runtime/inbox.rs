@@ -76,6 +76,8 @@ pub(super) enum Input {
     Directory(Box<super::directory::Update>),
     /// A request to stop all trees in order.
     ShutDown { who: Who },
+    /// A request to start a tree again if it was taken over during or after its stop.
+    StartAfterStop { tree: Box<str> },
     /// A request to kill everything at once.
     KillAll,
     /// Makes the dispatcher put this path on hold and then panic.

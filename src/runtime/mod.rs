@@ -440,6 +440,12 @@ impl Handle {
         self.own_stop_signals.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    /// Starts a tree again if it was taken over during or after its stop. A stop that has begun is finished
+    /// first, because its services have already been signalled.
+    pub(crate) fn start_after_stop(&self, tree: &str) {
+        self.inbox.post(Input::StartAfterStop { tree: tree.into() });
+    }
+
     /// Kills everything that is running. From now on, every stop is an immediate kill.
     pub fn kill_all(&self) {
         self.inbox.post(Input::KillAll);

@@ -74,6 +74,7 @@ fn main() -> Outcome {
             "services_that_outlive_the_program_are_taken_over",
             services_that_outlive_the_program_are_taken_over,
         ),
+        ("a_tree_taken_over_during_its_stop_starts_again", a_tree_taken_over_during_its_stop_starts_again),
         (
             "surviving_services_do_not_keep_the_programs_output_open",
             surviving_services_do_not_keep_the_programs_output_open,
@@ -111,6 +112,9 @@ async fn host(way: &str, dir: &str) -> Outcome {
     if way == "bytes" {
         return reporting::copy_bytes(Path::new(dir)).await;
     }
+    if way == "slow-stop" {
+        return stop_slowly(Path::new(dir)).await;
+    }
     let command =
         if way == "changed" { "sleep 1001 & exec sleep 1000" } else { "sleep 1000 & exec sleep 1000" };
     let tree = Supervisor::new("t").child(Service::new("service", ["sh", "-c", command])).child(Task::new(
@@ -146,6 +150,23 @@ async fn host(way: &str, dir: &str) -> Outcome {
         }
         _ => std::future::pending().await,
     }
+}
+
+/// Starts a service that outlives the program and ignores SIGTERM, prints its PID, and stops the tree.
+async fn stop_slowly(dir: &Path) -> Outcome {
+    let script = "trap 'touch \"$0/signalled\"' TERM; touch \"$0/$$\"; while :; do sleep 0.1; done";
+    let service = Service::new("service", ["sh", "-c", script, &dir.to_string_lossy()]);
+    let tree =
+        Supervisor::new("t").child(service.shutdown(woodward::embed::Shutdown::Time(Duration::from_secs(2))));
+    let running = Builder::new(tree).outlive(dir).start().await?;
+    if !running.ready().await {
+        return Err("never ready".into());
+    }
+
+    let pid = running.status().row("t/service").and_then(|row| row.pid).ok_or("it has no process")?;
+    wait::until("the service ignores SIGTERM", || dir.join(pid.to_string()).exists());
+    println!("{pid}");
+    Ok(running.stop().await.map(drop)?)
 }
 
 // ---- The tests ----
@@ -246,6 +267,18 @@ fn services_that_outlive_the_program_are_taken_over() {
     assert!(!is_alive(third), "stopped");
     // The keeper removes the cgroups as it exits, and the program waits only a limited time for that.
     wait::until("no cgroup is left", || cgroups(dir.path()).is_empty());
+}
+
+fn a_tree_taken_over_during_its_stop_starts_again() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut host, first) = start("slow-stop", dir.path());
+    wait::until("the stop has begun", || dir.path().join("signalled").exists());
+    host.kill().expect("it lives");
+    let _ = host.wait();
+
+    let (mut host, second) = start("slow-stop", dir.path());
+    assert!(second != first && !is_alive(first), "the stop is finished, and a new process runs");
+    assert!(host.wait().expect("it ends").success());
 }
 
 fn surviving_services_do_not_keep_the_programs_output_open() {

@@ -53,6 +53,8 @@ impl Dispatcher {
                 self.record_pending_facts();
             }
             Effect::Open { generation, path } => {
+                // The stop was part of a restart, so a later stop is final.
+                self.trees.starts_after_stop.take_if(|root| *root == path);
                 if !self.engine.path(path).contains('/') && !self.trees.running.contains(&path) {
                     self.trees.running.push(path);
                     let row = self.engine.row(path);
@@ -92,7 +94,10 @@ impl Dispatcher {
                 self.persistence.uncommitted.add_tree_end(path.clone(), how.into());
                 // A tree may be stopped and started any number of times, and only its failures add up.
                 self.trees.ends.retain(|(tree, earlier)| *tree != path || *earlier != TreeEnd::Stopped);
-                self.trees.ends.push((path, how));
+                self.trees.ends.push((path.clone(), how));
+                if self.trees.starts_after_stop.take_if(|root| *root == id).is_some() {
+                    self.start_after_stop(&path);
+                }
             }
         }
     }

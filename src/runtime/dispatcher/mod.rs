@@ -534,6 +534,7 @@ impl Dispatcher {
             Input::SavedStop(event) => self.record_saved_stop(*event),
             Input::LeaseExpired => self.handle_lease_expiry(),
             Input::ShutDown { who } => self.shut_down(who),
+            Input::StartAfterStop { tree } => self.start_after_stop(&tree),
             Input::KillAll => {
                 self.trees.shutdown = ShutdownState::Killing;
                 self.live.values().for_each(|live| live.worker.kill());

@@ -553,7 +553,9 @@ pub(super) enum CurrentInput {
 impl CurrentInput {
     pub(super) fn from_input(input: &Input) -> CurrentInput {
         match input {
-            Input::Request { path, .. } => CurrentInput::Request(path.clone()),
+            Input::Request { path, .. } | Input::StartAfterStop { tree: path } => {
+                CurrentInput::Request(path.clone())
+            }
             Input::AddChild(addition) => CurrentInput::Request(addition.supervisor.clone()),
             Input::RemoveChild { supervisor, .. } => CurrentInput::Request(supervisor.clone()),
             Input::WorkerEvent { generation, .. } | Input::WakeWorker { generation } => {

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use tokio::sync::oneshot;
 use woodward_engine::Input as EngineInput;
 use woodward_engine::effect::TreeEnd;
+use woodward_engine::view::State;
 use woodward_engine::{Exit, PathId, Reason, Verb};
 
 use super::Dispatcher;
@@ -20,6 +21,8 @@ pub(super) struct Trees {
     /// For each tree, the exit status that represents its last failed start.
     pub(super) failed_start_status: HashMap<String, i32>,
     pub(super) ends: Ends,
+    /// The tree that is started again when its current stop has finished.
+    pub(super) starts_after_stop: Option<PathId>,
     pub(super) shutdown: ShutdownState,
     pub(super) end: Option<oneshot::Sender<Ends>>,
 }
@@ -42,6 +45,21 @@ impl Dispatcher {
         self.abandon_first();
         for tree in self.trees.running.clone() {
             self.request(&self.engine.path(tree), Verb::StopTree);
+        }
+    }
+
+    /// See [`crate::runtime::Handle::start_after_stop`].
+    pub(super) fn start_after_stop(&mut self, tree: &str) {
+        let is_stopping = |&root: &PathId| {
+            self.engine.path(root) == tree
+                && self.engine.row(root).is_some_and(|row| row.state == State::Stopping)
+        };
+        self.trees.starts_after_stop = self.trees.running.iter().copied().find(is_stopping);
+
+        let has_stopped = self.trees.running.iter().all(|&root| self.engine.path(root) != tree)
+            && self.trees.ends.iter().any(|(ended, how)| ended == tree && *how == TreeEnd::Stopped);
+        if has_stopped && self.trees.shutdown == ShutdownState::NotRequested {
+            self.request(tree, Verb::Start);
         }
     }
 
