@@ -1,4 +1,4 @@
-//! The command line. Each command has its own file in the folder of its help group, with an `Args` type and a
+//! The command line. Each command has its own file in the folder of its subject, with an `Args` type and a
 //! `run` function that returns the exit code.
 //!
 //! All commands use [`report`] for exit codes and errors. An error reads `cannot …: …`, with an optional
@@ -294,10 +294,20 @@ fn command() -> clap::Command {
 fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
     report::use_json(words.iter().take_while(|word| *word != "--").any(|word| word == "--json"));
     let above = || leading_commands(words.iter().cloned());
+    let context = |kind| match error.get(kind) {
+        Some(ContextValue::String(word)) => word.as_str(),
+        _ => "",
+    };
+    let topic = words.split_first().filter(|(first, _)| *first == "help").map(|(_, topic)| topic);
 
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             report::print(&error.render().to_string());
+            if let Some([name]) = topic
+                && let Some(pointer) = docs::keys::pointer(&name.to_string_lossy())
+            {
+                report::print(&format!("\n{pointer}"));
+            }
             Code::Done.into()
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -305,28 +315,57 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
             Code::Usage.into()
         }
         ErrorKind::InvalidSubcommand => {
-            let word = match error.get(ContextKind::InvalidSubcommand) {
-                Some(ContextValue::String(word)) => word.as_str(),
-                _ => "",
-            };
-            let failure = Failure::usage(format!("unknown command {word:?}"));
             let line = definition();
             let ours: Vec<&str> =
                 docs::help::visible(&line).map(clap::Command::get_name).chain(["help"]).collect();
-            let above = above();
-            match docs::hints::suggest_command(word, &ours).filter(|_| above.is_empty()) {
-                Some(hint) => failure.hint(hint),
-                None => failure.hint(format!("woodward {above}--help lists the commands")),
+            if let Some(topic) = topic {
+                return report::end(explain_key(topic, &line, &ours));
             }
-            .report()
+
+            let word = context(ContextKind::InvalidSubcommand);
+            let above = above();
+            let hint = docs::hints::suggest_command(word, &ours).filter(|_| above.is_empty());
+            let hint = hint.unwrap_or_else(|| format!("woodward {above}--help lists the commands"));
+            Failure::usage(format!("unknown command {word:?}")).hint(hint).report()
         }
-        _ => {
+        kind => {
             let text = error.render().to_string();
             let text = text.strip_prefix("error: ").unwrap_or(&text);
             let what: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
-            let hint = format!("woodward {}--help shows the usage", above());
+
+            let above = above();
+            let hint = match kind {
+                ErrorKind::UnknownArgument => {
+                    let argument = context(ContextKind::InvalidArg);
+                    docs::hints::for_unknown_argument(above.trim_end(), argument).map(str::to_owned)
+                }
+                ErrorKind::MissingRequiredArgument if words.len() == 1 => {
+                    docs::hints::for_missing_path(above.trim_end())
+                }
+                _ => None,
+            };
+            let hint = hint.unwrap_or_else(|| format!("woodward {above}--help shows the usage"));
             Failure::usage(format!("cannot read the command line: {}", what.join(" "))).hint(hint).report()
         }
+    }
+}
+
+/// Answers `woodward help` for words that name no command of `program`. `ready tcp` stands for `ready.tcp`.
+fn explain_key(topic: &[OsString], program: &clap::Command, commands: &[&str]) -> Result<Code, Failure> {
+    let words: Vec<_> = topic.iter().map(|word| word.to_string_lossy()).collect();
+    let name = words.join(".");
+    if let Some(page) = docs::keys::explain(&name) {
+        report::print(&page);
+        return Ok(Code::Done);
+    }
+
+    match topic.first().and_then(|first| program.find_subcommand(first)) {
+        Some(command) if command.has_subcommands() => {
+            let hint =
+                format!("woodward {}--help lists the commands", leading_commands(topic.iter().cloned()));
+            Err(Failure::usage(format!("unknown command {:?}", words.join(" "))).hint(hint))
+        }
+        _ => Err(docs::keys::unknown(&name, commands)),
     }
 }
 

@@ -33,6 +33,12 @@ pub fn listed<T: AsRef<str>>(paths: &[T]) -> String {
     text
 }
 
+/// Returns our form of a name as systemd or supervisord write it, such as `web.service` or `group:web`.
+pub(crate) fn from_foreign(asked: &str) -> Option<String> {
+    let name = [".service", ".target", ":*", ":"].iter().find_map(|end| asked.strip_suffix(end));
+    Some(name.unwrap_or(asked).replace(':', "/")).filter(|path| path != asked && !path.is_empty())
+}
+
 /// Returns the path whose last component is most similar to that of `asked`, for a hint. Returns `None` if
 /// none is close.
 pub fn nearest<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {

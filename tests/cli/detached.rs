@@ -51,6 +51,48 @@ fn the_warnings_of_check_are_shown_once() {
 }
 
 #[test]
+fn a_tree_that_one_crash_loop_would_stop_gets_the_note_of_check() {
+    let bed = Bed::new();
+    let services = ["a", "b"].map(|id| child(id, "echo up; exec sleep 1000", "ready.log = 'up'")).concat();
+    let output = run(&bed, &services, 0, &[]);
+    let checked = check(&bed, &["check", "tree.toml"], 0, &["the whole tree stops"]);
+    let (_, note) = checked.split_once('\n').expect("the note follows the summary");
+    assert!(output.ends_with(note), "{output}");
+    check(&bed, &["shutdown"], 0, &[]);
+}
+
+#[test]
+fn services_without_a_readiness_check_get_one_note_on_standard_error() {
+    let bed = Bed::new();
+    let service = |id, keys| child(id, "echo up; exec sleep 1000", keys);
+    let exempt = [
+        service("probed", "ready.log = 'up'"),
+        service("settled", "ready.settle = '10ms'"),
+        service("manual", "autostart = false"),
+        child("job", "true", "kind = 'oneshot'"),
+    ];
+    let tree = format!("id = 't'\ndefaults.limit.exhausted = 'park'\n{}", exempt.concat());
+
+    for (more, note) in [
+        (String::new(), None),
+        (service("a", ""), Some("t/a has no readiness check, so its start proves")),
+        (
+            service("w${n}", "each.n = 5"),
+            Some("t/w0 and 4 other services have no readiness check, so their starts prove"),
+        ),
+    ] {
+        bed.write("tree.toml", &format!("{tree}{more}"));
+        let output = bed.client(&["run", "-d", "tree.toml", "--state", "state"]);
+        check(&bed, &["shutdown"], 0, &[]);
+
+        let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        assert!(stdout.starts_with("everything is up") && stdout.lines().count() == 1, "{output:?}");
+        let notes: Vec<&str> = stderr.lines().filter(|line| line.contains("readiness check")).collect();
+        assert_eq!(notes, Vec::from_iter(note.map(|note| format!("note: {note} little"))));
+    }
+}
+
+#[test]
 fn a_service_that_buffers_its_ready_line_gets_a_hint() {
     let bed = Bed::new();
     let ready = "ready = { log = 'listening', within = '1s' }";

@@ -39,7 +39,13 @@ fn help_has_groups_and_examples() {
         &bed,
         &["--help"],
         0,
-        &["\nInspect:\n  status ", "\nControl:\n", "WOODWARD_SOCKET", "\nExamples:\n"],
+        &[
+            "<COMMAND>\n\nCore:\n  init ",
+            "enough to run services on one host",
+            "\nControl:\n",
+            "WOODWARD_SOCKET",
+            "\nExamples:\n",
+        ],
     );
     check(&bed, &["help", "restart"], 0, &["\nExamples:\n", "\n  woodward restart db --only\n"]);
     check(&bed, &["units", "lint", "-h"], 0, &["\n  woodward units lint nginx.service"]);
@@ -52,6 +58,56 @@ fn unknown_commands_get_hints() {
     check(&bed, &["version"], 64, &["hint: woodward --version"]);
     check(&bed, &["list"], 64, &["hint: woodward status"]);
     assert!(!check(&bed, &["daemno"], 64, &[]).contains("hint: woodward daemon"));
+}
+
+#[test]
+fn help_explains_keys_and_settings() {
+    let bed = Bed::new();
+    let within = ["ready.within\n", "Where:   a service, [defaults]\n", "a duration", "Default: 1m\n"];
+    check(&bed, &["help", "ready.within"], 0, &within);
+    check(&bed, &["help", "ready", "within"], 0, &within);
+    check(&bed, &["help", "within"], 0, &["ready.within\n", "before_kill.within\n"]);
+    check(&bed, &["help", "health"], 0, &["a table", "\n  health.misses\n"]);
+    check(&bed, &["help", "command"], 0, &["a change restarts the service"]);
+    check(&bed, &["help", "strategy"], 0, &["the top level, a nested supervisor", "\"rest_for_one\""]);
+    check(&bed, &["help", "failover.timing.hold"], 0, &["Where:   the top level\n"]);
+    check(&bed, &["help", "history_keep"], 0, &["woodward.toml"]);
+}
+
+#[test]
+fn the_help_of_a_command_points_to_the_key_of_the_same_name() {
+    let bed = Bed::new();
+    check(&bed, &["help", "restart"], 0, &["Usage: woodward restart", "see: woodward help child.restart\n"]);
+    check(&bed, &["help", "child.restart"], 0, &["Default: permanent"]);
+    check(&bed, &["help", "trees"], 0, &["Usage: woodward trees", "see: woodward help settings.trees\n"]);
+    check(&bed, &["help", "settings.trees"], 0, &["woodward.toml"]);
+    assert!(!check(&bed, &["help", "status"], 0, &[]).contains("woodward help child."));
+}
+
+#[test]
+fn help_suggests_the_nearest_command_or_key() {
+    let bed = Bed::new();
+    for (name, meant) in [
+        ("statsu", "status"),
+        ("restrat", "restart"),
+        ("memory_mx", "memory_max"),
+        ("ready.withn", "ready.within"),
+        ("env_file", "environment_file"),
+        ("autorestart", "child.restart"),
+    ] {
+        check(&bed, &["help", name], 64, &[&format!("hint: woodward help {meant}\n")]);
+        check(&bed, &["help", meant], 0, &[]);
+    }
+    check(&bed, &["help", "cron"], 64, &["schedule = "]);
+    check(&bed, &["help", "startup"], 64, &["hint: woodward enable FILE"]);
+    check(
+        &bed,
+        &["help", "frobnicate"],
+        64,
+        &["unknown command or key \"frobnicate\"", "woodward help child"],
+    );
+    check(&bed, &["help", "child"], 0, &["working_directory"]);
+    check(&bed, &["help", "units", "frob"], 64, &["hint: woodward units --help"]);
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod control_sequences;
 mod detached;
 mod first_day;
 mod guarantees;
+mod habits;
 mod help;
 mod init;
 mod instances;

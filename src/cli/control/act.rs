@@ -92,7 +92,13 @@ pub fn check_template_selection(
 /// Sends the request for each selected path in turn. All paths are resolved first, so nothing is done if one
 /// is invalid.
 pub fn send_request(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
-    report::end(send_all(args, request))
+    match send_all(args, request) {
+        #[cfg(feature = "full")]
+        Err(failure) if request.command == "start" => {
+            crate::cli::docs::hints::for_start_of_file(&request.selection.paths, failure).report()
+        }
+        outcome => report::end(outcome),
+    }
 }
 
 /// Prints what a `stop` or `restart` would affect, or why it would be refused. It changes nothing.
@@ -105,7 +111,7 @@ fn locate_here<'c>(
     client: &'c Client,
     request: &ChildRequest<'_>,
 ) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
-    let found = request.selection.locate(client)?;
+    let found = request.selection.locate(client, request.command)?;
     // Starting a whole group is a request to the cluster, which any of its nodes can make.
     let is_local = |path: &&str| !request.selection.all && (request.command != "start" || path.contains('/'));
     let paths: Vec<&str> = found.iter().map(|(_, path)| path.as_str()).filter(is_local).collect();

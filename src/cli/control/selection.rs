@@ -52,15 +52,20 @@ impl Selection {
     }
 
     /// Resolves the selection to full paths and their daemons, in the order given. Duplicates and paths below
-    /// another selected path are dropped. Fails if any argument matches nothing.
-    pub fn locate<'c>(&self, client: &'c Client) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
-        Ok(self.find(client)?)
+    /// another selected path are dropped. Fails if any argument matches nothing. `command` is for hints.
+    pub fn locate<'c>(
+        &self,
+        client: &'c Client,
+        command: &str,
+    ) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
+        Ok(self.find(client, Some(command))?)
     }
 
     /// Like [`Selection::locate`], for a caller that looks on other hosts for what is missing here.
     pub(in crate::cli) fn find<'c>(
         &self,
         client: &'c Client,
+        command: Option<&str>,
     ) -> Result<Vec<(&'c Endpoint, String)>, LocateError> {
         let mut found: Vec<(&Endpoint, String)> = Vec::new();
         if self.all || self.paths.iter().any(|asked| is_pattern(asked)) {
@@ -77,6 +82,11 @@ impl Selection {
                 let located = client.locate_to_change(asked);
                 found.push(located.map_err(|problem| {
                     let is_missing = problem.code == Code::Usage.number() && problem.paths.is_empty();
+                    let problem = match command.filter(|_| is_missing && asked == "all") {
+                        Some("signal") => problem.hint("use a pattern: woodward signal 'web*' SIGNAL"),
+                        Some(command) => problem.hint(format!("woodward {command} --all")),
+                        None => problem,
+                    };
                     let failure = explain_not_found(client, asked, problem);
                     if is_missing { LocateError::Missing(failure) } else { LocateError::Other(failure) }
                 })?);
@@ -98,7 +108,11 @@ impl Selection {
 
             if found.len() == before {
                 let failure = Failure::usage(format!("cannot find {asked}: no path matches this pattern"));
-                return Err(LocateError::Missing(failure.hint("woodward status --all shows all paths")));
+                let hint = match client.locate_foreign(asked) {
+                    Some(path) => format!("did you mean {path}?"),
+                    None => "woodward status --all shows all paths".to_owned(),
+                };
+                return Err(LocateError::Missing(failure.hint(hint)));
             }
         }
 

@@ -6,24 +6,27 @@ use clap::Command;
 use crate::ui::style::WIDTH;
 use crate::util::report::Code;
 
-/// The headings of `woodward --help`, each with its commands.
+/// The headings of `woodward --help`, each with its commands. The first group is all that one host needs.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run", &["run", "apply", "revisions", "rollback", "shutdown", "upgrade", "enable", "disable"]),
     (
-        "Inspect",
-        &["status", "why", "incidents", "logs", "events", "top", "web", "availability", "metrics", "is-up"],
-    ),
-    (
-        "Control",
+        "Core",
         &[
-            "start", "stop", "restart", "reload", "signal", "hold", "release", "waits", "silence", "set",
-            "attach", "exec",
+            "init", "check", "run", "enable", "status", "why", "logs", "start", "stop", "restart", "apply",
+            "rollback", "shutdown",
         ],
     ),
-    ("Write and test trees", &["init", "check", "plan", "simulate", "import", "chaos", "replay"]),
-    ("Deploy", &["units", "cluster", "pacemaker", "test-alert"]),
+    ("Inspect", &["incidents", "events", "revisions", "top", "web", "availability", "metrics", "is-up"]),
+    ("Control", &["reload", "signal", "hold", "release", "waits", "silence", "set", "attach", "exec"]),
+    ("Write and test trees", &["plan", "simulate", "import", "chaos", "replay"]),
+    ("Deploy", &["upgrade", "disable", "units", "cluster", "pacemaker", "test-alert"]),
     ("Advanced", &["settings", "trees", "sweep", "forget", "ready", "guard", "completions", "help"]),
 ];
+
+/// The text that follows the first group.
+pub(in crate::cli) const ABOUT_CORE: &str = "\
+The core commands are enough to run services on one host. Use the others when
+you need them. `woodward help NAME` explains a command or a key of a tree file.
+";
 
 /// Examples as (command, purpose, arguments). A command that has subcommands also shows their first examples,
 /// unless it has examples of its own.
@@ -228,7 +231,7 @@ pub(in crate::cli) fn groups(program: &Command) -> impl Iterator<Item = (&'stati
 /// Returns the one-line description of a command.
 pub(in crate::cli) fn summary(command: &Command) -> String {
     match command.get_name() {
-        "help" => "Show the help of a command".to_owned(),
+        "help" => "Explain a command, a key of a tree file or a setting".to_owned(),
         _ => command.get_about().map(ToString::to_string).unwrap_or_default(),
     }
 }
@@ -236,7 +239,10 @@ pub(in crate::cli) fn summary(command: &Command) -> String {
 /// Adds groups, examples and environment variables to the help of a command line that is already built.
 pub(in crate::cli) fn apply(program: Command) -> Command {
     let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
-    for (heading, commands) in groups(&program) {
+    for (index, (heading, commands)) in groups(&program).enumerate() {
+        if index == 1 {
+            template += &format!("{ABOUT_CORE}\n");
+        }
         template += &format!("{heading}:\n");
         template.extend(
             commands.into_iter().map(|command| two_column_row(command.get_name(), 12, &summary(command))),

@@ -1,6 +1,7 @@
-//! What the command line says about itself: help, hints, manual pages and the reference.
+//! What the command line says about itself: help for commands and keys, hints, manual pages and the reference.
 
 pub(super) mod help;
 pub(super) mod hints;
+pub(super) mod keys;
 pub(super) mod manual;
 pub(super) mod reference;

@@ -26,9 +26,12 @@ const GENERATED: &str =
 pub(in crate::cli) fn commands(program: &Command) -> String {
     let mut page = format!(
         "# Commands\n\n{GENERATED}\n\n\
-         `woodward help COMMAND` prints the same information. Every command accepts `--help`, and `--socket` may also come before\n\
-         the command. See also [Exit codes](exit-codes.md) and [Settings](settings.md).\n"
+         {}\n\
+         Every command accepts `--help`, and `--socket` may also come before the command. See also [Exit codes](exit-codes.md) and\n\
+         [Settings](settings.md).\n",
+        help::ABOUT_CORE
     );
+    let common = Shared::among(help::visible(program), "Common options", "common-options", &[]);
     let mut sections = String::new();
     page += "\n| Group | Commands |\n|---|---|\n";
     for (heading, mut commands) in help::groups(program) {
@@ -36,8 +39,12 @@ pub(in crate::cli) fn commands(program: &Command) -> String {
         let link = |command: &&Command| format!("[`{0}`](#woodward-{0})", command.get_name());
         page += &format!("| {heading} | {} |\n", commands.iter().map(link).collect::<Vec<_>>().join(", "));
         sections += &format!("\n## {heading}\n");
-        sections.extend(commands.iter().map(|command| section(command, command.get_name())));
+        sections.extend(commands.iter().map(|command| section(command, command.get_name(), &[&common])));
     }
+    page += &format!(
+        "\n## Common options\n\nEach command names the common options that it accepts.\n{}",
+        table(&common.rows)
+    );
     page += &sections;
     for (heading, column, rows) in
         [("Environment", "Variable", help::ENVIRONMENT), ("Files", "Path", help::FILES)]
@@ -48,20 +55,85 @@ pub(in crate::cli) fn commands(program: &Command) -> String {
     page
 }
 
-/// Describes a command and its subcommands.
-fn section(command: &Command, path: &str) -> String {
+/// An option is described only once if at least this many commands have it with the same description.
+const MIN_SHARING: usize = 4;
+
+/// Options that several commands have, and that are described in one place.
+struct Shared {
+    /// The Markdown link to that place.
+    link: String,
+    /// The table row of each option.
+    rows: Vec<String>,
+}
+
+impl Shared {
+    /// Finds the options that `commands` share, apart from those that are described in `above`. If a name has
+    /// several descriptions, only the most frequent one is shared, so that the name identifies it.
+    fn among<'c>(
+        commands: impl Iterator<Item = &'c Command>,
+        title: &str,
+        anchor: &str,
+        above: &[&Shared],
+    ) -> Shared {
+        let options = commands.flat_map(arguments).filter(|arg| !arg.is_positional());
+        let mut options: Vec<(String, String)> =
+            options.map(|arg| (option_name(arg), argument(arg))).collect();
+        options.retain(|(_, row)| !above.iter().any(|shared| shared.rows.contains(row)));
+        let uses = |row: &String| options.iter().filter(|(_, other)| other == row).count();
+
+        let mut rows = Vec::new();
+        for (name, _) in &options {
+            let variants = options.iter().filter(|(other, _)| other == name).map(|(_, row)| row);
+            let usual = variants.max_by_key(|row| uses(row)).filter(|row| uses(row) >= MIN_SHARING);
+            rows.extend(usual.filter(|row| !rows.contains(*row)).cloned());
+        }
+        Shared { link: format!("[{title}](#{anchor})"), rows }
+    }
+}
+
+/// Returns the arguments that the reference lists, with the positional ones first.
+fn arguments(command: &Command) -> Vec<&Arg> {
+    let mut arguments: Vec<&Arg> =
+        command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_id() != "help").collect();
+    arguments.stable_sort_by_key(|arg| !arg.is_positional());
+    arguments
+}
+
+/// Returns the name of an option without its value, such as `--socket`.
+fn option_name(arg: &Arg) -> String {
+    arg.get_long().map_or_else(|| arg.to_string(), |long| format!("--{long}"))
+}
+
+fn table(rows: &[String]) -> String {
+    if rows.is_empty() {
+        String::new()
+    } else {
+        format!("\n| Argument | Description |\n|---|---|\n{}", rows.concat())
+    }
+}
+
+/// Describes a command and its subcommands. Options that are in `above` are only named.
+fn section(command: &Command, path: &str, above: &[&Shared]) -> String {
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
     let usage = command.clone().render_usage().to_string();
     let usage: Vec<&str> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
     let mut text =
         format!("\n### woodward {path}\n\n{}\n\n```text\n{}\n```\n", escape(&about), usage.join("\n"));
-    let mut arguments: Vec<&Arg> =
-        command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_id() != "help").collect();
-    arguments.stable_sort_by_key(|arg| !arg.is_positional());
-    if !arguments.is_empty() {
-        text += "\n| Argument | Description |\n|---|---|\n";
-        text.extend(arguments.into_iter().map(argument));
+
+    let mut own = arguments(command);
+    let mut references = String::new();
+    for shared in above {
+        let is_shared = |arg: &&Arg| shared.rows.contains(&argument(arg));
+        let names: Vec<String> =
+            own.iter().copied().filter(is_shared).map(|arg| format!("`{}`", option_name(arg))).collect();
+        if !names.is_empty() {
+            references += &format!("\n{}: {}\n", shared.link, names.join(", "));
+        }
+        own.retain(|arg| !is_shared(arg));
     }
+    text += &table(&own.into_iter().map(argument).collect::<Vec<_>>());
+    text += &references;
+
     if let Some(note) = command.get_after_long_help().or(command.get_after_help()) {
         text += &format!("\n{}\n", escape(&note.to_string()));
     }
@@ -71,7 +143,16 @@ fn section(command: &Command, path: &str) -> String {
             examples.iter().map(|one| format!("# {}\n{}\n", one.purpose, one.line)).collect();
         text += &format!("\n```sh\n{}```\n", examples.join("\n"));
     }
-    text.extend(help::visible(command).map(|below| section(below, &help::join(path, below.get_name()))));
+
+    let anchor = format!("woodward-{}", path.replace(' ', "-"));
+    let shared = Shared::among(help::visible(command), &format!("Options of `{path}`"), &anchor, above);
+    if !shared.rows.is_empty() {
+        text += &format!("\nSeveral subcommands accept these options:\n{}", table(&shared.rows));
+    }
+    let above = [above, &[&shared]].concat();
+    text.extend(
+        help::visible(command).map(|below| section(below, &help::join(path, below.get_name()), &above)),
+    );
     text
 }
 

@@ -211,7 +211,7 @@ fn read_daemons(
 }
 
 fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) -> Match {
-    let (paths, failure) = match Selection::from_paths(vec![asked.to_owned()]).find(client) {
+    let (paths, failure) = match Selection::from_paths(vec![asked.to_owned()]).find(client, None) {
         Ok(found) => (found.into_iter().map(|(_, path)| path).collect(), None),
         Err(failure) => (Vec::new(), Some(failure)),
     };

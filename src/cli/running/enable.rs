@@ -107,8 +107,12 @@ fn enable(args: &Args) -> Result<(), Failure> {
 fn load(file: &Path, options: &Options) -> Result<Plan, Failure> {
     let loaded = tree::load(file, options).map_err(|diagnostics| {
         diagnostics.iter().for_each(print_stderr);
-        Failure::new(Code::Config, format!("cannot enable {}: it would not start", file.display()))
-            .hint("fix the errors, or add the missing variables with --var")
+        let hint = if file.exists() {
+            "fix the errors, or add the missing variables with --var"
+        } else {
+            "name the tree file, which starts all its services at boot: woodward enable FILE"
+        };
+        Failure::new(Code::Config, format!("cannot enable {}: it would not start", file.display())).hint(hint)
     });
     Ok(loaded?.0)
 }

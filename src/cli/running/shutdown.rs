@@ -191,6 +191,7 @@ fn select_daemons<'c>(
             let failure = Failure::usage(format!("cannot shut down {asked}: no such tree is running"));
             return Err(failure.hint(match client.locate(asked) {
                 Ok((_, path)) => format!("to stop part of a tree, run woodward stop {path}"),
+                Err(_) if asked == "all" => "woodward shutdown --all".to_owned(),
                 Err(_) => "list the running trees with woodward status".to_owned(),
             }));
         };

@@ -113,16 +113,33 @@ impl Client {
                     return Err(silent.clone());
                 }
                 let problem = Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
-                Err(match nearest {
-                    Some(path) => problem.hint(format!("did you mean {path}?")),
-                    None => problem.hint("list all paths with woodward status"),
-                })
+                Err(problem.hint(self.hint_for_missing(asked, nearest)))
             }
             _ => {
                 let paths: Vec<String> = all.into_iter().map(|(_, path)| path).collect();
                 let error = format!("{asked} is ambiguous; it matches:{}", resolve::listed(&paths));
                 Err(Problem { paths, ..Problem::with_code(Code::Usage, error).hint("use a longer path") })
             }
+        }
+    }
+
+    /// Returns the path that `asked` stands for if it is written as systemd or supervisord would write it.
+    pub(crate) fn locate_foreign(&self, asked: &str) -> Option<String> {
+        self.locate(&resolve::from_foreign(asked)?).ok().map(|(_, path)| path)
+    }
+
+    /// Returns the hint for an argument that matches no path. `nearest` is the most similar path.
+    fn hint_for_missing(&self, asked: &str, nearest: Option<String>) -> String {
+        if asked == "all" {
+            return "status and logs show everything without a path, and start, stop and restart take --all"
+                .to_owned();
+        }
+
+        // pm2 numbers its processes, and any short name is near to a number.
+        let is_number = asked.bytes().all(|byte| byte.is_ascii_digit());
+        match self.locate_foreign(asked).or(nearest.filter(|_| !is_number)) {
+            Some(path) => format!("did you mean {path}?"),
+            None => "list all paths with woodward status".to_owned(),
         }
     }
 

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_engine::spec::{Children, Kind, Supervisor};
 
 use crate::control::client::{Client, encode};
 use crate::control::places::Places;
@@ -56,6 +57,7 @@ const FORWARDERS: [&str; 12] = [
 
 const BUFFER_HINT: &str = "a program that writes to a pipe often buffers its output; for Python, set \
      environment = { PYTHONUNBUFFERED = \"1\" }, and start other programs with stdbuf -oL";
+const READY_HINT: &str = "add one, such as ready.tcp = 8080; see woodward help child.ready";
 const PORT_HINT: &str = "stop that process, or give the service and its probe another port";
 
 /// What is known about one start, and what has been reported.
@@ -233,6 +235,23 @@ impl Diagnosis {
         }
     }
 
+    /// Prints one note about the services that count as up merely because they have not exited.
+    pub(super) fn note_missing_probes(&self) {
+        let unprobed: Vec<&str> =
+            self.plans.iter().flat_map(|plan| unprobed(&plan.tree.root, plan)).collect();
+        let (subject, start) = match unprobed[..] {
+            [] => return,
+            [only] => (format!("{only} has"), "its start proves"),
+            [first, second] => (format!("{first} and {second} have"), "their starts prove"),
+            [first, ..] => {
+                (format!("{first} and {} other services have", unprobed.len() - 1), "their starts prove")
+            }
+        };
+        print_stderr(format_args!(
+            "note: {subject} no readiness check, so {start} little\nhint: {READY_HINT}"
+        ));
+    }
+
     /// Returns the services that are up although their probe reaches another process.
     fn foreign_ports<'r>(&self, rows: &'r [Row]) -> Vec<(&'r Row, ForeignPort)> {
         let mut probes: HashMap<SocketAddr, usize> = HashMap::new();
@@ -317,6 +336,29 @@ impl ForeignPort {
             self.address, self.holder
         )
     }
+}
+
+/// Returns the paths of the services below `supervisor` that start with it, and whose tree file does not say how
+/// to recognize a successful start.
+fn unprobed<'p>(supervisor: &Supervisor, plan: &'p Plan) -> Vec<&'p str> {
+    let Children::List(children) = &supervisor.children else { return Vec::new() };
+    let mut paths = Vec::new();
+    for child in children.iter().filter(|_| !supervisor.manual) {
+        match &child.kind {
+            Kind::Supervisor(below) => paths.extend(unprobed(below, plan)),
+            Kind::Worker(worker) => {
+                let has_min_uptime = worker.limit.as_ref().is_some_and(|limit| limit.min_uptime.is_some());
+                let has_test = worker.ready.probe || !worker.ready.settle.is_zero() || has_min_uptime;
+                // systemd judges the start of a unit, and a lazy service is ready when its socket is.
+                let service =
+                    plan.workers.get(worker.key.0 as usize).filter(|it| it.unit.is_none() && !it.lazy);
+                if let Some(service) = service.filter(|_| !has_test && !worker.oneshot && !worker.manual) {
+                    paths.push(service.path.as_str());
+                }
+            }
+        }
+    }
+    paths
 }
 
 /// Returns what suggests buffering in the last `lines` of a service that has not printed `awaited` in time. Its

@@ -80,7 +80,8 @@ fn report_unknown_key(vars: &mut Variables, table: Span, written: &str, span: Sp
         let meant = || {
             hints::suggest_key(written, keys::names(at.keys)).map(|name| format!("did you mean `{name}`?"))
         };
-        needless.or_else(meant)
+        let form = || hints::describe_foreign_key(written, keys::names(at.keys)).map(str::to_owned);
+        needless.or_else(form).or_else(meant)
     };
 
     // Listing the allowed keys helps for a small table such as `ready`, but those of a child would fill a

@@ -93,7 +93,8 @@ impl Decoder<'_, '_> {
         }
         let table = shorthand::suggest_table(self.key.name, self.value).map(|table| format!("write {table}"));
         let word = || hints::suggest_value(&written, words).map(|word| format!("did you mean \"{word}\"?"));
-        let hint = table.or_else(word);
+        let needless = || hints::why_unnecessary(&written).filter(|_| self.key.name == "kind");
+        let hint = table.or_else(word).or_else(|| needless().map(|why| format!("leave it out: {why}")));
         let shown = if let Data::Text(_) = self.value.data { quoted(&written) } else { written };
         let message = format!("unknown {} {shown}", self.key.name);
         self.vars.report.error(self.value.span, message).maybe_hint(hint).allowed(words.join(", "));

@@ -1,0 +1,243 @@
+//! `woodward help KEY`: explains a key of a tree file or a setting, from the tables that the parsers use.
+
+use super::hints;
+use crate::control::resolve;
+use crate::settings::keys::KEYS as SETTINGS;
+use crate::tree::keys::{self, Apply, Key, Keys, Kind};
+use crate::tree::{describe_foreign_key, suggest_key, why_unnecessary};
+use crate::ui::style::{WIDTH, wrap, wrap_indented};
+use crate::util::report::Failure;
+
+/// The sections of a tree file, each with its name in the help.
+const SECTIONS: [(&str, Keys); 4] = [
+    ("a service", keys::AT_WORKER),
+    ("[defaults]", keys::AT_DEFAULTS),
+    ("the top level", keys::AT_ROOT),
+    ("a nested supervisor", keys::AT_INNER),
+];
+
+/// One meaning of a key of a tree file.
+struct Entry {
+    /// The key's name after those of its tables, such as `ready.within`.
+    name: String,
+    key: &'static Key,
+    /// The sections in which the key has this meaning.
+    sections: Vec<&'static str>,
+}
+
+/// Returns every key of a tree file. Each table is followed by the keys inside it.
+fn entries() -> Vec<Entry> {
+    fn collect(keys: Keys, prefix: &str, section: &'static str, into: &mut Vec<Entry>) {
+        for key in keys.iter().copied().flatten() {
+            let name = format!("{prefix}{}", key.name);
+            match into.iter_mut().find(|entry| entry.name == name && entry.key.about == key.about) {
+                Some(entry) if entry.sections.contains(&section) => {}
+                Some(entry) => entry.sections.push(section),
+                None => into.push(Entry { name: name.clone(), key, sections: vec![section] }),
+            }
+            collect(key.kind.inner_keys(), &format!("{name}."), section, into);
+        }
+    }
+
+    let mut entries = Vec::new();
+    for (section, keys) in SECTIONS {
+        collect(keys, "", section, &mut entries);
+    }
+    entries
+}
+
+/// Removes the headers that a user may write before a key. They also tell a key from a command of that name.
+fn without_header(name: &str) -> &str {
+    let rest = ["child.", "defaults.", "template."].iter().find_map(|header| name.strip_prefix(header));
+    rest.map_or(name, without_header)
+}
+
+/// Returns the help for the keys with this name. If no key has it as its full name, the keys inside tables
+/// count too.
+pub(in crate::cli) fn explain(name: &str) -> Option<String> {
+    let entries = entries();
+    let wanted = without_header(name);
+    let suffix = format!(".{wanted}");
+    let mut pages: Vec<String> = entries.iter().filter(|entry| entry.name == wanted).map(page).collect();
+    pages.extend(setting_page(name.strip_prefix("settings.").unwrap_or(name)));
+    if pages.is_empty() {
+        pages.extend(entries.iter().filter(|entry| entry.name.ends_with(&suffix)).map(page));
+    }
+
+    (!pages.is_empty()).then(|| pages.join("\n"))
+}
+
+/// Returns whether `woodward help` can explain a key of this name.
+pub(super) fn is_key(name: &str) -> bool {
+    explain(name).is_some()
+}
+
+/// Returns the line that ends the help of a command if a key has the same name.
+pub(in crate::cli) fn pointer(command: &str) -> Option<String> {
+    if SECTIONS.iter().any(|(_, keys)| keys::find(keys, command).is_some()) {
+        return Some(format!("For the key `{command}` of a tree file, see: woodward help child.{command}\n"));
+    }
+    let setting = SETTINGS.iter().find(|setting| setting.name == command);
+    setting.map(|_| format!("For the setting `{command}`, see: woodward help settings.{command}\n"))
+}
+
+/// Returns the failure for a name that is neither a key nor one of `commands`.
+pub(in crate::cli) fn unknown(name: &str, commands: &[&str]) -> Failure {
+    let wanted = without_header(name);
+    let entries = entries();
+    let of_trees = entries.iter().flat_map(|entry| [entry.name.as_str(), entry.key.name]);
+    let names = of_trees.chain(SETTINGS.iter().map(|setting| setting.name));
+
+    let foreign = describe_foreign_key(wanted, names.clone()).or_else(|| hints::for_foreign_command(name));
+    let needless = || why_unnecessary(wanted).map(|why| format!("it is not needed: {why}"));
+    let nearest = || {
+        let near = suggest_key(wanted, names.chain(commands.iter().copied()))?;
+        let is_typo_of_command = resolve::nearest(name, commands.iter().copied()) == Some(near.as_str());
+        let is_hidden_by_command = commands.contains(&near.as_str()) && is_key(&format!("child.{near}"));
+        let header = if is_hidden_by_command && !is_typo_of_command { "child." } else { "" };
+        Some(format!("woodward help {header}{near}"))
+    };
+
+    let hint = foreign.map(str::to_owned).or_else(needless).or_else(nearest);
+    let lists =
+        || "woodward help lists the commands, and woodward help child lists the keys of a service".into();
+    Failure::usage(format!("unknown command or key {name:?}")).hint(hint.unwrap_or_else(lists))
+}
+
+fn page(entry: &Entry) -> String {
+    let Entry { name, key, sections } = entry;
+    let is_of_service = sections.contains(&SECTIONS[0].0);
+    let apply = keys::find_of_service(name).filter(|_| is_of_service).map(|found| found.meaning.apply);
+
+    let mut page = heading(name, key.about);
+    page += &row("Where", &sections.join(", "));
+    page += &row("Value", &describe_value(key.kind));
+    page += &row("Default", key.default);
+    page += &row("Apply", apply.map_or("", describe_apply));
+
+    let list = |keys: Keys| {
+        let mut names: Vec<&str> = Vec::new();
+        for name in keys::names(keys) {
+            names.extend((!names.contains(&name)).then_some(name));
+        }
+        names.join(", ")
+    };
+    page + &match key.kind {
+        Kind::Children => row("Keys", &list(keys::AT_WORKER)),
+        Kind::Defaults => row("Keys", &list(keys::AT_DEFAULTS)),
+        Kind::Template => row("Keys", &list(keys::AT_TEMPLATE)),
+        kind => inner_keys(name, kind.inner_keys()),
+    }
+}
+
+/// Describes each key inside the table `name` briefly.
+fn inner_keys(name: &str, keys: Keys) -> String {
+    let describe = |key: &Key| {
+        let default =
+            if key.default.is_empty() { String::new() } else { format!(" Default: {}.", key.default) };
+        format!("\n  {name}.{}\n{}", key.name, wrap_indented(&format!("      {}{default}", key.about), 6))
+    };
+    keys.iter().copied().flatten().map(describe).collect()
+}
+
+fn setting_page(name: &str) -> Option<String> {
+    let setting = SETTINGS.iter().find(|setting| setting.name == name)?;
+    let rows = [
+        row("Where", "woodward.toml"),
+        row("Value", &setting.takes.allowed()),
+        row("Default", setting.default),
+    ];
+    Some(heading(name, setting.about) + &rows.concat())
+}
+
+fn heading(name: &str, about: &str) -> String {
+    format!("{name}\n{}\n", wrap_indented(&format!("  {about}"), 2))
+}
+
+/// Formats one labelled fact, or nothing if `text` is empty.
+fn row(label: &str, text: &str) -> String {
+    const INDENT: usize = 11;
+    let lines = wrap(text, WIDTH - INDENT);
+    let labels = std::iter::once(format!("  {label}:")).chain(std::iter::repeat(String::new()));
+    let rows = labels.zip(lines).filter(|(_, line)| !line.is_empty());
+    rows.map(|(label, line)| format!("{label:INDENT$}{line}\n")).collect()
+}
+
+fn describe_apply(apply: Apply) -> &'static str {
+    match apply {
+        Apply::Restart => "a change restarts the service",
+        Apply::NextStart => "a change takes effect at the next start of the service",
+        Apply::Now => "a change takes effect at once",
+        Apply::Limit => {
+            "a change takes effect at once if a cgroup enforces the limit, and otherwise restarts the service"
+        }
+        Apply::Children => "a change adds or removes children",
+    }
+}
+
+fn describe_value(kind: Kind) -> String {
+    let one_of = |words: &[&str]| format!("one of \"{}\"", words.join("\", \""));
+    let text = match kind {
+        Kind::Integer(least, most) => return format!("an integer from {least} to {most}"),
+        Kind::Number(least, most) => return format!("a number from {least} to {most}"),
+        Kind::Choice(words) => return one_of(words),
+        Kind::ChoiceOrTable(words, _) => return format!("{}, or a table", one_of(words)),
+        Kind::Id => "a name of letters, digits and _ . : @ -",
+        Kind::Text => "a string",
+        Kind::Path => "a path",
+        Kind::TcpAddress => r#"an address, such as "127.0.0.1:8080""#,
+        Kind::HttpAddress => r#"a URL, such as "http://127.0.0.1:8080/health""#,
+        Kind::Corbaloc => r#"an address, such as "corbaloc::127.0.0.1:3000/Manager""#,
+        Kind::Boolean => "true or false",
+        Kind::OnlyTrue => "true",
+        Kind::Duration => r#"a duration, such as "10s""#,
+        Kind::Seconds => r#"a duration in whole seconds, such as "10m""#,
+        Kind::DurationOrInfinity => r#"a duration such as "10s", or "infinity""#,
+        Kind::Shutdown => r#"a duration such as "10s", "infinity" or "brutal_kill""#,
+        Kind::Size => r#"a size, such as "10M""#,
+        Kind::SizeOrInfinity => r#"a size such as "512M", or "infinity""#,
+        Kind::CountOrInfinity => r#"a positive integer, or "infinity""#,
+        Kind::Percent => r#"a percentage, such as "150%""#,
+        Kind::Share => r#"a percentage from "0%" to "100%""#,
+        Kind::Octal => r#"an octal number in quotes, such as "0027""#,
+        Kind::Cpus => r#"a set of CPUs, such as "2-3,6""#,
+        Kind::Signal => r#"a signal, such as "SIGTERM""#,
+        Kind::Statuses => r#"a list of exit codes and signals, such as [2, "SIGHUP"]"#,
+        Kind::Account => "a name or a numeric ID",
+        Kind::Rlimit => r#"one limit, or "soft:hard""#,
+        Kind::Strings => "a list of strings",
+        Kind::Paths => "a path or a list of paths",
+        Kind::PathList => "a list of paths",
+        Kind::Command => "a list of arguments, or a string that is split without a shell",
+        Kind::Commands => "one command, or a list of commands that are each a list of arguments",
+        Kind::Environment => r#"a table of strings, such as { NAME = "value" }"#,
+        Kind::Vars | Kind::VarValues => "a table of variables, such as { port = 8080 }",
+        Kind::BooleanOrNames => "true, false or a list of names",
+        Kind::Table(_) | Kind::Defaults | Kind::Template => "a table",
+        Kind::Tables(_) => "a list of tables",
+        Kind::TableOrTables(_) => "a table or a list of tables",
+        Kind::TextOrTable(_) => "a table, or a string as the value of its first key",
+        Kind::Each => r#"a variable with a count or a list, such as { n = 4 }, for id = "web${n}""#,
+        Kind::Only => r#"a table of variables and values, such as { host = ["a", "b"] }"#,
+        Kind::Children => "one [[child]] table for each service or supervisor",
+    };
+    text.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_and_setting_has_help_that_fits_the_terminal() {
+        let of_trees = entries().into_iter().map(|entry| (entry.name, entry.key.about));
+        let settings = SETTINGS.iter().map(|setting| (setting.name.to_owned(), setting.about));
+        let squeezed = |text: &str| text.split_whitespace().collect::<String>();
+
+        for (name, about) in of_trees.chain(settings) {
+            let page = explain(&name).unwrap_or_default();
+            assert!(squeezed(&page).contains(&squeezed(about)), "{name}: {page}");
+            assert!(page.lines().all(|line| line.chars().count() <= WIDTH), "{page}");
+        }
+    }
+}
