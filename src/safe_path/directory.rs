@@ -96,12 +96,18 @@ impl Directory {
 
     /// Opens a directory with one system call. Returns `None` if there is a link on the way, or if Linux is
     /// older than 5.6. The owners of the directories above it stay unknown, so it never counts as fixed.
-    pub(super) fn without_links(path: &Path) -> Option<Directory> {
+    pub(super) fn without_links(path: &Path) -> io::Result<Option<Directory>> {
         let how = OpenHow::new()
             .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
-        let handle = Arc::new(Handle::new(openat2(AT_FDCWD, path, how).ok()?.into()).ok()?);
-        Some(Directory { handle, path: path.to_owned(), links: ForeignLinks::default(), is_fixed: false })
+        let handle = match openat2(AT_FDCWD, path, how) {
+            Ok(found) => Arc::new(Handle::new(found.into())?),
+            // No link comes before the missing name, so a walk would fail in the same way.
+            Err(Errno::ENOENT) if !path.as_os_str().is_empty() => return Err(Errno::ENOENT.into()),
+            Err(_) => return Ok(None),
+        };
+
+        Ok(Some(Directory { handle, path: path.to_owned(), links: ForeignLinks::default(), is_fixed: false }))
     }
 
     pub(super) fn walk(mut self, path: &Path, last: Last, new: Option<NewDirectories>) -> io::Result<Entry> {

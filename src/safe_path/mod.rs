@@ -72,7 +72,7 @@ pub(crate) fn metadata(path: &Path) -> io::Result<Metadata> {
 /// Like [`resolve`], with fewer system calls. The right to read depends only on the links on the way and on
 /// the last directory, so directories without links need not be examined one by one.
 fn resolve_to_read(path: &Path) -> io::Result<Entry> {
-    match (path.file_name(), path.parent().and_then(Directory::without_links)) {
+    match (path.file_name(), path.parent().map_or(Ok(None), Directory::without_links)?) {
         (Some(name), Some(directory)) => directory.walk(name.as_ref(), Last::Follow, None),
         _ => resolve(path),
     }

@@ -18,7 +18,12 @@ fn a_file_is_read_with_and_without_links_on_the_way() {
     symlink("../link/file", dir.path().join("real/alias")).unwrap();
 
     // The shortcut must leave every link to the walk, which checks its owner.
-    assert!(Directory::without_links(&dir.path().join("link")).is_none());
+    assert!(Directory::without_links(&dir.path().join("link")).unwrap().is_none());
+    assert!(Directory::without_links(&dir.path().join("link/gone")).unwrap().is_none());
+    // A bare file name has an empty parent, which is not a missing directory.
+    assert!(Directory::without_links(Path::new("")).unwrap().is_none());
+    assert_eq!(read(&dir.path().join("gone/file")).unwrap_err().kind(), ErrorKind::NotFound);
+
     for path in ["real/file", "link/file", "real/alias"] {
         assert_eq!(read(&dir.path().join(path)).unwrap(), b"text", "{path}");
     }
