@@ -8,7 +8,8 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
 use woodward_engine::{Exit, PathId, Reason, Verb};
 
-use super::Dispatcher;
+use super::{Dispatcher, EFFECTS_PER_TURN};
+use crate::os::clock;
 use crate::runtime::{Ends, Who};
 
 /// The running trees, the results of the others, and the state of the daemon's shutdown.
@@ -45,6 +46,12 @@ impl Dispatcher {
         self.abandon_first();
         for tree in self.trees.running.clone() {
             self.request(&self.engine.path(tree), Verb::StopTree);
+        }
+
+        if self.queues.effects.len() > EFFECTS_PER_TURN {
+            // The view begins to lag only now. If it counted as old, all its rows would be rebuilt between the
+            // first signals and the rest.
+            self.last_published = clock::now();
         }
     }
 
