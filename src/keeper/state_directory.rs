@@ -28,7 +28,8 @@ const RETRY_DELAY: u64 = 10 * SECOND;
 #[derive(Default)]
 pub(crate) struct StateDirectory {
     path: PathBuf,
-    removals: Option<OwnedFd>,
+    /// The inotify descriptor, and its watch until the first deletion.
+    removals: Option<(OwnedFd, Option<i32>)>,
     due: Option<u64>,
     warned: bool,
     /// The lock of a keeper that serves a host program. Such a keeper saves no table.
@@ -39,17 +40,23 @@ impl Keeper {
     /// Starts watching the directory for deletions. If inotify is unavailable, deletions go unnoticed.
     pub fn watch_state_dir(&mut self, path: &Path) {
         self.state_dir.path = path.to_owned();
-        let Some(mut removals) = watch_removals(path) else { return };
+        self.state_dir.removals = None;
+        let Some((mut removals, watch)) = watch_removals(path) else { return };
         self.move_above_windows(&mut removals);
         let _ = self.epoll.add(removals.as_raw_fd(), libc::EPOLLIN, STATE_EVENT);
-        self.state_dir.removals = Some(removals);
+        self.state_dir.removals = Some((removals, Some(watch)));
     }
 
     /// Schedules a check after a deletion. The deletion may be harmless, since the daemon removes its own
     /// files too.
     pub fn schedule_state_check(&mut self, now: u64) {
-        if let Some(removals) = self.state_dir.removals.take() {
+        if let Some((removals, watch)) = &mut self.state_dir.removals
+            && let Some(watch) = watch.take()
+        {
             self.epoll.remove(removals.as_raw_fd());
+            // Closing the descriptor now would block for 10 ms or more, until Linux has freed the watch.
+            // SAFETY: the call takes no pointers.
+            unsafe { libc::inotify_rm_watch(removals.as_raw_fd(), watch) };
             self.state_dir.due = Some(now + RESTORE_DELAY);
         }
     }
@@ -153,14 +160,16 @@ pub fn forget_dead_run(state: &Path) {
     }
 }
 
-/// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted.
-fn watch_removals(directory: &Path) -> Option<OwnedFd> {
+/// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted, and
+/// its watch.
+fn watch_removals(directory: &Path) -> Option<(OwnedFd, i32)> {
     let directory = std::ffi::CString::new(directory.as_os_str().as_bytes()).ok()?;
     let events = libc::IN_DELETE | libc::IN_DELETE_SELF | libc::IN_MOVE_SELF | libc::IN_ONLYDIR;
     // SAFETY: the path is a valid C string, and the descriptor is new.
     unsafe {
         let fd = sys::owned(libc::inotify_init1(libc::IN_CLOEXEC | libc::IN_NONBLOCK)).ok()?;
-        (libc::inotify_add_watch(fd.as_raw_fd(), directory.as_ptr(), events) >= 0).then_some(fd)
+        let watch = libc::inotify_add_watch(fd.as_raw_fd(), directory.as_ptr(), events);
+        (watch >= 0).then_some((fd, watch))
     }
 }
 

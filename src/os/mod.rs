@@ -54,7 +54,7 @@ pub(crate) use keeper::socket::is_send_queue_empty;
 pub(crate) use keeper::{hosted, last_stop};
 pub use own_process::detach;
 pub use own_process::memory;
-pub(crate) use own_process::{run_state, runtime, signal_pipe, stop_signals};
+pub(crate) use own_process::{run_state, runtime, signal_pipe, stop_signals, watches};
 pub use process::process_list::Members;
 pub(crate) use process::process_tree::lacks_pidfd_open;
 pub use process::process_tree::{ends_within, is_suspended};

@@ -10,9 +10,10 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use nix::sys::inotify::AddWatchFlags;
 use tokio::io::{Interest, unix::AsyncFd};
 
+use super::watches::Watches;
 use crate::os::cgroups::cgroup;
 
 /// The delay between the first deletion and the repair. Without it, a recursive delete would find the
@@ -33,7 +34,7 @@ pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
     loop {
         match &watched {
             Ok(removals) => {
-                if removals.readable().await.is_err() {
+                if removals.events().await.is_err() {
                     return;
                 }
                 tokio::time::sleep(RESTORE_DELAY).await;
@@ -66,8 +67,7 @@ pub async fn removal_of(file: PathBuf) {
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
-        let read = |fd: &OwnedFd| nix::unistd::read(fd, &mut [0; 4096]).map_err(io::Error::from);
-        if removals.async_io(Interest::READABLE, read).await.is_err() {
+        if removals.events().await.is_err() {
             break;
         }
     }
@@ -98,12 +98,12 @@ fn restore_permissions((path, before): &(PathBuf, Metadata)) {
     }
 }
 
-/// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted.
-fn watch_removals(directory: &Path) -> io::Result<AsyncFd<OwnedFd>> {
-    let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
+/// Returns a watch that has an event when the directory or a file in it is deleted.
+fn watch_removals(directory: &Path) -> io::Result<Watches> {
+    let watches = Watches::new()?;
     let events = AddWatchFlags::IN_DELETE | AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
-    inotify.add_watch(directory, events | AddWatchFlags::IN_ONLYDIR)?;
-    watch_readable(OwnedFd::from(inotify))
+    watches.add(directory, events | AddWatchFlags::IN_ONLYDIR)?;
+    Ok(watches)
 }
 
 /// Returns a descriptor that has priority data after each change of the mount table.

@@ -30,6 +30,7 @@ mod watch;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -94,6 +95,8 @@ struct Shared {
     work: Notify,
     /// Wakes the callers that wait for a result.
     progress: Notify,
+    /// Whether woodward is about to exit. The files are then no longer watched.
+    is_closing: AtomicBool,
 }
 
 /// Reads a stored file, which need not exist. It blocks on the file system for at most `timeout`.
@@ -113,6 +116,7 @@ impl Durable {
             copies: Mutex::default(),
             work: Notify::new(),
             progress: Notify::new(),
+            is_closing: AtomicBool::new(false),
         });
         let task = hang::Task(spawn(task::run(shared.clone())).abort_handle());
 
@@ -193,6 +197,7 @@ impl Durable {
 
     /// Checks and repairs all files a last time before woodward exits, and reports what stays unwritten.
     pub(crate) async fn close(&self) {
+        self.shared.is_closing.store(true, Ordering::Relaxed);
         self.shared.files.locked().check_all();
         // Stores may still put files meanwhile, such as the revision of a tree that has failed at once.
         self.flush_up_to(u64::MAX).await;

@@ -53,6 +53,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
     };
 
     loop {
+        if task.is_closing() {
+            // Watches that remain would delay the exit of the process.
+            task.watcher = None;
+        }
         if task.retry_at.take_if(|at| *at <= Instant::now()).is_some() {
             task.shared.retry_copies();
             task.shared.files.locked().retry();
@@ -73,6 +77,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 impl Task {
+    fn is_closing(&self) -> bool {
+        self.shared.is_closing.load(Ordering::Relaxed)
+    }
+
     async fn wait(&mut self) {
         if self.doubts_history || self.shared.files.locked().has_needs() || self.shared.has_failed_copies() {
             self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_DELAY);
@@ -128,7 +136,7 @@ impl Task {
     }
 
     async fn write(&mut self, data: &Data, batch: Vec<Attempt>) {
-        if self.watcher.is_none() && batch.iter().any(|attempt| attempt.is_guarded) {
+        if self.watcher.is_none() && !self.is_closing() && batch.iter().any(|attempt| attempt.is_guarded) {
             self.watcher = Watcher::new().ok().map(Arc::new);
         }
 

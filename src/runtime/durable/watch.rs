@@ -2,15 +2,13 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
-use tokio::io::unix::AsyncFd;
+use nix::sys::inotify::{AddWatchFlags, WatchDescriptor};
 
 use super::mounts::{MountWatcher, Mounted};
-use crate::os::run_state::watch_readable;
+use crate::os::watches::Watches;
 use crate::util::sync::Locked;
 
 /// Adds to the events that are watched already. See inotify(7).
@@ -26,8 +24,7 @@ pub(super) enum Change {
 }
 
 pub(super) struct Watcher {
-    inotify: Inotify,
-    readiness: AsyncFd<OwnedFd>,
+    watches: Watches,
     directories: Mutex<HashMap<WatchDescriptor, PathBuf>>,
     /// It is `None` without `/proc`.
     mounts: Option<MountWatcher>,
@@ -35,10 +32,8 @@ pub(super) struct Watcher {
 
 impl Watcher {
     pub(super) fn new() -> io::Result<Watcher> {
-        let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
-        let readiness = watch_readable(inotify.as_fd().try_clone_to_owned()?)?;
-
-        Ok(Watcher { inotify, readiness, directories: Mutex::default(), mounts: MountWatcher::new().ok() })
+        let watches = Watches::new()?;
+        Ok(Watcher { watches, directories: Mutex::default(), mounts: MountWatcher::new().ok() })
     }
 
     /// Watches the files in a directory. It blocks on the file system.
@@ -50,12 +45,12 @@ impl Watcher {
 
         let of_files =
             AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM | AddWatchFlags::IN_CLOSE_WRITE;
-        let watch = self.inotify.add_watch(directory, of_files | AddWatchFlags::IN_MOVE_SELF)?;
+        let watch = self.watches.add(directory, of_files | AddWatchFlags::IN_MOVE_SELF)?;
         self.directories.locked().insert(watch, directory.to_owned());
 
         for above in directory.ancestors().skip(1) {
             // A user may not be allowed to read the directories above the state directory.
-            let _ = self.inotify.add_watch(above, AddWatchFlags::IN_MOVE_SELF | ADD);
+            let _ = self.watches.add(above, AddWatchFlags::IN_MOVE_SELF | ADD);
         }
         Ok(())
     }
@@ -70,13 +65,7 @@ impl Watcher {
     }
 
     async fn file_changes(&self) -> Vec<Change> {
-        let events = loop {
-            let Ok(mut ready) = self.readiness.readable().await else { return std::future::pending().await };
-            match self.inotify.read_events() {
-                Ok(events) => break events,
-                Err(_) => ready.clear_ready(),
-            }
-        };
+        let Ok(events) = self.watches.events().await else { return std::future::pending().await };
 
         let mut directories = self.directories.locked();
         let mut changes = Vec::new();

@@ -298,6 +298,8 @@ impl StateLog {
 
     /// Deletes the log at the end of a run, so that the next run starts fresh.
     pub(super) fn remove(&mut self) {
+        // There is nothing left to restore, and a watch that remains would delay the exit of the process.
+        self.watcher.iter().for_each(AbortHandle::abort);
         self.file = None;
         if let Some(path) = &self.path {
             // A leftover log is ignored, because it belongs to another keeper and none of its processes is
