@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use super::style::{Style, WIDTH, wrap};
+use crate::plan::ChildPath;
 use crate::record::availability::{Availability, Figures, Goal, Share};
 use crate::record::format::{about, clock as time_of_day, day, is_within, leaf};
+use crate::util::sort::StableSort;
 use crate::util::values::durations::compact;
 
 /// The maximum number of causes listed.
 const MAX_CAUSES: usize = 8;
+/// The maximum number of instances listed for one template.
+const MAX_INSTANCES: usize = 10;
 
 /// Formats one page for each tree, or for the requested child.
 ///
@@ -32,8 +36,9 @@ fn page(found: &Availability, rows: &[Figures], zone: i32, style: Style) -> Stri
         "\n{:<29}{:>9}{:>7}{:>9}{:>9}{:>9}\n",
         "", "up", "times", "repair", "between", "planned"
     ));
-    for row in rows {
-        out.push_str(&format_row(row, &top.path, style));
+    for alike in rows.chunk_by(|a, b| ChildPath::new(&a.path).planned() == ChildPath::new(&b.path).planned())
+    {
+        out.push_str(&format_instances(alike, &top.path, style));
     }
     out.push_str(&format_goals(&top.goals, style));
     out.push_str(&format_downtime_shares("down because of", &top.causes, style));
@@ -54,8 +59,28 @@ fn format_heading(found: &Availability, top: &Figures, zone: i32) -> String {
     out
 }
 
+/// Formats the row of one child, or the rows of the instances of one template. Of many instances, it shows
+/// those with the most downtime, and then the newest. The row of their supervisor covers them all.
+fn format_instances(rows: &[Figures], top: &str, style: Style) -> String {
+    let mut shown: Vec<usize> = (0..rows.len()).collect();
+    shown.stable_sort_by_key(|at| std::cmp::Reverse((rows[*at].down_ms, rows[*at].interruptions, *at)));
+    shown.truncate(MAX_INSTANCES);
+    shown.stable_sort();
+
+    let mut out: String = shown.iter().map(|at| format_row(&rows[*at], top, style)).collect();
+    if rows.len() > MAX_INSTANCES {
+        let indentation = "  ".repeat(depth_below(top, &rows[0]).min(6));
+        out.push_str(&format!("{indentation}and {} more; --json lists all\n", rows.len() - MAX_INSTANCES));
+    }
+    out
+}
+
+fn depth_below(top: &str, row: &Figures) -> usize {
+    row.path[top.len().min(row.path.len())..].matches('/').count()
+}
+
 fn format_row(row: &Figures, top: &str, style: Style) -> String {
-    let depth = row.path[top.len().min(row.path.len())..].matches('/').count();
+    let depth = depth_below(top, row);
     let name = if depth == 0 { row.path.as_str() } else { leaf(&row.path) };
     let mut name: String = format!("{}{}", "  ".repeat(depth.min(6)), style.for_locale(name));
     if name.chars().count() > 28 {

@@ -45,6 +45,20 @@ fn a_finished_instance_can_be_examined_but_not_controlled() {
 }
 
 #[test]
+fn availability_lists_ten_instances_of_a_template_and_counts_the_rest() {
+    let bed = pool("kind = \"oneshot\"\nrestart = \"temporary\"");
+    start(&bed, "exit 4", 1, &["job#1"]);
+    (0..12).for_each(|_| start(&bed, "true", 0, &[]));
+
+    let text = bed.client_ok(&["availability"]);
+    let listed = text.lines().filter_map(|line| line.strip_prefix("    job#")?.split(' ').next());
+    assert_eq!(listed.collect::<Vec<_>>().join(" "), "1 5 6 7 8 9 10 11 12 13", "{text}");
+    assert!(text.contains("\n    and 3 more; --json lists all\n"), "{text}");
+    assert!(bed.client_ok(&["availability", "--json"]).contains("t/pool/job#2"));
+    bed.stop();
+}
+
+#[test]
 fn an_instance_that_is_late_is_not_added_and_not_counted() {
     let bed = pool("ready = { notify = true, within = \"100ms\" }");
     let mount = bed.pid("t/mount");

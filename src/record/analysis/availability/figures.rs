@@ -1,5 +1,6 @@
 //! Sums timelines into availability figures.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::timeline::{Cause, Condition, Span};
@@ -72,39 +73,41 @@ fn rank_causes(shares: CauseTotals<'_>) -> Vec<Share> {
         ms,
     };
     let mut ranked: Vec<Share> = shares.into_iter().map(share).collect();
-    ranked.stable_sort_by_key(|share| std::cmp::Reverse((share.times, share.ms)));
+    ranked.stable_sort_by_key(|share| Reverse((share.times, share.ms)));
     ranked
 }
 
 /// Merges the timelines of children into that of their supervisor. At each moment it has the worst state
 /// among them, with the cause of the child that entered that state first.
 pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = &'a [Span]>) -> Vec<Span> {
-    // In each step, one child leaves a span and enters the next.
-    let mut steps: Vec<(u64, Option<&Span>, Option<&Span>)> = Vec::new();
-    for spans in children {
-        let mut before = None;
-        for span in spans {
-            steps.push((span.from, before, Some(span)));
-            before = Some(span);
-        }
-        steps.extend(before.map(|last| (last.until, before, None)));
+    // In each step, one child leaves its span and enters the next, if it has one.
+    let mut steps: Vec<(u64, usize, Option<&Span>)> = Vec::new();
+    let mut places = Vec::new();
+    for (child, spans) in children.enumerate() {
+        steps.extend(spans.iter().map(|span| (span.from, child, Some(span))));
+        steps.extend(spans.last().map(|last| (last.until, child, None)));
+        places.push(None);
     }
     steps.stable_sort_by_key(|(at, ..)| *at);
 
-    let mut present: [Vec<&Span>; 5] = Default::default();
+    // The current spans, from the worst state to the best and then in the order in which they were entered.
+    // `places` has the key of each child.
+    let mut present: BTreeMap<(Reverse<Condition>, usize), &Span> = BTreeMap::new();
     let mut merged: Vec<Span> = Vec::new();
-    for (at, before, after) in steps {
-        if let Some(before) = before {
-            present[before.condition as usize].retain(|span| !std::ptr::eq(*span, before));
+    for (step, (at, child, after)) in steps.into_iter().enumerate() {
+        if let Some(place) = places[child].take() {
+            present.remove(&place);
         }
         if let Some(after) = after {
-            present[after.condition as usize].push(after);
+            let place = (Reverse(after.condition), step);
+            present.insert(place, after);
+            places[child] = Some(place);
         }
 
         if let Some(last) = merged.last_mut() {
             last.until = at;
         }
-        let Some(worst) = present.iter().rev().find_map(|spans| spans.first()) else { continue };
+        let Some(worst) = present.values().next() else { continue };
         if merged.last().is_none_or(|last| last.condition != worst.condition) {
             merged.push(Span { from: at, until: at, ..(*worst).clone() });
         }

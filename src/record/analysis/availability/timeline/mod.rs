@@ -480,11 +480,21 @@ impl TimelineBuilder {
         self.follow(path);
     }
 
+    /// Returns the paths at or below `path` that may have a track. Instances can be very many, and nothing is
+    /// below one, so an instance needs no search.
+    fn tracked_within(&self, path: &str) -> Vec<String> {
+        if leaf(path).contains('#') {
+            return vec![path.to_owned()];
+        }
+        self.tracks.keys().filter(|key| is_within(key, path)).cloned().collect()
+    }
+
     /// Marks the children at or below `path` as removed. A running child stays up until it is asked to stop.
     fn mark_removed(&mut self, path: &str) {
         let at = self.at;
         let nothing = self.no_cause.clone();
-        for (_, track) in self.tracks.iter_mut().filter(|(key, _)| is_within(key, path)) {
+        for below in self.tracked_within(path) {
+            let Some(track) = self.tracks.get_mut(&below) else { continue };
             track.is_removed = true;
             if track.condition != Condition::Up {
                 track.set(at, Condition::Absent, nothing.clone());
@@ -519,13 +529,14 @@ impl TimelineBuilder {
     /// Turns the current downtime at or below `path` into planned downtime from now on.
     fn mark_planned(&mut self, path: &str, cause: &Arc<Cause>) {
         let mut roots = Vec::new();
-        for (below, track) in self.tracks.iter_mut().filter(|(key, _)| is_within(key, path)) {
+        for below in self.tracked_within(path) {
+            let Some(track) = self.tracks.get_mut(&below) else { continue };
             track.is_starting = false;
             track.is_following = false;
             track.resolve_normal_exit();
             if track.condition == Condition::Down {
                 track.set(self.at, Condition::Planned, cause.clone());
-                roots.push(below.clone());
+                roots.push(below);
             }
         }
 
