@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, after};
+#[cfg(feature = "full")]
+use woodward_engine::spec::{Restart, Strategy};
 
 use super::{Plan, WorkerPlan};
 
@@ -31,6 +33,49 @@ pub fn waves(supervisor: &Supervisor) -> Vec<usize> {
 /// and include the child itself.
 pub fn groups(supervisor: &Supervisor) -> Vec<Vec<usize>> {
     (0..supervisor.list().len()).map(supervisor.restart_groups()).collect()
+}
+
+/// The size up to which [`group_sizes`] is always exact.
+#[cfg(feature = "full")]
+pub(crate) const SMALL_GROUP: usize = 30;
+
+/// Returns the length of each of the [`groups`] without building the large ones, which would take quadratic
+/// time. Above [`SMALL_GROUP`], the size of a group of dependents is a lower bound.
+#[cfg(feature = "full")]
+pub(crate) fn group_sizes(supervisor: &Supervisor) -> Vec<usize> {
+    let children = children(supervisor);
+    let all = children.len();
+    match (supervisor.strategy, supervisor.order) {
+        (Strategy::OneForAll, _) => return vec![all; all],
+        (Strategy::RestForOne, Order::Listed) => return (1..=all).rev().collect(),
+        _ => {}
+    }
+
+    // The group of a child contains the group of each child that restarts with it, so it is larger.
+    let before = after(children);
+    let group_of = supervisor.restart_groups();
+    let mut sizes = vec![1; all];
+    for at in in_start_order(&before).into_iter().rev() {
+        if sizes[at] <= SMALL_GROUP {
+            sizes[at] = group_of(at).len();
+        }
+
+        let followed: std::collections::HashSet<&str> =
+            children[at].restart_with().iter().map(|id| &**id).collect();
+        for &from in &before[at] {
+            if supervisor.strategy == Strategy::RestForOne || followed.contains(&*children[from].id) {
+                sizes[from] = sizes[from].max(sizes[at] + 1);
+            }
+        }
+    }
+    sizes
+}
+
+/// Returns whether a child stops with its restart group and is not started again. Its own crash restarts
+/// nothing.
+#[cfg(feature = "full")]
+pub(crate) fn is_temporary(child: &Child) -> bool {
+    child.restart == Restart::Temporary || child.is_job()
 }
 
 /// Returns whether the children's `after` keys form a cycle.

@@ -57,26 +57,23 @@ fn by_name(written: &[WrittenKey]) -> Keys<'_> {
 
 /// Returns each key that differs between two trees, with its path. A child that only one tree has is listed
 /// by its `id`.
-pub(super) fn between(old: &[WrittenKey], new: &[WrittenKey]) -> Vec<(String, ChangedValue)> {
-    let (old, new) = (by_path(old), by_path(new));
-    let paths: BTreeMap<_, _> = old.iter().chain(&new).collect();
+pub(super) fn between(old: &TreeKeys, new: &TreeKeys) -> Vec<(String, ChangedValue)> {
+    let (old_children, new_children) = (old.by_path(), new.by_path());
+    let paths = old_children.iter().chain(&new_children).collect_map();
+    let masks_alike = old.masks_like(new);
+
     let of_path = |path: &&str| {
-        let id = |keys: Option<&Keys<'_>>| keys.map(|_| crate::record::format::leaf(path).to_owned());
-        let values = match (old.get(path), new.get(path)) {
-            (Some(old), Some(new)) => differing(old, new),
-            (old, new) => vec![ChangedValue { key: "id".to_owned(), from: id(old), to: id(new) }],
+        let id = |keys: Option<&&ChildKeys>| keys.map(|_| ChildPath::new(path).id().to_owned());
+        let values = match (old_children.get(path), new_children.get(path)) {
+            (Some(before), Some(after)) if masks_alike && before.has_same_values(after) => Vec::new(),
+            (Some(before), Some(after)) => {
+                differing(&by_name(&old.written(before)), &by_name(&new.written(after)))
+            }
+            (before, after) => vec![ChangedValue { key: "id".to_owned(), from: id(before), to: id(after) }],
         };
         values.into_iter().map(|value| ((*path).to_owned(), value)).collect::<Vec<_>>()
     };
     paths.into_keys().flat_map(of_path).collect()
-}
-
-fn by_path(written: &[WrittenKey]) -> BTreeMap<&str, Keys<'_>> {
-    let mut paths: BTreeMap<&str, Keys<'_>> = BTreeMap::new();
-    for one in written {
-        paths.entry(&one.path).or_default().insert(&one.key, one);
-    }
-    paths
 }
 
 fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {

@@ -31,7 +31,7 @@ mod syntax;
 pub mod units;
 
 use crate::util::values::{fnv1a, fnv1a_continued, nearest};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -177,13 +177,13 @@ pub(crate) fn read_embedded(path: &Path, options: &Options) -> Reading {
     read_with(vars, path, options, Record::Nothing).0
 }
 
-/// Reads a tree that may contain tasks, for a command that runs nothing. `record_keys` fills
-/// [`Reading::said`].
+/// Reads a tree that may contain tasks, for a command that runs nothing. Without `record_keys`, the keys are
+/// empty.
 #[cfg(feature = "full")]
-pub(crate) fn read_with_tasks(path: &Path, options: &Options, record_keys: bool) -> Reading {
+pub(crate) fn read_with_tasks(path: &Path, options: &Options, record_keys: bool) -> (Reading, TreeKeys) {
     let mut vars = Variables::default();
     vars.has_tasks = true;
-    read_with(vars, path, options, if record_keys { Record::Written } else { Record::Nothing }).0
+    read_with(vars, path, options, if record_keys { Record::Unformatted } else { Record::Nothing })
 }
 
 /// The form in which a reading records the keys of each child.
@@ -348,8 +348,8 @@ fn override_variable(
     origin: Origin,
     from: &str,
 ) {
-    let names = vars.names(scope);
-    if !names.iter().any(|known| known == name) {
+    if !vars.is_declared(scope, name) {
+        let names = vars.names(scope);
         let severity = if origin == Origin::Flag { Severity::Error } else { Severity::Warning };
         let hint = nearest(name, names.iter().map(String::as_str).chain(["host"]));
         let hint = hint.map(|name| format!("did you mean `{name}`?"));
@@ -381,7 +381,7 @@ fn override_variable(
 
 fn root_variables(vars: &mut Variables, scope: usize) -> Vec<Known> {
     let written = |value: &Value| value.text().is_none_or(|text| !text.contains("${"));
-    let literal: Vec<String> = vars
+    let literal: HashSet<String> = vars
         .names(scope)
         .into_iter()
         .filter(|name| vars.unevaluated(scope, name).is_some_and(written))

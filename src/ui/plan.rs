@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use woodward_engine::spec::{Child, Exhausted, Kind, Restart, Strategy, Supervisor};
+use woodward_engine::spec::{Child, Exhausted, Kind, Order, Restart, Strategy, Supervisor};
 
 use super::style::wrap_indented;
 use super::style::{Style, WIDTH, blanks, width};
@@ -11,7 +11,7 @@ use crate::plan::external::External;
 use crate::plan::failing;
 use crate::plan::outline;
 use crate::plan::patience::{self, Patience};
-use crate::plan::{Plan, Probe, WorkerPlan};
+use crate::plan::{ChildPath, LeftOut, Plan, Probe, WorkerPlan};
 use crate::record::format;
 use crate::tree::Known;
 use crate::util::secrets::{hide, hide_arguments, hide_value};
@@ -37,6 +37,16 @@ struct PlanFormatter<'a> {
     by_crash_tolerance: BTreeMap<Patience, Vec<String>>,
     /// The IDs of the children whose failures can be charged to a dependency.
     dependents: Vec<String>,
+    /// The children that are left out, by the path of their supervisor.
+    left_out: BTreeMap<&'a str, Vec<&'a LeftOut>>,
+}
+
+/// The restart group of one child.
+enum Group {
+    /// The indexes of its members.
+    Small(Vec<usize>),
+    /// Its members are too many to name. The flag is set if any sibling is temporary.
+    Large { has_temporary: bool },
 }
 
 /// Formats the plan of a whole tree.
@@ -49,7 +59,15 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
         text: String::new(),
         by_crash_tolerance: BTreeMap::new(),
         dependents: Vec::new(),
+        left_out: BTreeMap::new(),
     };
+    for left in &plan.left_out {
+        drawing
+            .left_out
+            .entry(ChildPath::new(&left.path).parent().unwrap_or_default())
+            .or_default()
+            .push(left);
+    }
 
     drawing.write_heading(variables);
     drawing.write_row(["wave", "child", "ready when", "within", "a crash restarts"], 0);
@@ -141,7 +159,9 @@ impl PlanFormatter<'_> {
     fn write_children(&mut self, supervisor: &Supervisor, path: &str, depth: usize) {
         let children = outline::children(supervisor);
         let waves = outline::waves(supervisor);
-        let groups = outline::groups(supervisor);
+        let sizes = outline::group_sizes(supervisor);
+        let group_of = supervisor.restart_groups();
+        let has_temporary = children.iter().any(outline::is_temporary);
         let mut order: Vec<usize> = (0..children.len()).collect();
         order.stable_sort_by_key(|at| waves[*at]);
 
@@ -153,18 +173,19 @@ impl PlanFormatter<'_> {
             } else {
                 waves[at].to_string()
             };
-            let restarts = child.restart != Restart::Temporary && !child.is_job();
-            if supervisor.contains_failures && restarts && !child.after.is_empty() {
+            if supervisor.contains_failures && !outline::is_temporary(child) && !child.after.is_empty() {
                 self.dependents.push(child.id.to_string());
             }
 
-            let drags = describe_crash_effect(supervisor, &groups[at], at, path);
+            let is_small = sizes[at] <= outline::SMALL_GROUP;
+            let group = if is_small { Group::Small(group_of(at)) } else { Group::Large { has_temporary } };
             match &child.kind {
                 Kind::Worker(_) => {
                     let worker = self.worker(child);
                     let ready = ready_when(worker, child, &self.plan.secrets);
                     let within = ready_timeout_label(child);
-                    self.write_row([&wave, &child.id, &ready, &within, &drags], depth);
+                    let effect = describe_crash_effect(supervisor, &group, at, path);
+                    self.write_row([&wave, &child.id, &ready, &within, &effect], depth);
                     if let Some(patience) = patience::of(supervisor, child).filter(|_| !child.is_job()) {
                         self.by_crash_tolerance.entry(patience).or_default().push(child_path);
                     }
@@ -175,7 +196,7 @@ impl PlanFormatter<'_> {
                         _ if child.restart == Restart::Temporary => "then stays down".to_owned(),
                         _ => format!(
                             "then {path} restarts {}",
-                            self.restarted_with_supervisor(&groups[at], at, supervisor)
+                            restarted_with_supervisor(supervisor, &group, at)
                         ),
                     };
                     self.write_row([&wave, &child.id, &strategy_and_limit(inner), "", &then], depth);
@@ -184,30 +205,10 @@ impl PlanFormatter<'_> {
             }
         }
 
-        let here = |left: &&crate::plan::LeftOut| {
-            left.path.rsplit_once('/').is_some_and(|(parent, _)| parent == path)
-        };
-        let left_out: Vec<(String, String)> = self
-            .plan
-            .left_out
-            .iter()
-            .filter(here)
-            .map(|left| (left.path.clone(), left.reason.clone()))
-            .collect();
-        for (path, reason) in left_out {
-            self.write_cells(["-", format::leaf(&path), &format!("left out: {reason}"), "", ""], depth);
+        for left in self.left_out.remove(path).unwrap_or_default() {
+            let reason = format!("left out: {}", left.reason);
+            self.write_cells(["-", format::leaf(&left.path), &reason, "", ""], depth);
         }
-    }
-
-    /// Names the children that restart when the supervisor at index `at` gives up: `it`, followed by any
-    /// siblings.
-    fn restarted_with_supervisor(&self, group: &[usize], at: usize, supervisor: &Supervisor) -> String {
-        let others = group
-            .iter()
-            .filter(|other| **other != at)
-            .map(|other| outline::children(supervisor)[*other].id.to_string());
-        let others: Vec<String> = others.collect();
-        if others.is_empty() { "it".to_owned() } else { format!("it, {}", others.join(", ")) }
     }
 
     fn worker(&self, child: &Child) -> Option<&WorkerPlan> {
@@ -370,26 +371,54 @@ fn exhausted_label(exhausted: Exhausted) -> &'static str {
     }
 }
 
-/// Describes what a crash of a service restarts, and what happens when it exceeds its own restart limit.
-fn describe_crash_effect(supervisor: &Supervisor, group: &[usize], at: usize, path: &str) -> String {
-    let children = outline::children(supervisor);
-    let child = &children[at];
-    // A temporary sibling is stopped with its restart group and is not started again.
-    let temporary = |at: &usize| children[*at].restart == Restart::Temporary || children[*at].is_job();
+/// Describes the siblings in a [`Group::Large`].
+fn describe_many_siblings(supervisor: &Supervisor) -> &'static str {
+    match (supervisor.strategy, supervisor.order) {
+        (Strategy::OneForAll, _) => "all siblings",
+        (Strategy::RestForOne, Order::Listed) => "all later siblings",
+        (Strategy::RestForOne, Order::Dependencies) => "all its dependents",
+        _ => "its dependents by restart_with",
+    }
+}
+
+/// Names the children that restart when the supervisor at index `at` gives up: `it`, followed by any
+/// siblings.
+fn restarted_with_supervisor(supervisor: &Supervisor, group: &Group, at: usize) -> String {
+    let Group::Small(group) = group else { return format!("it and {}", describe_many_siblings(supervisor)) };
+
+    let others = group.iter().filter(|other| **other != at).map(|other| &*supervisor.list()[*other].id);
+    std::iter::once("it").chain(others).collect::<Vec<_>>().join(", ")
+}
+
+/// Names the members of the restart group of the child at index `at`.
+fn name_members(children: &[Child], group: &[usize], at: usize) -> String {
+    let temporary = |at: &usize| outline::is_temporary(&children[*at]);
     let names = |group: &mut dyn Iterator<Item = &usize>| {
         group.map(|at| children[*at].id.to_string()).collect::<Vec<_>>().join(", ")
     };
 
     let stopped = names(&mut group.iter().filter(|other| **other != at && temporary(other)));
-    let mut text = match group.iter().filter(|at| !temporary(at)).count() {
-        _ if temporary(&at) => return "nothing".to_owned(),
+    let restarted = match group.iter().filter(|at| !temporary(at)).count() {
         1 => "itself".to_owned(),
         n if n == children.len() && n > 3 => "all".to_owned(),
         _ => names(&mut group.iter().filter(|at| !temporary(at))),
     };
-    if !stopped.is_empty() {
-        text += &format!("; stops {stopped}");
-    }
+    if stopped.is_empty() { restarted } else { format!("{restarted}; stops {stopped}") }
+}
+
+/// Describes what a crash of a service restarts, and what happens when it exceeds its own restart limit.
+fn describe_crash_effect(supervisor: &Supervisor, group: &Group, at: usize, path: &str) -> String {
+    let children = outline::children(supervisor);
+    let child = &children[at];
+    let many = describe_many_siblings(supervisor);
+
+    let mut text = match group {
+        _ if outline::is_temporary(child) => return "nothing".to_owned(),
+        Group::Small(group) => name_members(children, group, at),
+        Group::Large { has_temporary: true } => format!("itself and {many}; only stops the temporary ones"),
+        Group::Large { .. } if supervisor.strategy == Strategy::OneForAll => "all".to_owned(),
+        Group::Large { .. } => format!("itself and {many}"),
+    };
 
     if let Kind::Worker(worker) = &child.kind
         && let Some(limit) = &worker.limit

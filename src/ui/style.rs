@@ -152,9 +152,9 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
             lines.push(std::mem::take(&mut line));
             length = 0;
         }
-        while word.len() > width {
-            let rest = word.split_off(width);
-            lines.push(word.into_iter().collect());
+        if word.len() > width {
+            let rest = word.split_off((word.len() - 1) / width * width);
+            lines.extend(word.chunks(width).map(String::from_iter));
             word = rest;
         }
 

@@ -90,8 +90,13 @@ pub(crate) fn may_show_headers(before: &str, line: &str) -> bool {
             && line[at + key.len()..].trim_start().starts_with(['=', '.'])
     });
     let opens = |line: &str| line.contains(".headers]") || line.ends_with('{') && line.contains("headers");
+
+    // Each error makes this search, so it gives up in a very long table and assumes the worst.
+    const MAX_LINES: usize = 2000;
     let mut lines = before.lines().rev().map(str::trim);
-    has_key || lines.find(|line| line.starts_with(['[', '}']) || opens(line)).is_some_and(opens)
+    let mut nearby = lines.by_ref().take(MAX_LINES);
+    let header = nearby.find(|line| line.starts_with(['[', '}']) || opens(line));
+    has_key || header.map_or_else(|| lines.next().is_some(), opens)
 }
 
 /// Masks all secrets of a recognised form, and does not allocate if there are none. Every event passes

@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::support::bed::{Bed, program};
 
 /// Runs a shell command in the test's directory with 1 GB of address space. `$W` is woodward.
-fn shell(bed: &Bed, script: &str) -> (Option<i32>, String) {
+pub(super) fn shell(bed: &Bed, script: &str) -> (Option<i32>, String) {
     let mut command = Command::new("sh");
     command.arg("-c").arg(format!("ulimit -v 1000000; exec 2>&1; {script}"));
     let output = command.env("W", program()).current_dir(bed.path()).output().unwrap();
@@ -29,7 +29,7 @@ fn refuses_text(command: &str, text: &str, limit: &str) {
     refuses(&bed, &format!("$W {command} input.toml"), limit);
 }
 
-fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
+pub(super) fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
     (1..=count).map(|n| line(n) + "\n").collect()
 }
 
@@ -173,6 +173,17 @@ fn reading_stops_after_too_many_errors() {
     bed.write("t.toml", &format!("id = \"t\"\n{SERVICE}environment_file = \"log\"\n"));
     refuses(&bed, "$W check t.toml", "errors");
     refuses(&bed, "WOODWARD_SETTINGS=log $W settings", "errors");
+}
+
+#[test]
+fn long_lists_are_refused() {
+    let list = |count: usize| format!("[{}]", "\"a\",".repeat(count));
+    refuses_text("check", &format!("id = \"t\"\n{SERVICE}files = {}\n", list(500_001)), "paths per key");
+
+    let bed = Bed::new();
+    bed.write("a", &lines(5000, |n| format!("V{n}=x")));
+    bed.write("t.toml", &format!("id = \"t\"\n{SERVICE}environment_file = {}\n", list(2001)));
+    refuses(&bed, "$W check t.toml", "inherited values");
 }
 
 #[test]

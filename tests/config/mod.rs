@@ -3,6 +3,7 @@
 mod allowed_values;
 mod apply_keys;
 mod compose;
+mod costs;
 mod direct;
 mod empty_variables;
 mod hints;

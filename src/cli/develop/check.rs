@@ -146,7 +146,7 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
     let tree::Reading { plan, diagnostics, .. } = if for_daemon {
         tree::read_without_keys(file, options)
     } else {
-        tree::read_with_tasks(file, options, false)
+        tree::read_with_tasks(file, options, false).0
     };
     let tasks = plan.iter().flat_map(|plan| &plan.workers).filter(|worker| worker.task).count();
 
@@ -292,7 +292,14 @@ pub fn read_tree_with_format(
     options: &Options,
     json: bool,
 ) -> Result<(tree::Reading, Plan), Failure> {
-    plan_or_errors(file, tree::read_with_tasks(file, options, true), json)
+    plan_or_errors(file, tree::read_with_tasks(file, options, false).0, json)
+}
+
+/// Like [`read_tree_with_format`], but returns only the keys of the children.
+pub(super) fn read_keys(file: &Path, options: &Options, json: bool) -> Result<tree::TreeKeys, Failure> {
+    let (reading, keys) = tree::read_with_tasks(file, options, true);
+
+    plan_or_errors(file, reading, json).map(|_| keys)
 }
 
 fn plan_or_errors(

@@ -61,7 +61,7 @@ impl Bundle {
         let files = Files::default().overlaid(recorder.clone()).hashing(Hashing::Lenient);
         let options =
             Options { vars: vars.to_vec(), host: host.to_owned(), files, ..Options::of_this_process() };
-        let id = tree::read(&root, &options).plan.map(|plan| plan.tree.id.to_string());
+        let id = tree::read_without_keys(&root, &options).plan.map(|plan| plan.tree.id.to_string());
         let mut files = BTreeMap::new();
         for (path, read) in std::mem::take(&mut *recorder.0.locked()) {
             let (bytes, mode) = read.map_err(|why| cannot(&path, why))?;

@@ -357,7 +357,7 @@ fn accepts_failover_group(applied: &Applied) -> bool {
 
 pub(super) fn running_plan(applied: &Applied, file: &Path) -> Option<Plan> {
     let source = applied.sources().iter().find(|source| source.file == file)?;
-    tree::read(file, &Options { vars: source.vars.clone(), ..applied.options_as_seen() }).plan
+    tree::read_without_keys(file, &Options { vars: source.vars.clone(), ..applied.options_as_seen() }).plan
 }
 
 /// Names the services that are added, changed or removed.

@@ -58,7 +58,7 @@ fn plans(
                 all.extend(vars.iter().cloned());
                 let options = applied.options();
                 let files = options.files.hashing(Hashing::Lenient);
-                tree::read(&file, &Options { vars: all, files, ..options }).plan
+                tree::read_without_keys(&file, &Options { vars: all, files, ..options }).plan
             };
             running().into_values().filter_map(reread).collect()
         }

@@ -40,7 +40,7 @@ pub(super) fn restore(
     let read = |overlay: &Arc<Staged>, hashing| {
         let options =
             Options { vars: target.source.vars.clone(), ..overlay.options(applied.options(), hashing) };
-        (tree::read(&file, &options).plan, options.files.used().paths())
+        (tree::read_without_keys(&file, &options).plan, options.files.used().paths())
     };
 
     // A file that has been deleted since gets the permissions of the tree file.

@@ -44,7 +44,7 @@ pub(super) fn describe(
                     let empty = (source.file.clone(), (set::layer_of(&source.file), String::new()));
                     options.files = Files::as_seen(options.files.seen()).with([empty].into());
                 }
-                tree::read(&source.file, &options).said
+                tree::read_for_apply(&source.file, &options).1
             });
             values::between(&before, &after)
                 .into_iter()

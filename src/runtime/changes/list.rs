@@ -134,7 +134,7 @@ fn compare(
     let variables = &revisions[1].configuration.changed_variables;
     all.extend(variables.iter().map(|name| of_tree(format!("environment variable {name}"), None, None)));
 
-    let keys = |it: &Snapshot| tree::read(&it.source.file, &applied.options_for(it, None)).said;
+    let keys = |it: &Snapshot| tree::read_for_apply(&it.source.file, &applied.options_for(it, None)).1;
     for (path, value) in values::between(&keys(&old), &keys(&new)) {
         all.push(Difference { path, key: value.key, from: value.from, to: value.to });
     }

@@ -1,9 +1,8 @@
 //! Checks the rules that relate several keys of a child, or several siblings.
 
 use crate::plan::ChildPath;
-use crate::util::values::nearest;
 use std::borrow::Cow;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::rc::Rc;
 
 use woodward_engine::spec::{self, AutoShutdown, Kind, Order};
@@ -307,6 +306,7 @@ pub fn check_siblings(
             continue;
         }
 
+        let mut listed: HashSet<Box<str>> = made.child.after.iter().cloned().collect();
         for (name, span) in made.named.after.clone() {
             if *name == *made.child.id {
                 reader.report().error(span, format!("{} lists itself in `after`", made.path));
@@ -316,7 +316,7 @@ pub fn check_siblings(
                     .error(span, format!("{} cannot wait for \"{name}\", which is a scheduled job", made.path))
                     .hint("remove the job from `after`; to run steps in sequence, use `before_start` or put them in one script");
             } else if ids.contains(&name) {
-                if !made.child.after.iter().any(|id| **id == *name) {
+                if listed.insert(name.as_str().into()) {
                     made.child.after.push(name.into());
                 }
             } else if !left_out.contains(&name) {
@@ -345,6 +345,9 @@ fn wait_for_init_steps(made: &mut [PlannedChild]) {
     }
 }
 
+/// The maximum number of children that the error about a cycle names.
+const MAX_CYCLE_SHOWN: usize = 20;
+
 /// Reports each cycle of `after` among siblings, and removes one edge to break it.
 fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
     let place: HashMap<&str, usize> =
@@ -354,30 +357,35 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
     };
 
     let mut done = vec![false; made.len()];
-    let mut open = vec![false; made.len()];
+    // The position of each child in the trail, while it is in it.
+    let mut open: Vec<Option<usize>> = vec![None; made.len()];
     let mut broken = Vec::new();
     for start in 0..made.len() {
         let mut trail: Vec<(usize, Vec<usize>)> = Vec::new();
         if !done[start] {
             trail.push((start, next(start)));
-            open[start] = true;
+            open[start] = Some(0);
         }
 
         while let Some((at, left)) = trail.last_mut() {
             let at = *at;
             match left.pop() {
                 None => {
-                    (done[at], open[at]) = (true, false);
+                    (done[at], open[at]) = (true, None);
                     trail.pop();
                 }
-                Some(to) if open[to] => {
-                    let from = trail.iter().position(|(on, _)| *on == to).unwrap_or(0);
-                    let ids: Vec<&str> = trail[from..].iter().map(|(on, _)| &*made[*on].child.id).collect();
+                Some(to) if open[to].is_some() => {
+                    let cycle = &trail[open[to].unwrap_or(0)..];
+                    let id = |(on, _): &(usize, Vec<usize>)| &*made[*on].child.id;
+                    let mut ids: Vec<&str> = cycle.iter().take(MAX_CYCLE_SHOWN).map(id).collect();
+                    if cycle.len() > MAX_CYCLE_SHOWN {
+                        ids.splice(MAX_CYCLE_SHOWN - 2.., ["...", &*made[at].child.id]);
+                    }
                     broken.push((at, to, ids.join(" is after ")));
                 }
                 Some(to) if !done[to] => {
+                    open[to] = Some(trail.len());
                     trail.push((to, next(to)));
-                    open[to] = true;
                 }
                 Some(_) => {}
             }
@@ -385,6 +393,10 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
     }
 
     for (at, to, chain) in broken {
+        if reader.report().is_stopped() {
+            return;
+        }
+
         let to = made[to].child.id.clone();
         let span = made[at]
             .named
@@ -396,9 +408,6 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
         made[at].child.after.retain(|id| *id != to);
     }
 }
-
-/// The maximum number of unknown names for which a suggestion is computed.
-const MAX_SUGGESTIONS: usize = 100;
 
 /// Reports each name in `after` that is not a sibling. The hint gives its real path or a similar sibling.
 pub fn report_unknown_siblings(reader: &mut Reader) {
@@ -414,25 +423,23 @@ pub fn report_unknown_siblings(reader: &mut Reader) {
         paths.entry(leaf(path)).or_default().push(path.clone());
     }
 
-    // Suggestions are cached and limited, because thousands of children may have the same unknown name, or
-    // each a different one.
-    let mut meant: HashMap<(String, String), Option<String>> = HashMap::new();
     for UnknownSibling { path, name, span, siblings } in unknown {
+        let parent = ChildPath::new(&path).parent().unwrap_or_default();
+        let message = format!("\"{name}\" is not a child of {parent}");
+        if !reader.report().would_keep(span, &message) {
+            continue;
+        }
+
         let below = format!("/{name}");
         let mut others = paths.get(&leaf(&name)).into_iter().flatten();
-        let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
         let hint = match others.find(|other| **other == name || other.ends_with(&below)) {
             Some(other) => other_branch_hint(&path, other),
             None => {
-                let few = meant.len() < MAX_SUGGESTIONS;
-                let near = || few.then(|| nearest(&name, siblings.iter().map(String::as_str))).flatten();
-                let near = || near().map(str::to_owned);
-                let near = meant.entry((parent.to_owned(), name.clone())).or_insert_with(near);
-                near.as_ref().map(|name| format!("did you mean \"{name}\"?"))
+                let near = reader.report().suggest(&name, siblings.iter().map(String::as_str));
+                near.map(|name| format!("did you mean \"{name}\"?"))
             }
         };
-
-        reader.report().error(span, format!("\"{name}\" is not a child of {parent}")).maybe_hint(hint);
+        reader.report().error(span, message).maybe_hint(hint);
     }
 }
 

@@ -31,7 +31,7 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
     };
 
     let scope = vars.report.sources.file(each.span.file).scope;
-    let taken = vars.names(scope).contains(&entry.key)
+    let taken = vars.is_declared(scope, &entry.key)
         || level.items.iter().any(|i| i.name == entry.key && i.scope == scope);
     if let Err(message) = check_name(&entry.key) {
         vars.report.error(entry.key_span, message).allowed("a-z, 0-9, _; starting with a letter");
@@ -48,11 +48,16 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
         return Vec::new();
     }
 
+    let rows = item_values(vars, &entry.key, &entry.value, level);
+    if let Err(exceeded) = CHILDREN.check(rows.len()) {
+        vars.report.exceeded(Some(each.span), exceeded);
+        return Vec::new();
+    }
+
     let item = |index, datum, fields| Item { name: entry.key.clone(), scope, datum, fields, index };
     let mut all = Vec::new();
     let enclosing = level.items.iter().map(Item::size).sum();
-    for (index, (datum, fields)) in item_values(vars, &entry.key, &entry.value, level).into_iter().enumerate()
-    {
+    for (index, (datum, fields)) in rows.into_iter().enumerate() {
         if !vars.count_expanded(each.span, enclosing) {
             break;
         }
@@ -171,7 +176,9 @@ fn is_name(name: &str) -> bool {
 /// Returns whether `id` refers to the variable `name`.
 fn uses_variable(id: &str, name: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let Some(first) = id.find("${") else { return false };
+
     id.match_indices(name).any(|(at, _)| {
-        id[..at].contains("${") && !id[..at].ends_with(word) && !id[at + name.len()..].starts_with(word)
+        at >= first + 2 && !id[..at].ends_with(word) && !id[at + name.len()..].starts_with(word)
     })
 }

@@ -1,7 +1,7 @@
 //! Expands merged tables into planned children. It handles `include`, `each`, `only`, `enabled`, inheritance
 //! and the order of siblings.
 
-use crate::util::values::{encoding, nearest};
+use crate::util::values::encoding;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -142,6 +142,9 @@ impl Reader {
     /// Checks the size of a tree in a quick pass that plans no service, so that an oversized tree is refused
     /// before it has used much time or memory. If a limit is exceeded, the report is stopped.
     pub fn check_size(&mut self, root: &Table, level: &Level) {
+        if self.vars.report.is_stopped() {
+            return;
+        }
         let mut trial = Reader::new(self.vars.clone(), BTreeMap::new());
         trial.count_children(root, level);
         if trial.vars.report.is_stopped() {
@@ -179,7 +182,10 @@ impl Reader {
     ) -> spec::Supervisor {
         let mut inner = level.clone();
         if let Some(defaults) = written.get("defaults").and_then(Value::table) {
-            layers::merge(Rc::make_mut(&mut inner.defaults), defaults.clone());
+            let merged = Rc::make_mut(&mut inner.defaults);
+            layers::merge(merged, defaults.clone());
+            // Other keys have been reported already, and each service would only report them again.
+            merged.entries.retain(|entry| keys::find(keys::AT_DEFAULTS, &entry.key).is_some());
         }
         Rc::make_mut(&mut inner.environments).push(EnvironmentKeys::from_table(written));
         inner.otp = settings.keyword("semantics").map_or(level.otp, |word| word == "otp");
@@ -330,10 +336,8 @@ impl Reader {
         for entry in
             written.get("vars").and_then(Value::table).map(|vars| &vars.entries).into_iter().flatten()
         {
-            if !self.vars.names(scope).contains(&entry.key) {
-                let names = self.vars.names(scope);
-                let hint = nearest(&entry.key, names.iter().map(String::as_str));
-                let hint = hint.map(|name| format!("did you mean `{name}`?"));
+            if !self.vars.is_declared(scope, &entry.key) {
+                let hint = self.vars.suggest(scope, &entry.key).map(|name| format!("did you mean `{name}`?"));
                 let message = format!("{name} has no variable `{}`", entry.key);
                 self.report().error(entry.key_span, message).maybe_hint(hint);
             }
@@ -449,7 +453,8 @@ impl Reader {
             }
             _ => self.vars.evaluate_in(wanted, context).into_iter().collect(),
         };
-        let fits = wanted.iter().any(|wanted| wanted.to_string() == actual.to_string());
+        let text = actual.to_string();
+        let fits = wanted.iter().any(|wanted| wanted.to_string() == text);
         (!fits).then(|| format!("{name} = {actual:#}"))
     }
 

@@ -43,7 +43,9 @@ pub fn check(vars: &mut Variables, settings: &DecodedTable, environment: &mut En
             "remove it and mount the file, as in container.mounts = [\"/etc/key:/run/secrets/key:ro\"]",
         );
     }
-    if let Some(EnvSource::Table(span) | EnvSource::File(span)) = environment.remove(VARIABLE) {
+
+    environment.withhold(VARIABLE);
+    if let Some(EnvSource::Table(span) | EnvSource::File(span)) = environment.source(VARIABLE) {
         let message = format!("{path}: woodward sets {VARIABLE} for a service with `credentials`");
         vars.report.error(span, message).hint("remove the variable");
     }

@@ -9,15 +9,18 @@
 //! Files are read together with the tree, not at each start, so `plan` shows exactly what will run. The
 //! exception is a file that a one-shot writes: see [`crate::plan::step_environment`].
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use super::environment_file;
-use crate::plan::step_environment::{File, Source, StepEnvironment};
+use super::environment_layers::{Contents, Layer};
+pub use super::environment_layers::{EnvSource, Environment};
+use crate::plan::step_environment::StepEnvironment;
 use crate::plan::{EnvironmentFile, Passes};
-use crate::tree::expansion::variables::{Context, Variables};
+use crate::tree::expansion::variables::{Context, Mode, Variables};
 use crate::tree::keys;
 use crate::tree::syntax::decode::{self, Section};
 use crate::tree::syntax::decoded::TypedValue;
@@ -26,88 +29,6 @@ use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::source::Span;
 use crate::util::sort::CollectMap;
 use crate::util::values::encoding;
-
-/// The source of an environment variable.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum EnvSource {
-    /// The environment of woodward.
-    Inherited,
-    /// An `environment` table.
-    Table(Span),
-    /// An `environment_file`. Its values are never shown.
-    File(Span),
-}
-
-/// The environment of one service.
-#[derive(Clone, Debug, Default)]
-pub struct Environment {
-    /// The variables of woodward that the service receives. Consecutive services share them.
-    inherited: Rc<BTreeMap<String, String>>,
-    /// The value and source of each variable that is set on top of the inherited ones.
-    added: BTreeMap<String, (String, EnvSource)>,
-    /// Why one of the environment files was refused. The environment is then incomplete.
-    pub(super) refusal: Option<String>,
-    /// The sources of the added variables, once there is a file among them.
-    sources: Vec<Source>,
-}
-
-impl Environment {
-    /// Returns the sources of the variables, if an environment file is among them.
-    pub(super) fn for_steps(&self) -> Option<Arc<StepEnvironment>> {
-        let in_files =
-            self.sources.iter().filter(|source| source.file.is_some()).flat_map(|file| &file.pairs);
-        // These apply again if a step removes a variable from its file.
-        let overridden =
-            in_files.filter_map(|(name, _)| Some((name.clone(), self.inherited.get(name)?.clone())));
-
-        let first = Source { file: None, pairs: overridden.collect() };
-        let sources = std::iter::once(first).chain(self.sources.iter().cloned());
-        (!self.sources.is_empty()).then(|| Arc::new(StepEnvironment { sources: sources.collect() }))
-    }
-
-    /// Sets a variable, replacing its earlier value.
-    pub fn set(&mut self, name: String, value: String, from: EnvSource) {
-        self.added.insert(name, (value, from));
-    }
-
-    /// Returns the source of a variable, if it is set.
-    pub fn source(&self, name: &str) -> Option<EnvSource> {
-        let added = self.added.get(name).map(|(_, from)| *from);
-        added.or_else(|| self.inherited.contains_key(name).then_some(EnvSource::Inherited))
-    }
-
-    /// Removes a variable, and returns its source.
-    pub fn remove(&mut self, name: &str) -> Option<EnvSource> {
-        let from = self.source(name)?;
-        self.added.remove(name);
-        if self.inherited.contains_key(name) {
-            Rc::make_mut(&mut self.inherited).remove(name);
-        }
-        Some(from)
-    }
-
-    /// Returns the name, value and source of each variable that is set on top of the inherited ones, sorted
-    /// by name.
-    pub fn added(&self) -> impl Iterator<Item = (&str, (&str, EnvSource))> {
-        self.added.iter().map(|(name, (value, from))| (name.as_str(), (value.as_str(), *from)))
-    }
-
-    /// Returns the value and source of every variable, by name.
-    pub fn all(&self) -> BTreeMap<&str, (&str, EnvSource)> {
-        let inherited = self.inherited.iter();
-        let inherited =
-            inherited.map(|(name, value)| (name.as_str(), (value.as_str(), EnvSource::Inherited)));
-        let mut all: BTreeMap<_, _> = inherited.collect_map();
-        all.extend(self.added());
-        all
-    }
-
-    /// Returns whether both add the same values to the same inherited variables.
-    fn is_built_like(&self, other: &Environment) -> bool {
-        let [own, others] = [self, other].map(|it| it.added().map(|(name, (value, _))| (name, value)));
-        Rc::ptr_eq(&self.inherited, &other.inherited) && own.eq(others)
-    }
-}
 
 /// Which of woodward's variables a service inherits.
 #[derive(Debug, Default, PartialEq)]
@@ -136,24 +57,57 @@ impl Selection {
 /// The `environment_file` and `environment` keys of one supervisor or service.
 #[derive(Clone, Debug, Default)]
 pub struct EnvironmentKeys {
-    file: Option<Value>,
-    table: Option<Value>,
+    file: Option<Rc<Value>>,
+    table: Option<Rc<Value>>,
+    /// The result of `table`, if it is the same for all services that are read in this mode. Clones share it.
+    decoded: Rc<RefCell<Option<(Mode, Layer)>>>,
 }
 
 impl EnvironmentKeys {
     /// Extracts the two keys from the table of a root, supervisor or service.
     pub fn from_table(table: &Table) -> EnvironmentKeys {
+        let value = |key| table.get(key).cloned().map(Rc::new);
         EnvironmentKeys {
-            file: table.get("environment_file").cloned(),
-            table: table.get("environment").cloned(),
+            file: value("environment_file"),
+            table: value("environment"),
+            decoded: Rc::default(),
         }
     }
 
     /// Like [`EnvironmentKeys::from_table`], for a service. Its own `environment_file` replaces that of the
     /// `defaults`.
     pub(super) fn of_service(own: &Table, defaults: &Table) -> EnvironmentKeys {
-        let file = own.get("environment_file").or_else(|| defaults.get("environment_file")).cloned();
-        EnvironmentKeys { file, ..EnvironmentKeys::from_table(own) }
+        let keys = EnvironmentKeys::from_table(own);
+        let file = keys.file.or_else(|| defaults.get("environment_file").cloned().map(Rc::new));
+        EnvironmentKeys { file, ..keys }
+    }
+
+    /// Returns the variables in `environment`, as one service gets them.
+    fn decode(&self, vars: &mut Variables, context: &Context<'_>) -> Option<Layer> {
+        let value = self.table.as_deref()?;
+        if let Some((_, layer)) = self.decoded.borrow().as_ref().filter(|(mode, _)| *mode == context.mode) {
+            return Some(layer.clone());
+        }
+
+        vars.has_used_context = false;
+        let at = Section { keys: &[], name: "", parent_keys: None };
+        let key = keys::find(keys::AT_WORKER, "environment")?;
+        let TypedValue::Pairs(pairs) = decode::value(vars, key, value, at, context)? else { return None };
+
+        // The pairs are in the order of the entries, and lack only the invalid ones.
+        let mut entries = value.table()?.entries.iter();
+        let with_span = |(name, text): (String, String)| {
+            let span = entries.find(|entry| entry.key == name).map_or(value.span, |entry| entry.value.span);
+            (name, (text, span))
+        };
+        let layer = Layer::Table(Arc::new(pairs.into_iter().map(with_span).collect_map()));
+
+        if vars.has_used_context {
+            vars.count_inherited(value.span, value.table()?.entries.len());
+        } else {
+            self.decoded.replace(Some((context.mode, layer.clone())));
+        }
+        Some(layer)
     }
 }
 
@@ -163,21 +117,14 @@ impl EnvironmentKeys {
 pub struct Environments {
     /// Whether the service that is being read comes after an init step, which may create its files.
     pub(super) awaits_init_step: bool,
-    files: BTreeMap<PathBuf, Rc<Contents>>,
+    files: BTreeMap<PathBuf, Arc<Contents>>,
     inherited: Option<(Selection, Environment)>,
     last: Environment,
     last_list: Arc<Vec<(String, String)>>,
-}
-
-/// The parsed contents of an environment file.
-#[derive(Debug, Default)]
-struct Contents {
-    path: PathBuf,
-    pairs: Vec<(String, String)>,
-    exists: bool,
-    plain: bool,
-    /// Why the file was refused.
-    refusal: Option<String>,
+    /// The names in `last` that come from files.
+    last_secret_names: Vec<String>,
+    /// The last environment whose sources were requested, with these sources.
+    last_sources: (Environment, Option<Arc<StepEnvironment>>),
 }
 
 /// Returns whether a variable applies only to the woodward process itself and must not be passed on. This
@@ -222,9 +169,8 @@ impl Environments {
         self.inherited.take_if(|(last, _)| *last != selection);
         let (_, environment) = self.inherited.get_or_insert_with(|| {
             let selected = own.iter().filter(|(name, _)| selection.contains(name));
-            let inherited =
-                Rc::new(selected.map(|(name, value)| (name.clone(), value.clone())).collect_map());
-            (selection, Environment { inherited, ..Environment::default() })
+            let inherited = selected.map(|(name, value)| (name.clone(), value.clone())).collect_map();
+            (selection, Environment::inheriting(inherited))
         });
         environment.clone()
     }
@@ -242,30 +188,10 @@ impl Environments {
             vars.report.warning(span, format!("{why}; the services that use this file will not start"));
             to.refusal = Some(why.to_owned());
         };
-        let mut files = Vec::new();
-        let variables = self.read_files(vars, env_keys, context, &mut files, on_refusal);
-        if to.sources.is_empty() && !files.is_empty() {
-            let earlier = to.added().map(|(name, (value, _))| (name.to_owned(), value.to_owned()));
-            files.insert(0, Source { file: None, pairs: earlier.collect() });
-        }
-        to.sources.extend(files);
-        for (name, value, span) in variables {
-            to.set(name, value, EnvSource::File(span));
-        }
+        let files = self.read_files(vars, env_keys, context, on_refusal);
 
-        let Some(value) = &env_keys.table else { return };
-        let at = Section { keys: &[], name: "", parent_keys: None };
-        let pairs = keys::find(keys::AT_WORKER, "environment")
-            .and_then(|key| decode::value(vars, key, value, at, context));
-        if let (Some(TypedValue::Pairs(pairs)), Some(table)) = (pairs, value.table()) {
-            if !to.sources.is_empty() {
-                to.sources.push(Source { file: None, pairs: pairs.clone() });
-            }
-            for (name, value) in pairs {
-                let span = table.get(&name).map_or(table.span, |value| value.span);
-                to.set(name, value, EnvSource::Table(span));
-            }
-        }
+        to.extend(files);
+        to.extend(env_keys.decode(vars, context));
     }
 
     /// Returns the values from all files that are to be masked. Short values, such as `true` or a port, would
@@ -286,21 +212,30 @@ impl Environments {
         env_keys: &EnvironmentKeys,
         context: &Context<'_>,
     ) -> Vec<(String, String, Span)> {
-        self.read_files(vars, env_keys, context, &mut Vec::new(), |vars, span, why| {
+        let on_refusal = |vars: &mut Variables, span: Span, why: &str| {
             vars.report.error(span, why.to_owned());
-        })
+        };
+
+        let mut all = Vec::new();
+        for layer in self.read_files(vars, env_keys, context, on_refusal) {
+            let Layer::File { contents, span, .. } = layer else { continue };
+            if !vars.count_expanded(span, size(&contents.pairs)) {
+                break;
+            }
+            all.extend(contents.pairs.iter().map(|(name, text)| (name.clone(), text.clone(), span)));
+        }
+        all
     }
 
-    /// Returns the variables from the files in `environment_file`, in order, and adds the files to `sources`.
+    /// Returns the files in `environment_file`, in order.
     fn read_files(
         &mut self,
         vars: &mut Variables,
         env_keys: &EnvironmentKeys,
         context: &Context<'_>,
-        sources: &mut Vec<Source>,
         mut on_refusal: impl FnMut(&mut Variables, Span, &str),
-    ) -> Vec<(String, String, Span)> {
-        let Some(value) = &env_keys.file else { return Vec::new() };
+    ) -> Vec<Layer> {
+        let Some(value) = env_keys.file.as_deref() else { return Vec::new() };
         let elements = value.list().unwrap_or(std::slice::from_ref(value));
         let mut all = Vec::new();
         for element in elements {
@@ -309,16 +244,12 @@ impl Environments {
                 if let Some(why) = &contents.refusal {
                     on_refusal(vars, element.span, why);
                 }
-                if !vars.count_expanded(element.span, size(&contents.pairs)) {
-                    return all;
+
+                // The plan of each service lists its files and the names of their variables.
+                if !vars.count_inherited(element.span, 1 + contents.pairs.len()) {
+                    return Vec::new();
                 }
-
-                let is_optional = split_optional(&file).1;
-                let file = File { path: contents.path.clone(), is_optional, was_missing: !contents.exists };
-                sources.push(Source { file: Some(file), pairs: contents.pairs.clone() });
-
-                let pairs = contents.pairs.iter();
-                all.extend(pairs.map(|(name, text)| (name.clone(), text.clone(), element.span)));
+                all.push(Layer::File { contents, span: element.span, is_optional: split_optional(&file).1 });
             }
         }
         all
@@ -334,7 +265,7 @@ impl Environments {
         environment: &Environment,
     ) -> Vec<EnvironmentFile> {
         let mut all = Vec::new();
-        for value in levels.filter_map(|says| says.file.as_ref()) {
+        for value in levels.filter_map(|says| says.file.as_deref()) {
             for element in value.list().unwrap_or(std::slice::from_ref(value)) {
                 for file in vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default() {
                     let contents = self.load_file(vars, &file, element.span);
@@ -360,31 +291,46 @@ impl Environments {
         all
     }
 
-    /// Returns the environment as a sorted list. It shares the previous service's list if they are equal.
+    /// Returns the environment as a sorted list, and the names that come from files. It shares the previous
+    /// service's list if they are equal.
     pub(super) fn shared(
         &mut self,
         vars: &mut Variables,
         span: Span,
         environment: &Environment,
-    ) -> Arc<Vec<(String, String)>> {
+    ) -> (Arc<Vec<(String, String)>>, Vec<String>) {
         if !environment.is_built_like(&self.last) {
-            let all = environment.all().into_iter();
-            let list: Vec<_> = all.map(|(name, (value, _))| (name.to_owned(), value.to_owned())).collect();
-            if list != *self.last_list {
+            let all = environment.all();
+            let from_files = all.iter().filter(|(_, (_, from))| matches!(from, EnvSource::File(_)));
+            self.last_secret_names = from_files.map(|(name, _)| (*name).to_owned()).collect();
+
+            let list: Vec<_> =
+                all.into_iter().map(|(name, (value, _))| (name.to_owned(), value.to_owned())).collect();
+            if list == *self.last_list {
+                vars.count_inherited(span, environment.count_added());
+            } else {
                 vars.count_expanded(span, size(&list));
                 self.last_list = Arc::new(list);
             }
             self.last = environment.clone();
         }
-        Arc::clone(&self.last_list)
+        (Arc::clone(&self.last_list), self.last_secret_names.clone())
     }
 
-    fn load_file(&mut self, vars: &mut Variables, written: &str, span: Span) -> Rc<Contents> {
+    /// Like [`Environment::for_steps`], but shares the previous service's result if it is the same.
+    pub(super) fn shared_sources(&mut self, environment: &Environment) -> Option<Arc<StepEnvironment>> {
+        if !environment.is_built_like(&self.last_sources.0) {
+            self.last_sources = (environment.clone(), environment.for_steps());
+        }
+        self.last_sources.1.clone()
+    }
+
+    fn load_file(&mut self, vars: &mut Variables, written: &str, span: Span) -> Arc<Contents> {
         let (name, may_miss) = split_optional(written);
         let path = vars.report.sources.file(span.file).dir.join(encoding::to_path(name));
         let path = vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(&path));
         if let Some(contents) = self.files.get(&path) {
-            return Rc::clone(contents);
+            return Arc::clone(contents);
         }
 
         let mut exists = true;
@@ -413,9 +359,11 @@ impl Environments {
 
         let pairs = parse_file(vars, &bytes, name, span);
         warn_if_world_readable(vars, &path, name, &pairs, span);
+
+        let names = pairs.iter().map(|(name, _)| name.clone()).collect();
         let contents =
-            Rc::new(Contents { path: path.clone(), pairs, exists, plain: is_plain(&bytes), refusal });
-        self.files.insert(path, Rc::clone(&contents));
+            Arc::new(Contents { path: path.clone(), pairs, names, exists, plain: is_plain(&bytes), refusal });
+        self.files.insert(path, Arc::clone(&contents));
         contents
     }
 }

@@ -8,6 +8,7 @@ pub(super) mod contained;
 pub(super) mod credentials;
 pub(super) mod environment;
 pub(crate) mod environment_file;
+mod environment_layers;
 pub(super) mod external;
 pub(super) mod health;
 pub(super) mod http_options;

@@ -9,7 +9,7 @@ use woodward_engine::spec::{self, Restart, Shutdown, Status};
 use super::console;
 use super::contained;
 use super::credentials;
-use super::environment::{EnvSource, Environment, EnvironmentKeys, Selection};
+use super::environment::{Environment, EnvironmentKeys, Selection};
 use super::external;
 use super::health;
 use super::resources::{self, Resources};
@@ -55,6 +55,7 @@ pub fn worker(
         _ => true,
     });
     let merged = layers::inherit(defaults, own);
+    reader.vars.count_inherited(own.span, level.defaults.count_values());
 
     let at = Section {
         keys: if mode == Mode::Template { keys::AT_TEMPLATE } else { keys::AT_WORKER },
@@ -96,6 +97,8 @@ pub fn worker(
         program.apply_to(&mut plan);
     }
     if let Some((container, _)) = &contained {
+        // The command of the runtime names each variable.
+        reader.vars.count_inherited(own.span, environment.count_added());
         container.enclose(&mut plan);
         if settings.table("container").is_some_and(|table| table.boolean("keep")) {
             crate::plan::container::keep_files(&mut plan);
@@ -125,7 +128,8 @@ pub fn worker(
     plan.environment_files =
         reader.environments.describe_files(&mut reader.vars, says, &context, &environment);
     plan.environment_refusal = environment.refusal.clone().filter(|_| !task);
-    plan.step_environment = environment.for_steps().filter(|_| gets_step_files && !task);
+    plan.step_environment =
+        reader.environments.shared_sources(&environment).filter(|_| gets_step_files && !task);
     reader.environments.awaits_init_step = false;
 
     if is_external {
@@ -150,7 +154,7 @@ pub fn worker(
     let key = reader.add_worker(plan);
 
     let child = specification(id, own, &settings, level.otp, key, &reader.workers[key.0 as usize]);
-    reader.record_keys(|| ChildKeys::new(&path, settings, at.keys, level.otp).with_environment(&environment));
+    reader.record_keys(|| ChildKeys::new(&path, settings, at.keys, level.otp).with_environment(environment));
     (if is_external { external::specification(child) } else { child }, named)
 }
 
@@ -298,9 +302,7 @@ fn build_plan(
         let path = encoding::to_path(path);
         base.map_or_else(|| path.clone(), |dir| dir.join(&path))
     };
-    let secret = |(name, (_, from)): (&str, (&str, EnvSource))| {
-        matches!(from, EnvSource::File(_)).then(|| name.to_owned())
-    };
+    let (environment, secret_names) = reader.environments.shared(&mut reader.vars, span, environment);
 
     let ready = settings.table("ready").filter(|_| !oneshot && !lazy).and_then(|table| probe(table, at));
     let health_probe = settings.table("health").and_then(|table| probe(table, at));
@@ -340,7 +342,7 @@ fn build_plan(
         console: console::read(settings),
         before_kill: super::before_kill::read(settings),
         busy: settings.table("busy").and_then(|table| super::busy::read(table, probe(table, at))),
-        environment: reader.environments.shared(&mut reader.vars, span, environment),
+        environment,
         before_start: settings.commands("before_start"),
         after_ready: if lazy { Vec::new() } else { settings.commands("after_ready") },
         after_stop,
@@ -370,7 +372,7 @@ fn build_plan(
         health,
         reload: health::reload(settings),
         ready,
-        secret_names: environment.added().filter_map(secret).collect(),
+        secret_names,
         environment_files: Vec::new(),
         environment_refusal: None,
         step_environment: None,

@@ -155,6 +155,9 @@ fn drop_removed_groups(layer: &mut Table, base: &Table, removed: &RemovedGroups)
 /// Merges `over` into `base`. The values of `over` take precedence.
 pub fn merge(base: &mut Table, over: Table) {
     let mut children = over.overlays;
+    // A search is faster than an index for the few keys of most tables.
+    let positions = (over.entries.len() > 32).then(|| base.positions());
+
     for entry in over.entries {
         if entry.key == "child" {
             let all = if let Data::List(all) = entry.value.data { all } else { Vec::new() };
@@ -164,8 +167,12 @@ pub fn merge(base: &mut Table, over: Table) {
             }));
             continue;
         }
-        match base.entries.iter_mut().find(|below| below.key == entry.key) {
-            Some(below) => merge_entry(below, entry),
+        let position = match &positions {
+            Some(positions) => positions.get(&entry.key).copied(),
+            None => base.entries.iter().position(|below| below.key == entry.key),
+        };
+        match position {
+            Some(at) => merge_entry(&mut base.entries[at], entry),
             None => base.entries.push(entry),
         }
     }
@@ -181,8 +188,9 @@ pub fn inherit<'t>(
     own: &'t Table,
 ) -> Vec<Cow<'t, TableEntry>> {
     let mut entries: Vec<_> = defaults.map(Cow::Borrowed).collect();
+    let inherited = entries.len();
     for entry in own.entries.iter().filter(|entry| entry.key != "child") {
-        match entries.iter_mut().find(|below| below.key == entry.key) {
+        match entries[..inherited].iter_mut().find(|below| below.key == entry.key) {
             Some(below) => merge_entry(below.to_mut(), entry.clone()),
             None => entries.push(Cow::Borrowed(entry)),
         }

@@ -4,6 +4,8 @@
 //! accepts TOML 1.1. This module rejects inline tables that are not valid TOML 1.0, such as one that spans
 //! several lines, so that any other tool can read a tree file.
 
+use std::collections::HashMap;
+
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -76,6 +78,16 @@ impl Table {
         entries.chain(self.overlays.iter().map(Table::size)).sum()
     }
 
+    /// Returns the number of values in this table, including those in its lists and inner tables.
+    pub(crate) fn count_values(&self) -> usize {
+        self.entries.iter().map(|entry| entry.value.count_values()).sum()
+    }
+
+    /// Returns the position of each key in [`Table::entries`], for a caller that looks up many keys.
+    pub(crate) fn positions(&self) -> HashMap<String, usize> {
+        self.entries.iter().enumerate().map(|(at, entry)| (entry.key.clone(), at)).collect()
+    }
+
     /// Returns the entry for a key.
     pub fn entry(&self, key: &str) -> Option<&TableEntry> {
         self.entries.iter().find(|entry| entry.key == key)
@@ -128,6 +140,14 @@ impl Table {
 }
 
 impl Value {
+    fn count_values(&self) -> usize {
+        match &self.data {
+            Data::List(list) => list.iter().map(Value::count_values).sum(),
+            Data::Table(table) => table.count_values(),
+            _ => 1,
+        }
+    }
+
     fn size(&self) -> usize {
         size_of::<Value>()
             + match &self.data {
@@ -167,6 +187,9 @@ impl Value {
     }
 }
 
+/// The number of syntax errors that get an explanation. Each explanation may search the whole file.
+const MAX_EXPLAINED: usize = 50;
+
 /// Parses a source file. Reports its syntax errors, and returns everything that could be parsed.
 pub fn parse(report: &mut Report, file: FileId) -> Table {
     let text = report.sources.file(file).text.clone();
@@ -181,6 +204,11 @@ pub fn parse(report: &mut Report, file: FileId) -> Table {
             // This error is reported with a hint when the number is converted.
             continue;
         }
+        if report.errors() >= MAX_EXPLAINED {
+            report.error(span(file, &range), message);
+            continue;
+        }
+
         let twice = if message == "duplicate key" { first_definition_line(&text, &range) } else { None };
         let message =
             message + &twice.map(|line| format!("; the first one is on line {line}")).unwrap_or_default();

@@ -47,6 +47,12 @@ pub(crate) struct TreeKeys {
 }
 
 impl TreeKeys {
+    /// Returns the paths of all services and supervisors.
+    #[cfg(feature = "full")]
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> + Clone {
+        self.children.iter().map(|child| child.path.as_str())
+    }
+
     /// Returns the keys of each service and supervisor, by path.
     pub(crate) fn by_path(&self) -> HashMap<&str, &ChildKeys> {
         self.children.iter().map(|child| (child.path.as_str(), child)).collect()
@@ -83,23 +89,26 @@ pub(crate) struct ChildKeys {
     /// The keys that the child can have, which tell a service from a template and from a supervisor.
     allowed: Keys,
     otp: bool,
-    /// The name, value and position of each variable that the tree sets. A value from a file is left out.
-    environment: Vec<(String, Option<String>, Span)>,
+    environment: Environment,
 }
 
 impl ChildKeys {
     pub(in crate::tree) fn new(path: &str, settings: DecodedTable, allowed: Keys, otp: bool) -> ChildKeys {
-        ChildKeys { path: path.to_owned(), settings, allowed, otp, environment: Vec::new() }
+        ChildKeys { path: path.to_owned(), settings, allowed, otp, environment: Environment::default() }
     }
 
-    /// Adds the environment variables, except those that are inherited from woodward.
-    pub(in crate::tree) fn with_environment(self, environment: &Environment) -> ChildKeys {
-        let environment = environment.added().filter_map(|(name, (value, from))| match from {
+    /// Adds the environment of a service.
+    pub(in crate::tree) fn with_environment(self, environment: Environment) -> ChildKeys {
+        ChildKeys { environment, ..self }
+    }
+
+    /// Returns the name, value and position of each variable that the tree sets. A value from a file is left out.
+    fn variables(&self) -> impl Iterator<Item = (&str, Option<&str>, Span)> {
+        self.environment.added().filter_map(|(name, (value, from))| match from {
             EnvSource::Inherited => None,
-            EnvSource::Table(span) => Some((name.to_owned(), Some(value.to_owned()), span)),
-            EnvSource::File(span) => Some((name.to_owned(), None, span)),
-        });
-        ChildKeys { environment: environment.collect(), ..self }
+            EnvSource::Table(span) => Some((name, Some(value), span)),
+            EnvSource::File(span) => Some((name, None, span)),
+        })
     }
 
     /// Returns the keys that are set and are not known to work in native units.
@@ -146,12 +155,16 @@ impl ChildKeys {
 
     /// Returns whether both have the same keys and values, wherever those are written.
     pub(crate) fn has_same_values(&self, other: &ChildKeys) -> bool {
-        let [variables, other_variables] =
-            [self, other].map(|keys| keys.environment.iter().map(|(name, value, _)| (name, value)));
+        let has_same_variables = || {
+            let [own, others] =
+                [self, other].map(|keys| keys.variables().map(|(name, value, _)| (name, value)));
+            own.eq(others)
+        };
+
         self.otp == other.otp
             && (std::ptr::eq(self.allowed, other.allowed)
                 || keys::names(self.allowed).eq(keys::names(other.allowed)))
-            && variables.eq(other_variables)
+            && (self.environment.has_layers_like(&other.environment) || has_same_variables())
             && self.settings.has_same_values(&other.settings)
     }
 
@@ -165,11 +178,11 @@ impl ChildKeys {
                 list.push(WrittenKey { path: path.clone(), key, value, place: None });
             }
         }
-        list.extend(self.environment.iter().map(|(name, value, span)| WrittenKey {
+        list.extend(self.variables().map(|(name, value, span)| WrittenKey {
             path: path.clone(),
             key: format!("environment.{name}"),
-            value: value.as_deref().map_or_else(|| "(not shown)".to_owned(), quoted),
-            place: Some(sources.place(*span)),
+            value: value.map_or_else(|| "(not shown)".to_owned(), quoted),
+            place: Some(sources.place(span)),
         }));
         list
     }

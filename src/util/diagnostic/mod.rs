@@ -11,10 +11,12 @@ use source::{FileId, Sources, Span};
 
 use crate::util::input::limits::{self, Exceeded};
 use crate::util::sort::StableSort;
-use crate::util::values::encoding;
+use crate::util::values::{encoding, nearest};
 
 /// The longest line that is quoted in a diagnostic. Every error on a line holds its own copy of that line.
 const MAX_EXCERPT: usize = 64 << 10;
+/// The number of names that one reading compares with misspelled ones, in all.
+const MAX_COMPARISONS: usize = 1_000_000;
 
 /// Returns the message of a TOML syntax error, with the parser's recursion limit named like woodward's own
 /// limits.
@@ -196,6 +198,8 @@ pub struct Report {
     /// The latest dropped diagnostic, kept only so that the caller has something to add a hint to.
     discarded: Option<Diagnostic>,
     errors: usize,
+    /// The names that [`Report::suggest`] has compared.
+    comparisons: usize,
     stopped: bool,
 }
 
@@ -239,6 +243,24 @@ impl Report {
         self.stopped
     }
 
+    /// Returns whether a diagnostic would be kept. If not, the caller need not work out a hint for it.
+    pub(crate) fn would_keep(&self, span: Span, message: &str) -> bool {
+        !self.stopped && !self.seen.contains(&(Some(span), message.to_owned()))
+    }
+
+    /// Like [`nearest`], for names that the input defines. A file can have very many names and very many
+    /// misspellings, so the suggestions end after [`MAX_COMPARISONS`].
+    pub(crate) fn suggest<'n>(
+        &mut self,
+        written: &str,
+        names: impl Iterator<Item = &'n str>,
+    ) -> Option<&'n str> {
+        if self.stopped || self.comparisons > MAX_COMPARISONS {
+            return None;
+        }
+        nearest(written, names.inspect(|_| self.comparisons += 1))
+    }
+
     /// Returns the number of errors so far.
     pub fn errors(&self) -> usize {
         self.errors
@@ -273,9 +295,9 @@ impl Report {
         }
         if let Some(span) = span {
             diagnostic.place = Some(self.sources.place(span));
-            diagnostic.excerpt = (severity == Severity::Error)
+            diagnostic.excerpt = (severity == Severity::Error
+                && self.sources.line_length(span) <= MAX_EXCERPT)
                 .then(|| self.sources.line(span))
-                .filter(|(line, _)| line.len() <= MAX_EXCERPT)
                 .filter(|(line, _)| {
                     let before = self.sources.text(Span { start: 0, end: span.start, ..span });
                     !crate::util::secrets::may_show_headers(before, line)

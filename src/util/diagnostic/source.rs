@@ -84,7 +84,13 @@ pub struct Sources {
     /// The offsets of the line starts in each file. A position is looked up for every key, and files can have
     /// thousands of lines.
     line_starts: Vec<Vec<usize>>,
+    /// The number of characters before each [`BLOCK`] of each file, so that finding a column in a very long
+    /// line does not read that line.
+    characters: Vec<Vec<usize>>,
 }
+
+/// The distance in bytes between the entries of [`Sources::characters`].
+const BLOCK: usize = 512;
 
 /// A position in a file. Lines and columns start at 1, and columns count characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,6 +114,13 @@ impl Sources {
     pub fn add(&mut self, source: Source) -> FileId {
         let starts = source.text.match_indices('\n').map(|(at, _)| at + 1);
         self.line_starts.push(std::iter::once(0).chain(starts).collect());
+
+        let mut characters = vec![0];
+        for (at, block) in source.text.as_bytes().chunks(BLOCK).enumerate() {
+            characters.push(characters[at] + count_characters(block));
+        }
+        self.characters.push(characters);
+
         self.files.push(source);
         FileId(u32::try_from(self.files.len() - 1).unwrap_or(u32::MAX))
     }
@@ -128,8 +141,21 @@ impl Sources {
         let at = floor_char_boundary(&file.text, span.start as usize);
         let lines = &self.line_starts[span.file.0 as usize];
         let line = lines.partition_point(|start| *start <= at);
-        let column = file.text[lines[line - 1]..at].chars().count() + 1;
+
+        let characters_before = |at: usize| {
+            let in_block = &file.text.as_bytes()[at - at % BLOCK..at];
+            self.characters[span.file.0 as usize][at / BLOCK] + count_characters(in_block)
+        };
+        let column = characters_before(at) - characters_before(lines[line - 1]) + 1;
         Place { file: file.name.clone(), line: saturating_u32(line), column: saturating_u32(column) }
+    }
+
+    /// Returns the length in bytes of the line in which a span starts.
+    pub(crate) fn line_length(&self, span: Span) -> usize {
+        let lines = &self.line_starts[span.file.0 as usize];
+        let line = lines.partition_point(|start| *start <= span.start as usize);
+
+        lines.get(line).copied().unwrap_or(self.file(span.file).text.len()) - lines[line - 1]
     }
 
     /// Returns the line in which a span starts, and the number of characters of that line that the span
@@ -143,6 +169,11 @@ impl Sources {
         let width = saturating_u32(text[start..end].trim_end().chars().count()).max(1);
         (text[line_start..line_end].trim_end().to_owned(), width)
     }
+}
+
+/// Returns the number of characters that begin in these bytes of a UTF-8 text.
+fn count_characters(bytes: &[u8]) -> usize {
+    if bytes.is_ascii() { bytes.len() } else { bytes.iter().filter(|byte| **byte & 0xC0 != 0x80).count() }
 }
 
 /// Returns the nearest character boundary at or before `at`.

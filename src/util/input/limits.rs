@@ -31,6 +31,11 @@ pub(crate) const TOML_NESTING: Limit = Limit::count("TOML nesting", 80);
 pub(crate) const VALUE_SIZE: Limit = Limit::bytes("value size", MIB);
 /// Everything that `each`, `include`, variables and their equivalents in other formats produce for one tree.
 pub(crate) const EXPANDED_SIZE: Limit = Limit::bytes("expanded size", 256 * MIB);
+/// The values that the services of one tree take from `defaults` and environments, where each service needs a
+/// copy of its own.
+pub(crate) const INHERITED_VALUES: Limit = Limit::count("inherited values", 10_000_000);
+/// The paths in one key such as `directories`. Each of them is looked up on the disk.
+pub(crate) const LISTED_PATHS: Limit = Limit::count("paths per key", 500_000);
 /// Files and directories below one path in the key `files`.
 pub(crate) const NAMED_FILES: Limit = Limit::count("named files", 500_000);
 /// The contents of those files together.
@@ -73,6 +78,8 @@ mod full {
     pub(crate) const YAML_NESTING: Limit = Limit::count("YAML nesting", 64);
     /// The named files of one tree that `apply -H` copies.
     pub(crate) const COPY_SIZE: Limit = Limit::bytes("copied files size", 64 * MIB);
+    /// The entries of all `crash_restarts` and `crash_stops` in the output of `plan --json`.
+    pub(crate) const RESTART_ENTRIES: Limit = Limit::count("restart list entries", 100_000_000);
     /// The header fields of a request, together.
     pub(crate) const REQUEST_HEADERS: Limit = Limit::bytes("request header size", 64 * KIB);
     /// The body of a request.
@@ -146,6 +153,9 @@ mod tests {
             TOML_NESTING,
             VALUE_SIZE,
             EXPANDED_SIZE,
+            INHERITED_VALUES,
+            LISTED_PATHS,
+            RESTART_ENTRIES,
             NAMED_FILES,
             NAMED_SIZE,
             COPY_SIZE,

@@ -3,27 +3,57 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use woodward_engine::spec::{Kind, Restart, Strategy, Supervisor};
+use woodward_engine::spec::{Child, Kind, Strategy, Supervisor};
 
 use crate::plan::external::External;
 use crate::plan::{Plan, outline};
 use crate::record::format::rfc3339;
-use crate::tree::Reading;
+use crate::tree::{Reading, WrittenKey};
 use crate::ui::plan::{longest_stop, next_runs, ready_when};
+use crate::util::input::limits::RESTART_ENTRIES;
+use crate::util::report::{self, Code, Failure};
 use crate::util::secrets::{hide_key, hide_value};
 
-/// Returns the tree with one entry for each child. A supervisor precedes its children.
-pub fn tree(plan: &Plan) -> Value {
-    let mut children = Vec::new();
-    add_children(plan, &plan.tree.root, &plan.tree.id, &mut children);
+/// Prints the tree with one entry for each child. A supervisor precedes its children.
+///
+/// Each entry lists its whole restart group, so the output can be far larger than the plan. It is therefore
+/// printed entry by entry.
+pub fn print_tree(plan: &Plan) -> Result<(), Failure> {
+    if let Err(exceeded) = RESTART_ENTRIES.check(count_restart_entries(&plan.tree.root)) {
+        let message = format!("cannot print the plan of {} as JSON: {exceeded}", plan.tree.id);
+        let hint = "leave out --json for a plan that abbreviates large restart groups";
+        return Err(Failure::new(Code::Config, message).hint(hint));
+    }
+
+    report::print("{\"children\":[");
+    print_children(plan, &plan.tree.root, &plan.tree.id, &mut "");
+
     let left_out = plan.left_out.iter().map(|left| json!({"path": left.path, "reason": left.reason}));
-    json!({
+    let rest = json!({
         "tree": plan.tree.id.to_string(),
         "supervisor": supervisor_json(&plan.tree.root),
-        "children": children,
         "left_out": left_out.collect::<Vec<_>>(),
         "longest_stop_ms": longest_stop(plan).map(milliseconds),
-    })
+    });
+    report::print(&format!("],{}\n", continue_with(&rest)));
+    Ok(())
+}
+
+/// Returns an object without its opening brace, to follow fields that are printed already.
+fn continue_with(object: &Value) -> String {
+    object.to_string().split_off(1)
+}
+
+/// Returns at least how many paths the entries of all children below a supervisor list.
+fn count_restart_entries(supervisor: &Supervisor) -> usize {
+    let count = |(child, size): (&Child, usize)| {
+        let own = if outline::is_temporary(child) { 0 } else { size };
+        match &child.kind {
+            Kind::Supervisor(inner) => own.saturating_add(count_restart_entries(inner)),
+            Kind::Worker(_) => own,
+        }
+    };
+    supervisor.list().iter().zip(outline::group_sizes(supervisor)).map(count).fold(0, usize::saturating_add)
 }
 
 fn milliseconds(time: Duration) -> u64 {
@@ -39,63 +69,77 @@ fn supervisor_json(supervisor: &Supervisor) -> Value {
     })
 }
 
-fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<Value>) {
+/// Prints the entries of all children below a supervisor. `separator` precedes the next entry.
+fn print_children(plan: &Plan, supervisor: &Supervisor, path: &str, separator: &mut &str) {
     let children = outline::children(supervisor);
     let waves = outline::waves(supervisor);
-    let groups = outline::groups(supervisor);
-    let path_of = |at: usize| format!("{path}/{}", children[at].id);
-    let is_temporary = |at: usize| children[at].restart == Restart::Temporary || children[at].is_job();
+    let group_of = supervisor.restart_groups();
+    let paths: Vec<String> = children.iter().map(|child| format!("{path}/{}", child.id)).collect();
+    let quoted: Vec<String> =
+        paths.iter().map(|path| report::for_stdout(&format!(",{}", json!(path))).into_owned()).collect();
+    let is_temporary: Vec<bool> = children.iter().map(outline::is_temporary).collect();
 
-    for (at, child) in children.iter().enumerate() {
+    for (at, child) in children.iter().enumerate().take_while(|_| !report::is_output_closed()) {
         // The crash of a temporary child affects no sibling. A temporary sibling is stopped and not started
         // again.
-        let group = groups[at].iter().copied().filter(|_| !is_temporary(at));
-        let (stops, restarts): (Vec<usize>, Vec<usize>) = group.partition(|other| is_temporary(*other));
-        let mut entry = json!({
-            "path": path_of(at),
-            "wave": (supervisor.strategy != Strategy::SimpleOneForOne).then(|| waves[at]),
-            "crash_restarts": restarts.into_iter().map(path_of).collect::<Vec<_>>(),
-            "crash_stops": stops.into_iter().map(path_of).collect::<Vec<_>>(),
-        });
+        let (mut restarts, mut stops) = (String::new(), String::new());
+        for other in if is_temporary[at] { Vec::new() } else { group_of(at) } {
+            let list = if is_temporary[other] { &mut stops } else { &mut restarts };
+            list.push_str(&quoted[other]);
+        }
 
-        match &child.kind {
-            Kind::Worker(worker) => {
-                let planned = plan.workers.get(worker.key.0 as usize);
-                entry["kind"] = json!(match planned {
-                    Some(planned) if planned.task => "task",
-                    _ if worker.oneshot => "oneshot",
-                    _ => "service",
-                });
-                if let Some(external) = planned.and_then(External::of) {
-                    entry["external"] = json!(true);
-                    external.provider.into_iter().for_each(|path| entry["provider"] = json!(path));
-                    external.device.into_iter().for_each(|path| entry["device"] = json!(path));
-                }
+        let mut entry = describe(plan, child);
+        entry["path"] = json!(paths[at]);
+        entry["wave"] = json!((supervisor.strategy != Strategy::SimpleOneForOne).then(|| waves[at]));
+        report::print_unfiltered(&format!(
+            "{}{{\"crash_restarts\":[{}],\"crash_stops\":[{}],{}",
+            std::mem::replace(separator, ","),
+            restarts.trim_start_matches(','),
+            stops.trim_start_matches(','),
+            report::for_stdout(&continue_with(&entry)),
+        ));
 
-                entry["ready_when"] = json!(ready_when(planned, child, &plan.secrets));
-                entry["console"] = json!(planned.is_some_and(|planned| planned.console.is_some()));
-                if let Some(schedule) = planned.and_then(|planned| planned.schedule.as_ref()) {
-                    let runs =
-                        next_runs(schedule).map(|due| rfc3339(due.unsigned_abs().saturating_mul(1000)));
-                    entry["schedule"] = json!(schedule.to_string());
-                    entry["next_runs"] = json!(runs.collect::<Vec<_>>());
-                }
-
-                out.push(entry);
-            }
-            Kind::Supervisor(inner) => {
-                entry["kind"] = json!("supervisor");
-                entry["supervisor"] = supervisor_json(inner);
-                out.push(entry);
-                add_children(plan, inner, &path_of(at), out);
-            }
+        if let Kind::Supervisor(inner) = &child.kind {
+            print_children(plan, inner, &paths[at], separator);
         }
     }
 }
 
+/// Returns the fields of a child that do not depend on its siblings.
+fn describe(plan: &Plan, child: &Child) -> Value {
+    let worker = match &child.kind {
+        Kind::Worker(worker) => worker,
+        Kind::Supervisor(inner) => return json!({"kind": "supervisor", "supervisor": supervisor_json(inner)}),
+    };
+
+    let planned = plan.workers.get(worker.key.0 as usize);
+    let kind = match planned {
+        Some(planned) if planned.task => "task",
+        _ if worker.oneshot => "oneshot",
+        _ => "service",
+    };
+    let mut entry = json!({
+        "kind": kind,
+        "ready_when": ready_when(planned, child, &plan.secrets),
+        "console": planned.is_some_and(|planned| planned.console.is_some()),
+    });
+
+    if let Some(external) = planned.and_then(External::of) {
+        entry["external"] = json!(true);
+        external.provider.into_iter().for_each(|path| entry["provider"] = json!(path));
+        external.device.into_iter().for_each(|path| entry["device"] = json!(path));
+    }
+    if let Some(schedule) = planned.and_then(|planned| planned.schedule.as_ref()) {
+        let runs = next_runs(schedule).map(|due| rfc3339(due.unsigned_abs().saturating_mul(1000)));
+        entry["schedule"] = json!(schedule.to_string());
+        entry["next_runs"] = json!(runs.collect::<Vec<_>>());
+    }
+    entry
+}
+
 /// Returns every key of one child. A key that has its default value has no file and no line.
-pub fn keys(reading: &Reading, path: &str) -> Value {
-    let keys = reading.said.iter().filter(|written| written.path == path).map(|written| {
+pub fn keys(path: &str, all: &[WrittenKey]) -> Value {
+    let keys = all.iter().map(|written| {
         json!({
             "key": written.key,
             "value": hide_key(&written.key, &written.value),

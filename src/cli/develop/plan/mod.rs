@@ -6,10 +6,10 @@ mod json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::check::read_tree_with_format;
+use super::check::{read_keys, read_tree_with_format};
 use crate::control::resolve;
 use crate::daemon::trees::variable;
-use crate::tree::{Options, Reading, WrittenKey};
+use crate::tree::{Options, Reading, TreeKeys, WrittenKey};
 use crate::ui;
 use crate::ui::style::wrap_indented;
 use crate::ui::style::{Style, WIDTH, blanks, width};
@@ -47,53 +47,51 @@ pub fn run(args: Args) -> ExitCode {
 
 fn show(args: Args) -> Result<Code, Failure> {
     let options = Options { vars: args.set, ..Options::of_this_process() };
-    let (reading, plan) = read_tree_with_format(&args.file, &options, args.json)?;
-    if args.json {
-        let value = match &args.path {
-            Some(asked) => json::keys(&reading, resolve_path(&reading, asked)?),
-            None if args.vars => json::variables(&reading),
-            None => json::tree(&plan),
-        };
-        report::print(&format!("{value}\n"));
+    let style = Style::for_stdout();
+
+    if let Some(asked) = &args.path {
+        let keys = read_keys(&args.file, &options, args.json)?;
+        let path = resolve_path(&keys, asked)?;
+        let written = keys.written(keys.by_path()[path]);
+        report::print(&if args.json {
+            format!("{}\n", json::keys(path, &written))
+        } else {
+            style.for_locale(&format_child_keys(path, &written))
+        });
         return Ok(Code::Done);
     }
-    let style = Style::for_stdout();
-    let text = match args.path {
-        Some(asked) => format_child_keys(&reading, &asked)?,
-        None if args.vars => format_variables(&reading),
-        None if args.svg => {
-            report::print(&svg::plan(&plan));
-            return Ok(Code::Done);
-        }
-        None => ui::plan::tree(&plan, &reading.variables, style),
-    };
-    report::print(&style.for_locale(&text));
+
+    let (reading, plan) = read_tree_with_format(&args.file, &options, args.json)?;
+    match (args.json, args.vars) {
+        (true, true) => report::print(&format!("{}\n", json::variables(&reading))),
+        (true, false) => json::print_tree(&plan)?,
+        (false, true) => report::print(&style.for_locale(&format_variables(&reading))),
+        (false, false) if args.svg => report::print(&svg::plan(&plan)),
+        (false, false) => report::print(&style.for_locale(&ui::plan::tree(&plan, &reading.variables, style))),
+    }
     Ok(Code::Done)
 }
 
 /// Returns the full path of the child that `asked` names.
-fn resolve_path<'r>(reading: &'r Reading, asked: &str) -> Result<&'r str, Failure> {
-    let mut paths: Vec<&str> = reading.said.iter().map(|written| written.path.as_str()).collect();
-    paths.dedup();
-    let found = resolve::candidates(asked, paths.iter().copied());
+fn resolve_path<'k>(keys: &'k TreeKeys, asked: &str) -> Result<&'k str, Failure> {
+    let found = resolve::candidates(asked, keys.paths());
     match found[..] {
         [path] => Ok(path),
         [] => {
             let failure = Failure::usage(format!("cannot show {asked}: the tree has no such path"));
-            let near = resolve::nearest(asked, paths.iter().copied());
+            let near = resolve::nearest(asked, keys.paths());
             Err(near.map(|near| failure.clone().hint(format!("did you mean {near}?"))).unwrap_or(failure))
         }
         _ => {
-            let message = format!("cannot show {asked}: it matches several paths: {}", found.join(", "));
+            let message =
+                format!("cannot show {asked}: it matches several paths:{}", resolve::listed(&found));
             Err(Failure::usage(message).hint("use a longer path"))
         }
     }
 }
 
 /// Formats every key of one child.
-fn format_child_keys(reading: &Reading, asked: &str) -> Result<String, Failure> {
-    let path = resolve_path(reading, asked)?;
-    let all: Vec<&WrittenKey> = reading.said.iter().filter(|written| written.path == path).collect();
+fn format_child_keys(path: &str, all: &[WrittenKey]) -> String {
     let origin =
         |written: &WrittenKey| written.place.as_ref().map(|place| format!("{}:{}", place.file, place.line));
     let rows = all.iter().filter_map(|written| {
@@ -106,7 +104,7 @@ fn format_child_keys(reading: &Reading, asked: &str) -> Result<String, Failure> 
     if !defaults.is_empty() {
         text += &wrap_indented(&format!("  defaults: {}", defaults.join(", ")), 4);
     }
-    Ok(text)
+    text
 }
 
 /// Formats every variable with its value and origin.

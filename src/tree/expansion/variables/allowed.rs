@@ -3,6 +3,8 @@
 //! Only the final value of a variable is checked, so the same rule applies to the file, its layers, an
 //! including file, the environment and `--var`.
 
+use std::collections::HashSet;
+
 use super::{Datum, Origin, Variable, Variables};
 use crate::tree::syntax::value::{Data, Table, TableEntry, Value};
 use crate::util::diagnostic::Severity;
@@ -16,8 +18,9 @@ pub fn default_value(written: &Value) -> &Value {
 /// Prepares the `[vars]` of a layer and of its base for merging. Where only one of the two lists a variable's
 /// allowed values, the plain value in the other becomes a `default`, so that neither replaces the other.
 pub fn align_declarations(one: &mut Table, other: &mut Table) {
+    let positions = other.positions();
     for entry in &mut one.entries {
-        let Some(twin) = other.entries.iter_mut().find(|twin| twin.key == entry.key) else { continue };
+        let Some(twin) = positions.get(&entry.key).map(|at| &mut other.entries[*at]) else { continue };
         let plain = match (entry.value.table(), twin.value.table()) {
             (Some(_), None) => twin,
             (None, Some(_)) => entry,
@@ -65,7 +68,9 @@ impl Variables {
     pub(super) fn check_allowed(&mut self, scope: usize, name: &str, variable: &Variable) -> bool {
         let Some(allowed) = self.allowed.get(&(scope, name.to_owned())) else { return true };
         let texts: Vec<String> = allowed.iter().map(Datum::to_string).collect();
-        let Some(wrong) = variable.datum.clone().elements().into_iter().find(|text| !texts.contains(text))
+        let known: HashSet<&str> = texts.iter().map(String::as_str).collect();
+        let Some(wrong) =
+            variable.datum.clone().elements().into_iter().find(|text| !known.contains(text.as_str()))
         else {
             return true;
         };

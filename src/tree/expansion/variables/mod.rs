@@ -110,6 +110,10 @@ pub struct Variables {
     default_depth: usize,
     /// The bytes that the expansion has produced so far.
     pub expanded: usize,
+    /// The values that services have copied from their supervisors so far.
+    inherited: usize,
+    /// Whether an expansion has used `${id}`, `${path}` or an item of `each` since this was last reset.
+    pub(crate) has_used_context: bool,
     /// The bytes of the files that were used so far; a file that is included twice counts twice.
     file_bytes: usize,
     /// The files that were read. Clones share them, because a pipe can be read only once.
@@ -165,6 +169,14 @@ impl Variables {
         !self.report.is_stopped()
     }
 
+    /// Counts values that a service copies from its supervisors. Returns false if the reading has to stop.
+    pub(crate) fn count_inherited(&mut self, span: Span, values: usize) -> bool {
+        if let Err(exceeded) = limits::INHERITED_VALUES.add(&mut self.inherited, values) {
+            self.report.exceeded(Some(span), exceeded);
+        }
+        !self.report.is_stopped()
+    }
+
     /// Creates an empty scope and returns its index.
     pub fn new_scope(&mut self) -> usize {
         self.scopes.push(BTreeMap::new());
@@ -191,6 +203,16 @@ impl Variables {
     /// Returns the names that are declared in a scope.
     pub fn names(&self, scope: usize) -> Vec<String> {
         self.scopes[scope].keys().cloned().collect()
+    }
+
+    /// Returns whether a scope declares a variable.
+    pub(crate) fn is_declared(&self, scope: usize, name: &str) -> bool {
+        self.scopes[scope].contains_key(name)
+    }
+
+    /// Returns the name in a scope that is most similar to one that is not declared.
+    pub(crate) fn suggest(&mut self, scope: usize, name: &str) -> Option<&str> {
+        self.report.suggest(name, self.scopes[scope].keys().map(String::as_str))
     }
 
     /// Returns a variable's value as it is written, if it has not been evaluated yet.
@@ -282,6 +304,10 @@ impl Variables {
         let mut all = Some(Vec::new());
         let mut spliced = 0;
         for element in list {
+            if self.report.is_stopped() {
+                return None;
+            }
+
             let datum = match &element.data {
                 Data::Text(text) => self.expand(element.span, text, context),
                 _ => {

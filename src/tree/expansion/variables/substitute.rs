@@ -52,6 +52,11 @@ impl Variables {
     /// Returns the span of `range` within a string value. If the string differs from its source text, for
     /// example because of escapes, returns the whole `span`.
     pub fn subspan(&self, span: Span, text: &str, range: &Range<usize>) -> Span {
+        self.subspans(span, text)(range)
+    }
+
+    /// Returns a function that computes [`Variables::subspan`] for any range, and compares the text only once.
+    pub(crate) fn subspans(&self, span: Span, text: &str) -> impl Fn(&Range<usize>) -> Span + use<> {
         let written = self.report.sources.text(span);
         let quotes = match written {
             _ if written == text => Some(0),
@@ -60,13 +65,17 @@ impl Variables {
             }
             _ => None,
         };
-        let piece = u32::try_from(range.start).ok().zip(u32::try_from(range.end.max(range.start + 1)).ok());
-        match (quotes, piece) {
-            (Some(quotes), Some((start, end))) => {
-                let from = span.start + quotes;
-                Span { start: from + start, end: from + end, ..span }
+
+        move |range: &Range<usize>| {
+            let piece =
+                u32::try_from(range.start).ok().zip(u32::try_from(range.end.max(range.start + 1)).ok());
+            match (quotes, piece) {
+                (Some(quotes), Some((start, end))) => {
+                    let from = span.start + quotes;
+                    Span { start: from + start, end: from + end, ..span }
+                }
+                _ => span,
             }
-            _ => span,
         }
     }
 
@@ -224,9 +233,11 @@ impl Variables {
         let (first, rest) = name.split_once('.').map_or((name, None), |(first, rest)| (first, Some(rest)));
         if let Some(item) = context.items.iter().rev().find(|item| item.name == first && item.scope == scope)
         {
+            self.has_used_context = true;
             return item.get(rest).ok_or_else(|| item.unknown_field(rest, range));
         }
 
+        self.has_used_context |= matches!(first, "id" | "path");
         let text = |text: &str| Ok(Datum::Text(text.to_owned()));
         match (first, rest) {
             ("env", Some(variable)) => match self.env(variable) {
@@ -269,7 +280,7 @@ impl Variables {
     }
 
     fn unknown_variable(
-        &self,
+        &mut self,
         scope: usize,
         name: &str,
         range: Range<usize>,
@@ -281,7 +292,8 @@ impl Variables {
             .map(String::as_str)
             .chain(items)
             .chain(["tree", "host", "dir", "id", "path"]);
-        let hint = nearest(name, known).map(|name| Hint::Advice(format!("did you mean `{name}`?")));
+        let hint =
+            self.report.suggest(name, known).map(|name| Hint::Advice(format!("did you mean `{name}`?")));
         let environment = if self.environment.contains_key(name) {
             Some(Hint::Advice(format!("did you mean `env.{name}`?")))
         } else if name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_') {

@@ -70,8 +70,9 @@ impl Decoder<'_, '_> {
             }
         };
         let mut all = Some(Vec::new());
+        let subspan = self.vars.subspans(span, text);
         for word in words {
-            let at = self.vars.subspan(span, text, &word.range);
+            let at = subspan(&word.range);
             let datum = self.vars.expand(at, &word.text, self.context);
             all = all.zip(datum).map(|(mut all, datum)| {
                 all.extend(datum.elements());

@@ -21,6 +21,7 @@ use crate::tree::keys::{self, Key, Keys, Kind};
 use crate::tree::service::addresses;
 use crate::tree::service::http_options;
 use crate::util::diagnostic::source::Span;
+use crate::util::input::limits;
 use crate::util::values::quantities;
 
 /// The section of a file that is being decoded.
@@ -49,8 +50,14 @@ pub fn entries<'t>(
 ) -> DecodedTable {
     let mut settings = DecodedTable { entries: Vec::with_capacity(entries.len()) };
     for entry in entries {
+        if vars.report.is_stopped() {
+            break;
+        }
+
         let Some(key) = keys::find(at.keys, &entry.key) else {
-            report_unknown_key(vars, table, &entry.key, entry.key_span, at);
+            if vars.report.would_keep(entry.key_span, &unknown_key(&entry.key)) {
+                report_unknown_key(vars, table, &entry.key, entry.key_span, at);
+            }
             continue;
         };
         if let Some(typed) = value(vars, key, &entry.value, at, context) {
@@ -58,6 +65,10 @@ pub fn entries<'t>(
         }
     }
     settings
+}
+
+fn unknown_key(written: &str) -> String {
+    format!("unknown key `{written}`")
 }
 
 fn report_unknown_key(vars: &mut Variables, table: Span, written: &str, span: Span, at: Section<'_>) {
@@ -88,7 +99,7 @@ fn report_unknown_key(vars: &mut Variables, table: Span, written: &str, span: Sp
     // page.
     let names: Vec<&str> = keys::names(at.keys).collect();
     let allowed = (hint.is_none() && names.len() <= 16).then(|| names.join(", "));
-    let error = vars.report.error(span, format!("unknown key `{written}`"));
+    let error = vars.report.error(span, unknown_key(written));
     error.maybe_hint(hint).within(at.name);
     if let Some(names) = allowed {
         error.allowed(names);
@@ -172,8 +183,9 @@ pub fn value(
         Kind::Statuses => decoder.statuses(),
         Kind::Account => decoder.account(),
         Kind::Rlimit => decoder.rlimit(),
-        Kind::Strings | Kind::PathList => decoder.strings(false),
-        Kind::Paths => decoder.strings(true),
+        Kind::Strings => decoder.strings(false),
+        Kind::PathList => decoder.paths(false),
+        Kind::Paths => decoder.paths(true),
         Kind::Command => decoder.command(value).map(TypedValue::Strings),
         Kind::Commands => decoder.commands(),
         Kind::BooleanOrNames => match &value.data {
@@ -205,6 +217,18 @@ impl Decoder<'_, '_> {
     fn wrong_type<T>(&mut self, what: &str, hint: &str) -> Option<T> {
         let message = format!("expects {what}, not {}", self.value.type_name());
         self.invalid(&message, hint)
+    }
+
+    /// Decodes a list of paths. With `one`, a single path needs no brackets.
+    fn paths(&mut self, one: bool) -> Option<TypedValue> {
+        let paths = self.strings(one)?;
+        if let TypedValue::Strings(paths) = &paths
+            && let Err(exceeded) = limits::LISTED_PATHS.check(paths.len())
+        {
+            self.vars.report.exceeded(Some(self.value.span), exceeded);
+            return None;
+        }
+        Some(paths)
     }
 
     fn text(&mut self) -> Option<String> {

@@ -258,6 +258,10 @@ impl Decoder<'_, '_> {
 
         let mut statuses = Vec::new();
         for element in list {
+            if self.vars.report.is_stopped() {
+                return None;
+            }
+
             let status = match &element.data {
                 Data::Integer(number) => quantities::exit_code(*number),
                 Data::Text(text) => {
