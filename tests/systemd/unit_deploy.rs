@@ -37,6 +37,13 @@ impl Host {
         self.exits(status, &format!("woodward units {arguments}"))
     }
 
+    /// Runs a `units` command, and checks its exit status and a part of its output.
+    #[track_caller]
+    fn prints(&self, status: u8, arguments: &str, text: &str) {
+        let output = self.units(status, arguments);
+        assert!(output.contains(text), "{arguments} does not print {text}\n{output}");
+    }
+
     /// Returns the PID of the service that sleeps with these arguments.
     fn pid(&self, arguments: &str) -> String {
         let find = format!("pgrep -fx 'sleep {arguments}'");
@@ -69,13 +76,51 @@ fn a_bad_release_fails_until_the_previous_file_is_applied() {
             "touch /run/bad-2; cp t.toml previous.toml; sed -i 's/release = \"1\"/release = \"2\"/' t.toml",
         );
         for _ in 0..2 {
-            assert!(host.units(1, "apply t.toml").contains("t/w0"));
+            host.prints(1, "apply t.toml", "t/w0");
         }
 
         host.units(0, "apply previous.toml");
         host.pid("2000 1");
         assert_eq!(untouched(), before, "{mode}");
     }
+}
+
+#[test]
+fn an_apply_that_follows_an_interrupted_one_waits_for_the_member_on_trial() {
+    let slow = "until [ -e /run/go ]; do sleep 0.1; done";
+    let tree = TREE.replace("|| exit 1;", &format!("|| {{ {slow}; exit 1; }};"));
+    let host = Host::with(&format!("{tree}ready.within = '1h'\nshutdown = '5m'"));
+    host.exits(
+        0,
+        r"mkdir /etc/systemd/system/t-w0.service.d; touch /run/bad-2
+                    printf '[Service]\nExecStopPost=sleep 1\n' >/etc/systemd/system/t-w0.service.d/slow.conf",
+    );
+    host.units(0, "install t.toml --now --mode native");
+    let untouched = host.pid("2001 1");
+
+    // Starts the bad release, and kills the apply when its first member runs.
+    let interrupt = || {
+        host.exits(
+            0,
+            "rm -f /run/go; woodward units apply t.toml --var release=2 &
+                       until pgrep -f '^sh -c . . -e /run/bad-2'; do sleep 0.1; done; kill -KILL $!; wait",
+        )
+    };
+
+    // The member is still starting.
+    interrupt();
+    let output = host.exits(1, "{ sleep 3; touch /run/go; } & woodward units apply t.toml");
+    assert!(output.contains("cannot start t-w0.service"), "{output}");
+
+    // The member has exited, and is about to be parked.
+    interrupt();
+    host.exits(
+        0,
+        "touch /run/go; while systemctl show -P MainPID t-w0 | grep -qv '^0$'; do sleep 0.05; done",
+    );
+    host.units(0, "apply t.toml --var release=1");
+    host.pid("2000 1");
+    assert_eq!(host.pid("2001 1"), untouched);
 }
 
 #[test]
@@ -134,8 +179,8 @@ fn a_service_whose_dependency_is_stopped_keeps_running() {
     let worker = host.pid("2000 1");
 
     host.exits(0, "systemctl stop t-db");
-    assert!(host.units(0, "apply t.toml").contains("warning: t/db is stopped"));
-    assert!(host.units(1, "apply t.toml --var release=2").contains("systemctl start t-db.service"));
+    host.prints(0, "apply t.toml", "warning: t/db is stopped");
+    host.prints(1, "apply t.toml --var release=2", "systemctl start t-db.service");
     assert_eq!(host.pid("2000 1"), worker);
 
     host.units(0, "install t.toml --now --var release=2");
@@ -153,7 +198,7 @@ fn a_corrected_environment_file_reaches_a_parked_service() {
 
     // The parked service fails an apply that has nothing else to do, but not the release of another service.
     host.units(1, "apply t.toml");
-    assert!(host.units(0, "apply t.toml --var size=6").contains("warning: t/app"));
+    host.prints(0, "apply t.toml --var size=6", "warning: t/app");
 
     host.exits(0, "sleep 0.1; echo TIME=5 >/etc/app.env; echo TIME=6 >/etc/other.env");
     host.units(0, "apply t.toml --var size=7");
@@ -177,7 +222,7 @@ fn options_stay_in_effect_until_they_are_changed() {
     host.pid("2001 2");
     host.units(0, "check t.toml -o /etc/systemd/system");
 
-    assert!(host.units(1, "install t.toml --prefix test-").contains("running as prod-t.service"));
+    host.prints(1, "install t.toml --prefix test-", "running as prod-t.service");
     assert_eq!(host.pid("1000 7"), database);
     host.units(0, "apply t.toml --unset size");
     host.pid("1000 100");
@@ -188,7 +233,7 @@ fn the_mode_of_a_running_tree_changes_only_on_request() {
     let host = Host::with(TREE);
     host.units(0, "install t.toml --now --var release=1");
     host.exits(0, "echo 'console = true' >>t.toml");
-    assert!(host.units(78, "apply t.toml").contains("--mode auto"));
+    host.prints(78, "apply t.toml", "--mode auto");
     host.units(0, "apply t.toml --mode auto");
 
     host.exits(0, "woodward apply t.toml --var release=5");
@@ -283,7 +328,7 @@ fn a_package_has_the_code_and_the_listed_files_but_no_data() {
         listed.replace("\nwoodward-package.json", "").replace('\n', " ")
     };
 
-    assert!(host.units(78, "package t.toml --deb").contains("--include pages"));
+    host.prints(78, "package t.toml --deb", "--include pages");
     assert_eq!(files("--exclude pages"), "app.py t.toml");
     assert_eq!(files("--include ."), "app.py pages/index t.toml util.py");
     assert_eq!(files("--include pages,shop.db"), "app.py pages/index shop.db t.toml");

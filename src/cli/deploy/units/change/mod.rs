@@ -16,6 +16,7 @@ mod startup;
 mod steps;
 mod supervised;
 mod timers;
+mod undecided;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -100,8 +101,8 @@ impl<'r> Change<'r> {
         let names: BTreeSet<&str> =
             names.chain(new.model.names()).chain(instances.iter().map(String::as_str)).collect();
         let is_running = manager.is_running();
-        let names = names.into_iter().filter(|name| is_running && !name.contains("@."));
-        let mut running = manager.properties("ActiveState,InvocationID,Markers", names)?;
+        let names: Vec<&str> = names.into_iter().filter(|name| is_running && !name.contains("@.")).collect();
+        let mut running = undecided::properties_when_decided(&manager, &new, &names)?;
         running.retain(|unit| matches!(unit.get("ActiveState"), "active" | "activating" | "reloading"));
 
         let started_from = progress.update(&running, &request.old, &request.new);
@@ -209,10 +210,7 @@ impl<'r> Change<'r> {
         let mut pools: BTreeMap<&str, usize> = BTreeMap::new();
         let mut rounds: Vec<Vec<String>> = Vec::new();
         for node in self.new.nodes.iter().filter(is_launched) {
-            let template = node.path.split_once('#').map(|(template, _)| template);
-            let Some(pool) = template.or(self.request.pools.get(&node.path).map(String::as_str)) else {
-                continue;
-            };
+            let Some(pool) = self.pool_of(node) else { continue };
             let is_serving = node.role == Role::Service && self.state_before(&node.path) == Some(State::Up);
             if !is_serving || needed.contains(&node.unit) || follows(node) {
                 continue;
@@ -224,5 +222,25 @@ impl<'r> Change<'r> {
             *turn += 1;
         }
         rounds
+    }
+
+    fn pool_of<'n>(&'n self, node: &'n Node) -> Option<&'n str> {
+        let template = node.path.split_once('#').map(|(template, _)| template);
+        template.or(self.request.pools.get(&node.path).map(String::as_str))
+    }
+
+    /// Returns the paths of the members of pools that an earlier change has restarted and not seen to come up.
+    /// The rolling restart must not go on without them.
+    fn unproven_members(&self) -> Names {
+        let rolling: Names = self.rounds.iter().flatten().cloned().collect();
+        let members = self.new.nodes.iter().filter(|node| rolling.contains(&node.unit));
+        let pools: BTreeSet<&str> = members.filter_map(|node| self.pool_of(node)).collect();
+
+        let is_unproven = |node: &&Node| {
+            self.recovery.awaited.contains(&node.path)
+                && self.progress.unproven.contains(&node.unit)
+                && self.pool_of(node).is_some_and(|pool| pools.contains(pool))
+        };
+        self.new.nodes.iter().filter(is_unproven).map(|node| node.path.clone()).collect()
     }
 }

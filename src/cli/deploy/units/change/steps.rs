@@ -75,7 +75,7 @@ impl Change<'_> {
         self.enqueue(&at_once).map_err(with_recovery_hint)?;
         self.progress.unstarted.clear();
         self.progress.save()?;
-        self.confirm(&at_once, &Names::new(), Proof::Trial, wait)?;
+        self.confirm(&at_once, &self.unproven_members(), Proof::Trial, wait)?;
 
         let mut rolled = Names::new();
         for round in &self.rounds {
