@@ -39,7 +39,7 @@ fn trace_of(bed: &mut Bed, command: &str, last: &str) -> String {
     bed.wait(&format!("grep -qx -- '{last}' /run/trace"));
     bed.wait(
         "[ -z \"$(systemctl list-jobs --no-legend; systemctl list-units --no-legend '*.follow*'
-                  systemctl list-units --no-legend --state=activating)\" ]",
+                  systemctl list-jobs --no-legend; systemctl list-units --no-legend --state=activating)\" ]",
     );
 
     bed.sh("echo $(cat /run/trace); : >/run/trace")
@@ -103,6 +103,35 @@ fn after_a_crash_a_follower_restarts_when_its_dependencies_are_back_and_stops_if
 
     assert_eq!(trace_of(&mut bed, &signal("USR1", "notify"), "-app"), "-app");
     assert_eq!(trace_of(&mut bed, "systemctl start t-notify", "+app"), "+notify +app");
+}
+
+#[test]
+fn a_chain_of_followers_of_the_same_dependency_restarts_once_and_in_order() {
+    let follower = |id, names| service("child", id, &format!("after = {names}\nrestart_with = {names}"));
+    let chain = [
+        follower("app", "['manager']"),
+        follower("proxy", "['app']"),
+        follower("gui", "['manager', 'proxy']"),
+    ];
+    let mut bed = start(&chain.concat());
+
+    // The order must not depend on which follower notices first that the dependency is back.
+    for late in ["app", "gui"] {
+        bed.sh(&format!("touch /run/manager.slow; {}", signal("KILL", "manager")));
+        bed.wait("systemctl -q is-active t-app.follow && systemctl -q is-active t-gui.follow");
+        bed.sh(&format!("{}; rm /run/manager.slow", signal("STOP", &format!("{late}.follow"))));
+        bed.wait("systemctl -q is-active t-manager");
+
+        let resume = format!("sleep 2; {}", signal("CONT", &format!("{late}.follow")));
+        assert_eq!(
+            trace_of(&mut bed, &resume, "+gui"),
+            "+manager -gui -proxy -app +app +proxy +gui",
+            "{late}"
+        );
+    }
+
+    assert_eq!(trace_of(&mut bed, &signal("USR1", "manager"), "-app"), "-gui -proxy -app");
+    assert_eq!(trace_of(&mut bed, "systemctl start t-manager", "+gui"), "+manager +app +proxy +gui");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //!
 //! The file `SUPERVISOR/UNIT.outdated` has the time of the loss, followed by the dependencies.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -23,6 +24,8 @@ use crate::util::report::print_stderr;
 
 /// An external dependency has no restart limit that could park it, so it stays down after this time.
 const EXTERNAL_OUTAGE: Duration = Duration::from_secs(300);
+/// The end of the name of an outdated follower's file.
+const OUTDATED: &str = ".outdated";
 
 /// A follower and the dependencies that it follows.
 struct Follower<'a> {
@@ -139,6 +142,10 @@ impl<'a> Follower<'a> {
             }
 
             (Standing::Running, Supply::Ready) => {
+                // That can take long enough for an operator to stop this follower.
+                if self.stop_outdated_followers() && !self.is_running() {
+                    return true;
+                }
                 print_stderr(format_args!("{} restarts because its dependencies are back", self.unit));
                 supervisor.keep_down_below(self.unit, lost);
                 self.run(&["restart", "--no-block"]);
@@ -175,6 +182,10 @@ impl<'a> Follower<'a> {
         }
     }
 
+    fn is_running(&self) -> bool {
+        self.standing(&self.supervisor.run_of(self.unit)) == Standing::Running
+    }
+
     fn supply(&self, lost: Time) -> Supply<'a> {
         let is_overdue = clock::now().since(lost) >= EXTERNAL_OUTAGE;
 
@@ -188,7 +199,12 @@ impl<'a> Follower<'a> {
                 Some(_) | None => {}
             }
         }
-        supply
+
+        if supply != Supply::Ready {
+            return supply;
+        }
+        let mut units = self.dependencies.iter().map(|dependency| dependency.unit);
+        units.find(|unit| self.supervisor.is_about_to_follow(unit)).map_or(Supply::Ready, Supply::Starting)
     }
 
     /// Records the loss of a dependency, and returns the time of the first loss since the follower started.
@@ -213,7 +229,28 @@ impl<'a> Follower<'a> {
         print_stderr(format_args!("{} stops with {dependency}", self.unit));
         self.supervisor.keep_down_below(self.unit, lost);
         self.supervisor.note_waiting(self.unit, dependency);
+        self.stop_outdated_followers();
         self.run(words);
+    }
+
+    /// Stops the outdated followers of this follower, and returns whether any was running. Their links cannot
+    /// do that, because they have stopped with another dependency.
+    fn stop_outdated_followers(&self) -> bool {
+        let Ok(files) = fs::read_dir(&self.supervisor.state_dir) else { return false };
+
+        let mut has_stopped = false;
+        for name in files.flatten().map(|file| file.file_name()) {
+            let Some(unit) = name.to_str().and_then(|name| name.strip_suffix(OUTDATED)) else { continue };
+            let Some((lost, followed)) = self.supervisor.read_outdated(unit) else { continue };
+
+            let supervisor = Supervisor::from_state_dir(&self.supervisor.state_dir);
+            let other = Follower { supervisor, unit, dependencies: Vec::new() };
+            if followed.iter().any(|name| name == self.unit) && other.is_running() {
+                other.stop_for(self.unit, lost, &["stop"]);
+                has_stopped = true;
+            }
+        }
+        has_stopped
     }
 
     fn run(&self, words: &[&str]) {
@@ -243,6 +280,27 @@ impl Supervisor {
         }
     }
 
+    /// Returns whether a unit is about to stop, because it or a unit that it follows, directly or not, is an
+    /// outdated follower whose turn has come. Its own followers would otherwise restart twice.
+    fn is_about_to_follow(&self, unit: &str) -> bool {
+        let mut open = vec![unit.to_owned()];
+        let mut seen = BTreeSet::new();
+
+        while let Some(unit) = open.pop() {
+            let followed = self.property_of(&link_name(&unit), "StopPropagatedFrom");
+            let wait = |name: &str| Wait { rule: Rule::After, unit: name.to_owned() };
+            let waits: Vec<Wait> = followed.split_whitespace().map(wait).collect();
+
+            let is_due =
+                || self.run_of(&watcher_name(&unit)).is_active() && self.first_unready(&waits).is_none();
+            if self.read_outdated(&unit).is_some() && (self.is_waiting(&unit) || is_due()) {
+                return true;
+            }
+            open.extend(waits.into_iter().map(|wait| wait.unit).filter(|name| seen.insert(name.clone())));
+        }
+        false
+    }
+
     fn forget_outdated(&self, unit: &str) {
         // Usually there is no such file.
         let _ = fs::remove_file(self.outdated_file(unit));
@@ -257,7 +315,7 @@ impl Supervisor {
     }
 
     fn outdated_file(&self, unit: &str) -> PathBuf {
-        self.state_dir.join(format!("{unit}.outdated"))
+        self.state_dir.join(format!("{unit}{OUTDATED}"))
     }
 
     /// Queries systemd for the state of a unit and of its last run.
