@@ -37,7 +37,7 @@ fn assert_contains(text: &str, parts: &[&str]) {
 #[test]
 fn the_metrics_the_console_and_other_hosts_show_native_units() {
     let bed = started(TREE, "--mode native");
-    bed.wait("woodward status | grep -q 'broken.*exit 3'");
+    bed.wait("systemctl -q is-failed t-broken && woodward status | grep -q 'broken.*exit 3'");
 
     let series = [
         "woodward_up 1",
@@ -72,10 +72,8 @@ fn the_metrics_the_console_and_other_hosts_show_native_units() {
 
         bed.wait(&format!("{} | grep -q 'child_up.*\"{prefix}t/web\"}} 1'", get("/metrics")));
         bed.wait(&format!("{} | grep -qm 1 '\"rows\".*{prefix}t/broken.*wiki.example/a%20b'", get("/live")));
-        assert_contains(
-            &bed.sh(&get(&format!("/v1/why?path={prefix}t/web"))),
-            &["journalctl -u t-web.service"],
-        );
+        let why = get(&format!("/v1/why?path={prefix}t/web"));
+        bed.wait(&format!("{why} | grep -q 'journalctl -u t-web.service'"));
     }
 }
 

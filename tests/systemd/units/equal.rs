@@ -82,6 +82,7 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
 /// | deviation | after | allows |
 /// |---|---|---|
 /// | `stop-takes-along` at P | a manual stop of P | P's restart group is down, only as units |
+/// | the same | a manual start of P | the finished one-shots of that group run again, only as units |
 /// | `stop-does-not-last` at the root | anything | a manually stopped child starts, only as a unit |
 /// | `start-reaches-below` at the root | a manual start of a supervisor | its children start, only as units; or a failed service that is not restarted starts, only under woodward |
 /// | `parking-restarts-the-group` at P | the exit that parks P | P's restart group restarts |
@@ -111,7 +112,18 @@ pub fn allows(
                     && native.fate(path) == Fate::Gone
                     && woodward.fate(path) == Fate::Kept
             };
-            *incident == Incident::Stop(deviates.path.clone()) && difference.paths.iter().any(taken)
+            // The stop of a finished one-shot cannot be seen until it starts again.
+            let runs_again = |path: &String| {
+                along.iter().any(|top| is_within(path, top))
+                    && starts(path)
+                    && native.fate(path) == Fate::Gone
+            };
+
+            match incident {
+                Incident::Stop(path) => *path == deviates.path && difference.paths.iter().any(taken),
+                Incident::Start(path) => *path == deviates.path && difference.paths.iter().any(runs_again),
+                Incident::Begin | Incident::End(..) => false,
+            }
         }
         Deviation::StopDoesNotLast => {
             difference.paths.iter().any(|path| story.is_stopped(path) && starts(path))

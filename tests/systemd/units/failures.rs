@@ -130,7 +130,8 @@ fn a_failed_oneshot_holds_back_the_units_listed_after_it() {
 
     bed.sh("systemctl start t");
     bed.wait("journalctl -o cat | grep -q '^t-b.service does not start until t-step.service is up'");
-    assert_eq!(bed.sh("systemctl is-active t-a t-b || :"), "inactive\ninactive");
+    bed.wait("[ \"$(systemctl is-active t-a t-b | xargs)\" = 'inactive inactive' ]");
+    assert_eq!(bed.sh("pgrep -cfx '.*sleep 1000'"), "0");
 
     bed.sh("touch /run/fixed; systemctl start t-step");
     bed.wait("systemctl -q is-active t-a && systemctl -q is-active t-b");

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 
+use woodward_engine::spec::Restart;
+
 use super::shape::{Shape, is_within};
 use super::trace::Alive;
 use crate::support::random::Random;
@@ -114,13 +116,17 @@ impl IncidentHistory {
     }
 
     /// Kills several workers at once, but so few that no supervisor gives up in any order of the exits.
+    ///
+    /// A significant temporary worker is spared. As in OTP, its exit shuts its supervisor down only if no restart
+    /// group is stopping it yet, so the outcome would depend on which exit is noticed first.
     fn kill_several(&mut self, shape: &Shape, living: &[String], random: &mut Random) -> Incident {
         let mut victims: Vec<String> = Vec::new();
         for path in living.iter().filter(|path| !shape.node(path).has_own_limit && random.chance(60)) {
             let parent = path.rsplit_once('/').expect("a worker is below a supervisor").0;
             let siblings =
                 victims.iter().filter(|victim| victim.rsplit_once('/').is_some_and(|(p, _)| p == parent));
-            if (siblings.count() as u32) < shape.node(parent).intensity {
+            let is_spared = shape.node(path).is_significant && shape.node(path).restart == Restart::Temporary;
+            if !is_spared && (siblings.count() as u32) < shape.node(parent).intensity {
                 victims.push(path.clone());
             }
         }

@@ -18,6 +18,8 @@ pub struct Node {
     pub intensity: u32,
     /// Whether the worker has its own restart limit.
     pub has_own_limit: bool,
+    /// Whether the worker's final exit can shut its supervisor down.
+    pub is_significant: bool,
     /// Whether the stop timeout is so short that, on a busy machine, the worker may not log its stop signal.
     pub short_shutdown: bool,
     /// The ids of the siblings in its `after` list.
@@ -57,6 +59,7 @@ impl Shape {
             order,
             intensity,
             has_own_limit: false,
+            is_significant: false,
             short_shutdown: false,
             after,
         };
@@ -80,6 +83,7 @@ impl Shape {
                 order: Order::Listed,
                 intensity: 0,
                 has_own_limit: worker.limit.is_some(),
+                is_significant: child.significant,
                 short_shutdown: matches!(child.shutdown, Shutdown::Time(time) if time < Duration::from_secs(60)),
                 after,
             }),

@@ -49,7 +49,12 @@ impl Woodward {
     pub fn up(bed: &mut Bed, name: &'static str, files: &[(String, String)]) -> Woodward {
         let dir = bed.path().join(name);
         fs::create_dir_all(&dir).expect("a directory can be made");
-        for (id, text) in files {
+
+        // Without a tree that keeps running, woodward would exit when the others are down.
+        let idle = "id = 'idle'\n[[child]]\nid = 'a'\ncommand = 'sleep infinity'\n";
+        let mut files = files.to_vec();
+        files.push(("idle".to_owned(), idle.to_owned()));
+        for (id, text) in &files {
             fs::write(dir.join(format!("{id}.toml")), text).expect("a tree can be written");
         }
         let names: Vec<String> = files.iter().map(|(id, _)| format!("/proof/{name}/{id}.toml")).collect();
