@@ -252,6 +252,11 @@ fn read_file(
         }
     };
 
+    if let Err(exceeded) = crate::util::input::check_toml(&text) {
+        wrong.push(format!("{name}: error: cannot read it: {exceeded}"));
+        return None;
+    }
+
     let (table, errors) = DeTable::parse_recoverable(&text);
     let place = |at: usize| {
         let before = &text[..at.min(text.len())];

@@ -1,5 +1,6 @@
 //! Reads and checks the `[failover]` table.
 
+use std::collections::HashSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -151,9 +152,10 @@ impl FailoverReader<'_> {
     /// Reads a list of names, and reports duplicates and invalid names.
     fn names(&mut self, key: &str, what: &str) -> Vec<Name> {
         let list = self.settings.strings(key).unwrap_or_default();
+        let mut seen = HashSet::new();
         for (n, name) in list.iter().enumerate() {
             let span = self.element_span(key, n, list.len());
-            if list[..n].contains(name) {
+            if !seen.insert(name) {
                 self.vars.report.error(span, format!("{name} is in `{key}` twice"));
             }
             if let Err(why) = check_id(name) {
@@ -199,10 +201,11 @@ impl FailoverReader<'_> {
     fn addresses(&mut self) -> Vec<Address> {
         let list = self.settings.strings("address").unwrap_or_default();
         let mut addresses: Vec<Address> = Vec::new();
+        let mut seen = HashSet::new();
         for (n, text) in list.iter().enumerate() {
             let span = self.element_span("address", n, list.len());
             match parse_address(text) {
-                Ok(address) if addresses.iter().any(|other| other.ip == address.ip) => {
+                Ok(address) if !seen.insert(address.ip) => {
                     self.vars.report.error(span, format!("{} is in `address` twice", address.ip));
                 }
                 Ok(address) => addresses.push(address),

@@ -181,6 +181,13 @@ fn long_lists_are_refused() {
     refuses_text("check", &format!("id = \"t\"\n{SERVICE}files = {}\n", list(500_001)), "paths per key");
 
     let bed = Bed::new();
+    bed.write("long.toml", &format!("id = \"t\"\nvars.v = {}\n", list(4_000_001)));
+    refuses(&bed, "$W check long.toml", "TOML commas");
+    refuses(&bed, "WOODWARD_SETTINGS=long.toml $W settings", "TOML commas");
+
+    bed.write("a.service", &lines(100_001, |n| format!("K{n}=1")));
+    refuses(&bed, "$W units lint ./a.service", "unit file lines");
+
     bed.write("a", &lines(5000, |n| format!("V{n}=x")));
     bed.write("t.toml", &format!("id = \"t\"\n{SERVICE}environment_file = {}\n", list(2001)));
     refuses(&bed, "$W check t.toml", "inherited values");

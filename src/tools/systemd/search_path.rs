@@ -280,7 +280,7 @@ fn load_files(
         let found = match alias_or_mask_target(&entry.path(), &name, kind.is_symlink() && !drop_in) {
             Some(link) => Entry::Link(link),
             None if !below.is_empty() && !drop_in => Entry::Link(name.clone()),
-            None => match input::read(&entry.path()) {
+            None => match read_unit_file(&entry.path()) {
                 Ok(bytes) => {
                     limits::TOTAL_FILE_SIZE.add(total, bytes.len())?;
                     Entry::Text(bytes.into())
@@ -296,6 +296,12 @@ fn load_files(
     }
 
     result
+}
+
+fn read_unit_file(path: &Path) -> std::io::Result<Vec<u8>> {
+    let bytes = input::read(path)?;
+    limits::UNIT_LINES.check(memchr::memchr_iter(b'\n', &bytes).count())?;
+    Ok(bytes)
 }
 
 /// Expands the calls of woodward in generated units into the helper units that the importer understands. The

@@ -55,12 +55,17 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
         (settings.get("capabilities"), settings.span("capabilities"))
     {
         for name in names.iter().filter(|name| !CAPABILITIES.contains(&name.as_str())) {
+            let message = format!("unknown capability \"{name}\"");
+            if !report.would_keep(span, &message) {
+                continue;
+            }
+
             let near = nearest(
                 &format!("CAP_{}", name.to_uppercase().trim_start_matches("CAP_")),
                 CAPABILITIES.iter().copied(),
             );
             let hint = near.map(|near| format!("did you mean \"{near}\"?"));
-            report.error(span, format!("unknown capability \"{name}\"")).maybe_hint(hint);
+            report.error(span, message).maybe_hint(hint);
         }
     }
 

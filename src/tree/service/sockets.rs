@@ -82,6 +82,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
 
     if plan.listen.len() > MAX_SOCKETS {
         report.error(span, format!("{path} has {} sockets; the maximum is {MAX_SOCKETS}", plan.listen.len()));
+        return;
     }
     for (n, listen) in plan.listen.iter().enumerate() {
         let span = tables.get(n).and_then(|table| table.span("name")).unwrap_or(span);

@@ -11,7 +11,7 @@ use crate::util::input;
 use crate::util::values::encoding;
 
 fn read_text(file: &Path) -> Option<String> {
-    encoding::decode(&input::read(file).ok()?).ok()
+    encoding::decode(&input::read(file).ok()?).ok().filter(|text| input::check_toml(text).is_ok())
 }
 
 /// Returns the absolute path that the `include` of a pointer file names.

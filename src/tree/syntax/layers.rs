@@ -18,6 +18,7 @@ use crate::tree::expansion::variables::{Variables, align_declarations};
 use crate::tree::keys::{self, Role};
 use crate::util::diagnostic::Severity;
 use crate::util::diagnostic::source::{self, Source, Span};
+use crate::util::input;
 use crate::util::values::encoding;
 
 /// Reads and parses one file. If it cannot be read, the error is reported at `named`, the position that
@@ -48,6 +49,10 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
             return None;
         }
     };
+    if let Err(exceeded) = input::check_toml(&text) {
+        wrong(vars, exceeded.to_string());
+        return None;
+    }
     if !text.contains('\n') {
         // Old Mac files end their lines with a carriage return.
         text = text.replace('\r', "\n");

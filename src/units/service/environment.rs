@@ -8,6 +8,7 @@
 //! `woodward units environment` writes a private copy in systemd's syntax, without the tree's own variables.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 
 use super::Writer;
 use super::command::{SHELL, exec_statement};
@@ -29,11 +30,12 @@ impl Writer<'_> {
         let own = escape::word(&format!("WOODWARD_PATH={}", plan.path));
         self.set("Environment", own, "", "Gives the service its path in the tree.");
 
+        let secret_names: HashSet<&String> = plan.secret_names.iter().collect();
         let mut own_names = Vec::new();
         let mut copied_secrets = Vec::new();
         for pair @ (name, value) in plan.environment.iter() {
             // A line without a value takes it from `--env`, which is unknown when the service starts.
-            let is_from_file = plan.secret_names.contains(name) && !self.options.environment.contains(pair);
+            let is_from_file = secret_names.contains(name) && !self.options.environment.contains(pair);
             if !escape::is_variable(name, value) {
                 copied_secrets.extend(is_from_file.then_some(name.as_str()));
             } else if !is_from_file {

@@ -27,6 +27,8 @@ pub(crate) const CHILDREN: Limit = Limit::count("children", 100_000);
 pub(crate) const NESTING: Limit = Limit::count("nesting", 100);
 /// The `toml` crate enforces this limit.
 pub(crate) const TOML_NESTING: Limit = Limit::count("TOML nesting", 80);
+/// The parser needs some hundred bytes for each element of a list, so the commas are counted before it runs.
+pub(crate) const TOML_COMMAS: Limit = Limit::count("TOML commas", 4_000_000);
 /// One string or list after its variables are substituted.
 pub(crate) const VALUE_SIZE: Limit = Limit::bytes("value size", MIB);
 /// Everything that `each`, `include`, variables and their equivalents in other formats produce for one tree.
@@ -70,6 +72,8 @@ mod full {
 
     /// Files and directories in an ACS configuration database.
     pub(crate) const CDB_ENTRIES: Limit = Limit::count("CDB entries", 200_000);
+    /// Lines in one systemd unit file or drop-in.
+    pub(crate) const UNIT_LINES: Limit = Limit::count("unit file lines", 100_000);
     /// Nodes in one XML file.
     pub(crate) const XML_NODES: Limit = Limit::count("XML nodes", 1_000_000);
     /// Keys, values, lists and mappings in one Compose file, after its aliases are expanded.
@@ -151,6 +155,7 @@ mod tests {
             CHILDREN,
             NESTING,
             TOML_NESTING,
+            TOML_COMMAS,
             VALUE_SIZE,
             EXPANDED_SIZE,
             INHERITED_VALUES,
@@ -168,6 +173,7 @@ mod tests {
             RPC_RESPONSE,
             RECORDING_SIZE,
             CDB_ENTRIES,
+            UNIT_LINES,
             XML_NODES,
             YAML_NODES,
             YAML_NESTING,

@@ -143,3 +143,8 @@ fn read_stream(mut stream: File, limit: Limit, timeout: Duration, silence: Silen
         }
     }
 }
+
+/// Fails if a TOML text has lists that are too long to parse.
+pub(crate) fn check_toml(text: &str) -> Result<(), limits::Exceeded> {
+    limits::TOML_COMMAS.check(memchr::memchr_iter(b',', text.as_bytes()).count())
+}

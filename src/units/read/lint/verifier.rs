@@ -1,5 +1,7 @@
 //! Converts the output of `systemd-analyze verify` to findings.
 
+use std::collections::HashSet;
+
 use super::super::UnitGraph;
 use super::{Finding, Level, Pitfall};
 use crate::util::diagnostic::{Diagnostic, Place, Severity};
@@ -54,6 +56,7 @@ pub fn heard(
     diagnostic: &str,
     place: impl Fn(&str) -> Option<(String, bool)>,
 ) -> Vec<Finding> {
+    let mut known: HashSet<Subject> = found.iter().flat_map(subjects).collect();
     let mut heard: Vec<Finding> = Vec::new();
     for line in diagnostic.lines().filter_map(parse) {
         let of_file = line.line.and_then(|number| place(line.subject).map(|(file, _)| (file, number)));
@@ -74,16 +77,8 @@ pub fn heard(
             _ => &WARNS,
         };
 
-        let same = |finding: &Finding| {
-            let at = finding.said.place.as_ref();
-            finding.unit == *name
-                && match &of_file {
-                    Some((file, line)) => at.is_some_and(|at| at.file == *file && at.line == *line),
-                    // An existing error already explains why the whole unit is rejected.
-                    None => !missing && finding.pitfall.level == Level::Error,
-                }
-        };
-        if found.iter().chain(&heard).any(same) {
+        // An existing error already explains why the whole unit is rejected.
+        if (of_file.is_some() || !missing) && known.contains(&(name.clone(), of_file.clone())) {
             continue;
         }
 
@@ -107,9 +102,22 @@ pub fn heard(
             hint: Some(pitfall.remedy.to_owned()).filter(|remedy| !remedy.is_empty()),
             allowed: None,
         };
-        heard.push(Finding { pitfall, unit: name.clone(), said: diagnostic });
+        let finding = Finding { pitfall, unit: name.clone(), said: diagnostic };
+        known.extend(subjects(&finding));
+        heard.push(finding);
     }
     heard
+}
+
+/// The name of a unit with a file and a line, or with `None` for the whole unit.
+type Subject = (String, Option<(String, u32)>);
+
+/// Returns the line that a finding is about, and the whole unit if the finding is an error.
+fn subjects(finding: &Finding) -> Vec<Subject> {
+    let line = finding.said.place.as_ref().map(|at| Some((at.file.clone(), at.line)));
+    let whole = (finding.pitfall.level == Level::Error).then_some(None);
+
+    line.into_iter().chain(whole).map(|part| (finding.unit.clone(), part)).collect()
 }
 
 /// Parses a line such as `<28>/etc/systemd/system/a.service:3: Unknown key ...` or `<27>a.service: Command
