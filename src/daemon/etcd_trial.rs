@@ -48,7 +48,7 @@ async fn check_member(args: &Args, plans: &[Plan], settings: &Settings, group: &
     let (node, etcd, _) = member::open_cluster(plans, settings, group, BEAT)?;
     let socket = current_socket(&args.socket, &args.run);
     let running: Option<ClusterReport> = client::ask(Method::GET, &socket, "/v1/cluster").await.ok();
-    if running.as_ref().is_some_and(|report| report.is_cut_off || report.sheet.term.is_none()) {
+    if running.as_ref().is_some_and(|report| !report.has_etcd()) {
         // An outage must not prevent the upgrade that repairs it.
         return Ok(());
     }

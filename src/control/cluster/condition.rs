@@ -76,6 +76,17 @@ impl ClusterReport {
         self.starts.get(&part.group)
     }
 
+    /// Returns whether the reporting node has a lease that etcd is renewing. Release 0.3 does not report that
+    /// it is cut off, but a group of its own in failsafe mode shows it.
+    pub(crate) fn has_etcd(&self) -> bool {
+        let runs_on_promises = |part: &Part| {
+            part.node.as_ref() == Some(&self.sheet.node)
+                && matches!(self.failsafe(part), Some(Failsafe::Active))
+        };
+
+        self.sheet.term.is_some() && !self.is_cut_off && !self.sheet.groups.iter().any(runs_on_promises)
+    }
+
     /// Adds the state of failsafe mode.
     pub(crate) fn with_failsafe(mut self, statuses: &[(Name, Status)]) -> ClusterReport {
         for (group, status) in statuses {

@@ -31,7 +31,7 @@ impl Membership {
         within: Duration,
     ) -> Result<(), Failure> {
         let node = &self.0.sheet.node;
-        let was_connected = self.0.sheet.term.is_some() && !self.0.is_cut_off;
+        let was_connected = self.0.has_etcd();
         let end = clock::now() + if was_connected { within } else { within.min(RECOVERY_TIME) };
 
         let mut last: Option<ClusterReport> = None;
