@@ -4,7 +4,8 @@ use super::namespace::{cluster_status, node, wait_for_heartbeats, wait_until_on}
 use crate::support::bed::Bed;
 use crate::support::etcd::Etcd;
 
-/// The service exits soon after its start on a node that has the file `broken`.
+/// The service `a` exits soon after its start on a node that has the file `broken`. The uptime of `other`
+/// keeps the verdict open until then, even on a busy machine.
 const GROUP: &str = r#"id = "g"
 intensity = 1
 period = "10m"
@@ -16,6 +17,7 @@ failback = "never"
 [[child]]
 id = "other"
 command = "sleep 1000"
+limit.min_uptime = "10s"
 [[child]]
 id = "a"
 command = ["sh", "-c", "if [ -e DIR/broken ]; then sleep 0.2; exit 3; fi; exec sleep 1000"]
@@ -81,7 +83,7 @@ fn a_group_that_was_not_healthy_before_a_drain_does_not_return() {
     n1.write("broken", "");
     n0.client(&["restart", "g/a"]);
     n1.wait("the standby to see the parked service", |bed| {
-        cluster_status(bed)["groups"][0]["condition"] != "healthy"
+        cluster_status(bed)["groups"][0]["condition_reason"].to_string().contains("g/a has failed")
     });
 
     let error = failure(&n0, &["cluster", "drain", "n0"]);

@@ -36,6 +36,11 @@ fn wait_for_text(bed: &Bed, command: &[&str], text: &str) {
     bed.wait(text, |bed| String::from_utf8_lossy(&bed.client(command).stdout).contains(text));
 }
 
+/// Waits until a file in the state directory contains `text`. An exiting daemon does not wait for a slow disk.
+fn wait_for_disk(bed: &Bed, name: &str, text: &str) {
+    bed.wait(&format!("{text} in {name}"), |bed| bed.read(&format!("state/{name}")).contains(text));
+}
+
 fn revision(etcd: &Etcd) -> u64 {
     let status: Value = serde_json::from_str(&etcd.ctl(&["get", "/", "-w", "json"])).expect("it is JSON");
     status["header"]["revision"].as_u64().expect("it has a revision")
@@ -58,10 +63,7 @@ fn a_restore_after_a_power_cut_needs_a_confirmation_and_undoes_no_command() {
     bed.client_ok(&["stop", "--save", "g/motor"]);
     bed.client_ok(&["cluster", "drain", "n1", "-m", "memory"]);
     bed.client_ok(&["cluster", "stop", "g", "-m", "hands inside"]);
-    let memory = bed.find("n0.cluster-memory.json");
-    bed.wait("the stop to be on the disk", |_| {
-        std::fs::read_to_string(&memory).is_ok_and(|text| text.contains("stopped by"))
-    });
+    wait_for_disk(&bed, "n0.cluster-memory.json", "stopped by");
 
     kill(daemon_pid(&bed).expect("it has a daemon"), libc::SIGKILL);
     bed.kill_keeper();
@@ -100,7 +102,6 @@ fn pair(etcd: &Etcd) -> [Bed; 2] {
     })
 }
 
-/// Stops a node in order, so that its files are on the disk.
 fn shut_down(bed: &mut Bed) {
     kill(bed.keeper_pid(), libc::SIGTERM);
     assert!(bed.wait_for_exit().success(), "{}", bed.output());
@@ -123,8 +124,10 @@ fn an_order_that_the_confirming_node_did_not_know_is_announced_as_lost() {
     etcd.ctl(&["snapshot", "save", &backup.display().to_string()]);
 
     n1.client_ok(&["cluster", "maintenance", "on"]);
+    wait_for_disk(&n1, "n1.cluster-memory.json", "maintenance mode by");
     shut_down(&mut n1);
     n0.client_ok(&["cluster", "drain", "n1"]);
+    wait_for_disk(&n0, "n0.cluster-memory.json", "the drain of n1");
     shut_down(&mut n0);
     etcd.restore_as_documented(0, &backup);
 
@@ -147,6 +150,7 @@ fn a_stop_during_an_outage_that_a_takeover_overrides_is_announced() {
 
     etcd.kill(0);
     n0.client_ok(&["stop", "g"]);
+    wait_for_disk(&n0, "n0.cluster-stops.json", "\"g\"");
     shut_down(&mut n0);
     etcd.start(0);
     n1.wait("the takeover", |bed| bed.client(&["is-up", "g"]).status.success());

@@ -1,6 +1,6 @@
 //! Tests that a service finishes its stop when a shutdown takes etcd away too.
 
-use super::namespace::{cluster_status, events, node, wait_until_on};
+use super::namespace::{cluster_status, events, node, wait_for_heartbeats, wait_until_on};
 use crate::support::bed::{Bed, free_port, kill};
 use crate::support::etcd::Etcd;
 use crate::support::wait::outlast_lease;
@@ -33,6 +33,8 @@ fn a_node_that_shuts_down_after_its_standby_and_etcd_finishes_its_stop_and_start
     let mut owner = node(&etcd, "n0", GROUP);
     let standby = node(&etcd, "n1", GROUP);
     wait_until_on(&standby, "n0");
+    // The owner notices only the departure of a standby that it has seen.
+    wait_for_heartbeats(&owner, "n0");
 
     standby.stop();
     owner.wait("the long lease", |bed| cluster_status(bed)["term"]["left"].as_u64() > Some(60_000));
@@ -77,7 +79,9 @@ fn a_standby_that_gets_a_signal_in_failsafe_mode_lets_the_group_stop_in_order() 
     assert_stop_outlasts_lease(&owner);
     assert!(standby.wait_for_exit().success());
     assert!(standby.output().contains("warning: this shutdown stops g"), "{}", standby.output());
-    assert!(events(&owner).contains("n1 is shutting down; the failover groups were stopped in order"));
+    owner.wait("the end of its lease", |bed| {
+        events(bed).contains("n1 is shutting down; the failover groups were stopped in order")
+    });
 
     etcd.start(0);
     owner.wait("the group to run again", |bed| bed.client(&["is-up", "g"]).status.success());

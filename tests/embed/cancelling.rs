@@ -238,9 +238,10 @@ async fn a_start_after_a_cancelled_start_waits_for_its_services() {
     };
 
     let mut first = Box::pin(tree().start());
-    assert!(poll_fn(|context| Poll::Ready(first.as_mut().poll(context).is_pending())).await);
+    // If this thread is delayed, one poll completes the start. Dropping its tree then has the same effect.
+    let polled = poll_fn(|context| Poll::Ready(first.as_mut().poll(context))).await;
     wait::until("the first driver", || log() == "open");
-    drop(first);
+    drop((first, polled));
 
     let running = tree().start().await.expect("the tree starts");
     wait::until("the second driver", || log().matches("open").count() == 2);

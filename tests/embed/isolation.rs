@@ -163,12 +163,13 @@ async fn a_blocked_runtime_does_not_fail_a_health_check() {
 }
 
 async fn a_blocked_runtime_does_not_fail_a_start() {
-    let within = Duration::from_secs(1);
+    // The service must be launched in this time, even on a busy machine.
+    let within = Duration::from_secs(5);
     let tree = Supervisor::new("t").child(driver().ready(check(|| async { Ok::<(), String>(()) }), within));
 
     let unblock = block_runtime();
     let running = Builder::new(tree).start().await.expect("the tree starts");
-    std::thread::sleep(2 * within);
+    std::thread::sleep(within + Duration::from_millis(500));
     unblock();
 
     assert!(running.ready().await);

@@ -188,7 +188,10 @@ fn is_up_follows_a_group_that_moves_during_the_wait() {
 fn a_rollout_that_moves_a_group_fails_if_the_group_fails_on_its_new_node() {
     let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
     let command = r#"["sh", "-c", "[ $WOODWARD_NODE = gas01 ] && exec sleep 1000; sleep 0.2; exit 3"]"#;
-    let tree = format!("intensity = 1\n{}backoff = false\n", CENTRAL.replace("\"sleep 1000\"", command));
+    // Its uptime keeps the verdict open until the manager has failed, even on a busy machine.
+    let other = "[[child]]\nid = \"other\"\ncommand = \"sleep 1000\"\nlimit.min_uptime = \"10s\"\n";
+    let tree =
+        format!("intensity = 1\n{}backoff = false\n{other}", CENTRAL.replace("\"sleep 1000\"", command));
     let _nodes = ["gas01", "gas02"].map(|name| node(&operator, &etcd, name, &tree));
     operator.run(0, &["is-up", "-H", "all", "--wait", &format!("{}s", wait::timeout().as_secs())]);
 

@@ -131,7 +131,7 @@ def methods(side: Side) -> None:
         note(side, method, *arguments)
     side.until("the input and the event", lambda: read(side, "cat.input") and read(side, "remote.input").endswith("data"))
     side.note(read(side, "cat.input") + re.sub(r" serial:\d+", "", read(side, "remote.input")))
-    side.note("spawned: 'cat'" in call(side, "readLog", 0, 0))
+    side.until("the logged start", lambda: "spawned: 'cat'" in call(side, "readLog", 0, 0))
     note(side, "clearLog")
     side.note("spawned: 'cat'" in call(side, "readLog", 0, 0))
 
@@ -177,7 +177,7 @@ def supervisorctl(side: Side) -> None:
         follower.wait()
 
     shell(side, side.directory / "bin/supervisorctl", [], "clear web\n\ntail web\nclear nothing\nstop web\nfrob\n")
-    side.note("stopped: web" in side.call("supervisorctl", "-c", "supervisord.conf", "maintail").stdout)
+    side.until("the logged stop", lambda: "stopped: web" in side.call("supervisorctl", "-c", "supervisord.conf", "maintail").stdout)
 
 
 def passwords(side: Side) -> None:
@@ -230,7 +230,8 @@ def bad_requests(side: Side) -> None:
             side.note(f"{status} instead of {expected}")
     if b"woodward web" not in exchange(side, address, b"GET / HTTP/1.1\r\n\r\n")[1] or len(side.runs("web:web")) != 1:
         side.note("the page does not name woodward web, or the program was restarted")
-    if "warning" in read(side, "console") or "has no password" not in read(side, "console"):
+    side.until("the note about the password", lambda: "has no password" in read(side, "console"))
+    if "warning" in read(side, "console"):
         side.note(read(side, "console"))
 
 
@@ -245,6 +246,7 @@ def superlance(side: Side) -> None:
     side.pid = int(read(side, "daemon.pid"))
 
     side.until("the restarts", lambda: len(side.runs("large:large")) > 1 and len(side.runs("deaf:deaf")) > 1)
+    side.until("the small program", lambda: side.runs("small:small"))
     side.note(len(side.runs("small:small")))
     side.note([read(side, "daemon.log").count(f"spawned: '{name}'") for name in listeners])
 

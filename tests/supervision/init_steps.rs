@@ -1,6 +1,7 @@
 //! Tests one-shots that prepare a tree: what waits for them, and the environment files that they write.
 
 use crate::support::bed::{Bed, kill};
+use crate::support::daemon::kill_the_daemon;
 
 const WEB: &str =
     "[[child]]\nid = 'web'\ncommand = ['sh', '-c', 'echo $KEY/$GONE/$FIXED >> seen; exec sleep 1000']\n";
@@ -22,7 +23,7 @@ fn a_failed_migration_holds_back_the_application_even_across_a_daemon_crash() {
         rows.iter().any(|row| row["state"] == "parked") && rows.iter().any(|row| row["waits_for"] == "t/step")
     };
     bed.wait("the application to wait", is_held_back);
-    crash_daemon(&bed);
+    kill_the_daemon(&bed);
     bed.wait("the application to wait", is_held_back);
     assert_eq!(bed.generation("t/web"), 0);
 
@@ -30,26 +31,6 @@ fn a_failed_migration_holds_back_the_application_even_across_a_daemon_crash() {
     bed.client_ok(&["start", "step"]);
     bed.wait("the application", |bed| !bed.read("seen").is_empty());
     bed.stop();
-}
-
-/// Kills the daemon, and waits for the next one.
-fn crash_daemon(bed: &Bed) {
-    let keeper = bed.keeper_pid();
-    let children =
-        std::fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).expect("it runs");
-    let is_daemon = |pid: &&str| {
-        std::fs::read(format!("/proc/{pid}/cmdline"))
-            .is_ok_and(|line| line.split(|b| *b == 0).nth(1) == Some(b"daemon"))
-    };
-    let daemon = children.split_whitespace().find(is_daemon).expect("there is a daemon");
-
-    kill(daemon.parse().expect("a number"), libc::SIGKILL);
-    bed.wait("the next daemon", |bed| {
-        String::from_utf8_lossy(&bed.client(&["events", "--json"]).stdout)
-            .matches("\"daemon_started\"")
-            .count()
-            > 1
-    });
 }
 
 #[test]
@@ -79,7 +60,7 @@ fn a_service_gets_the_file_that_a_step_has_written() {
         bed.wait("the first run", |bed| !bed.read("seen").is_empty());
         bed.wait_until_up();
 
-        crash_daemon(&bed);
+        kill_the_daemon(&bed);
         kill(bed.pid("t/web"), libc::SIGKILL);
         bed.wait("the second run", |bed| bed.read("seen").lines().count() == 2);
         assert_eq!(bed.read("seen"), "new//table\n".repeat(2), "{kind} {file}");
@@ -98,6 +79,7 @@ fn an_edit_after_the_step_still_needs_an_apply() {
     bed.run(&["tree.toml"]);
     // This takes a second, so the edit has a later time than the step even on a coarse clock.
     bed.client_ok(&["is-up", "--wait", "10m"]);
+    bed.wait("the first run", |bed| !bed.read("seen").is_empty());
 
     bed.write("env", "KEY=edited\n");
     bed.client_ok(&["restart", "web"]);
