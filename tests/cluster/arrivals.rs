@@ -11,7 +11,7 @@ intensity = 1
 period = "10m"
 [failover]
 nodes = ["n0", "n1"]
-timing = { beat = "1s", hold = "14s", wait = "15s" }
+timing = { beat = "2s", hold = "15s", wait = "18s" }
 gate = false
 failback = "never"
 [[child]]

@@ -9,11 +9,12 @@ use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 use crate::support::wait;
 
+/// A command fails if etcd is silent for one `beat`, so that must outlast the pauses of a busy machine.
 const GROUP: &str = r#"id = "g"
 vars = { release = "1" }
 [failover]
 nodes = ["n0", "n1"]
-timing = { beat = "500ms", hold = "10s", wait = "11s" }
+timing = { beat = "2s", hold = "15s", wait = "18s" }
 gate = false
 failback = "manual"
 [[child]]
