@@ -98,6 +98,7 @@ fn help_suggests_the_nearest_command_or_key() {
         check(&bed, &["help", name], 64, &[&format!("hint: woodward help {meant}\n")]);
         check(&bed, &["help", meant], 0, &[]);
     }
+    check(&bed, &["help", "web.nothing"], 64, &["hint: woodward help lists"]);
     check(&bed, &["help", "cron"], 64, &["schedule = "]);
     check(&bed, &["help", "startup"], 64, &["hint: woodward enable FILE"]);
     check(

@@ -32,7 +32,8 @@ fn usage_errors_exit_with_64_and_help_with_0() {
     check(&bed, &[], 64, &["Usage: woodward"]);
     check(&bed, &["--help"], 0, &["status", "why", "restart"]);
     check(&bed, &["ps"], 64, &["unknown command \"ps\"", "hint: woodward status"]);
-    check(&bed, &["stop"], 64, &["cannot read the command line", "hint: woodward stop --help"]);
+    check(&bed, &["stop"], 64, &["cannot read the command line", "hint: woodward stop PATH"]);
+    check(&bed, &["hold"], 64, &["cannot read the command line", "hint: woodward hold --help"]);
     check(&bed, &["hold", "web", "--for", "soon"], 64, &["--for"]);
     check(&bed, &["start", "a", "b", "--arg", "n=1"], 64, &["several templates"]);
 }

@@ -92,13 +92,7 @@ pub fn check_template_selection(
 /// Sends the request for each selected path in turn. All paths are resolved first, so nothing is done if one
 /// is invalid.
 pub fn send_request(args: &RequestArgs, request: &ChildRequest<'_>) -> ExitCode {
-    match send_all(args, request) {
-        #[cfg(feature = "full")]
-        Err(failure) if request.command == "start" => {
-            crate::cli::docs::hints::for_start_of_file(&request.selection.paths, failure).report()
-        }
-        outcome => report::end(outcome),
-    }
+    report::end(send_all(args, request))
 }
 
 /// Prints what a `stop` or `restart` would affect, or why it would be refused. It changes nothing.

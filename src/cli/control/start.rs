@@ -25,11 +25,16 @@ pub fn run(args: Args) -> ExitCode {
         return failure.report();
     }
     let request = ChildRequest { command: "start", selection: &args.who, query: args.args };
-    report::end(send_all(&args.request, &request).or_else(|failure| match args.who.paths.as_slice() {
+    let outcome = send_all(&args.request, &request).or_else(|failure| match args.who.paths.as_slice() {
         // A daemon has no row for a failover group that it has never run.
         [group] if failure.code == Code::Usage && request.query.is_empty() => {
             start_unplaced_group(group, args.request).unwrap_or(Err(failure))
         }
         _ => Err(failure),
-    }))
+    });
+
+    #[cfg(feature = "full")]
+    let outcome =
+        outcome.map_err(|failure| crate::cli::docs::hints::for_start_of_file(&args.who.paths, failure));
+    report::end(outcome)
 }

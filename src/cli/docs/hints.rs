@@ -31,7 +31,7 @@ const FOREIGN_COMMANDS: &[(&[&str], &str)] = &[
     (&["down"], "woodward stop PATH, or woodward shutdown to stop everything"),
     (&["ecosystem", "generate", "new"], "woodward init -- COMMAND"),
     (&["edit"], "edit the tree file, and run woodward apply FILE"),
-    (&["env", "printenv"], "woodward exec PATH -- env"),
+    (&["env", "printenv"], "woodward exec PATH -- env to print the variables; to set them, see woodward help environment"),
     (&["exit", "kill-server", "quit", "term"], "woodward shutdown"),
     (&["failover"], "woodward cluster move GROUP"),
     (&["fg"], "woodward logs -f PATH, or woodward attach PATH to type into its console"),

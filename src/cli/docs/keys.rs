@@ -7,6 +7,7 @@ use crate::tree::keys::{self, Apply, Key, Keys, Kind};
 use crate::tree::{describe_foreign_key, suggest_key, why_unnecessary};
 use crate::ui::style::{WIDTH, wrap, wrap_indented};
 use crate::util::report::Failure;
+use crate::util::values;
 
 /// The sections of a tree file, each with its name in the help.
 const SECTIONS: [(&str, Keys); 4] = [
@@ -91,7 +92,12 @@ pub(in crate::cli) fn unknown(name: &str, commands: &[&str]) -> Failure {
     let foreign = describe_foreign_key(wanted, names.clone()).or_else(|| hints::for_foreign_command(name));
     let needless = || why_unnecessary(wanted).map(|why| format!("it is not needed: {why}"));
     let nearest = || {
-        let near = suggest_key(wanted, names.chain(commands.iter().copied()))?;
+        // `suggest_key` takes a single name, and would accept any key inside a known table.
+        let near = if wanted.contains('.') {
+            values::nearest(wanted, names)?.to_owned()
+        } else {
+            suggest_key(wanted, names.chain(commands.iter().copied()))?
+        };
         let is_typo_of_command = resolve::nearest(name, commands.iter().copied()) == Some(near.as_str());
         let is_hidden_by_command = commands.contains(&near.as_str()) && is_key(&format!("child.{near}"));
         let header = if is_hidden_by_command && !is_typo_of_command { "child." } else { "" };
