@@ -95,7 +95,7 @@ fn services_share_a_large_environment() {
 
 #[test]
 fn a_supervisors_environment_is_expanded_for_each_service_that_it_refers_to() {
-    for (reference, value) in [("id", "w1"), ("path", "t/w1"), ("n", "1"), ("env.UNSET:-${n}", "1")] {
+    for (reference, value) in [("id", "w1"), ("path", "t/w1"), ("env.UNSET:-${id}", "w1")] {
         let tree = format!("environment.OWN = \"${{{reference}}}\"\n{}", pool(2));
         let text = unwrapped(&run("plan FILE w1", &tree, 0));
         assert!(text.contains(&format!("environment.OWN \"{value}\"")), "{text}");

@@ -89,7 +89,8 @@ impl EnvironmentKeys {
             return Some(layer.clone());
         }
 
-        vars.has_used_context = false;
+        // A table sees only the `each` items of its own child, which are the same for all services below it.
+        vars.has_used_path = false;
         let at = Section { keys: &[], name: "", parent_keys: None };
         let key = keys::find(keys::AT_WORKER, "environment")?;
         let TypedValue::Pairs(pairs) = decode::value(vars, key, value, at, context)? else { return None };
@@ -102,7 +103,7 @@ impl EnvironmentKeys {
         };
         let layer = Layer::Table(Arc::new(pairs.into_iter().map(with_span).collect_map()));
 
-        if vars.has_used_context {
+        if vars.has_used_path {
             vars.count_inherited(value.span, value.table()?.entries.len());
         } else {
             self.decoded.replace(Some((context.mode, layer.clone())));

@@ -112,8 +112,8 @@ pub struct Variables {
     pub expanded: usize,
     /// The values that services have copied from their supervisors so far.
     inherited: usize,
-    /// Whether an expansion has used `${id}`, `${path}` or an item of `each` since this was last reset.
-    pub(crate) has_used_context: bool,
+    /// Whether an expansion has used `${id}` or `${path}` since this was last reset.
+    pub(crate) has_used_path: bool,
     /// The bytes of the files that were used so far; a file that is included twice counts twice.
     file_bytes: usize,
     /// The files that were read. Clones share them, because a pipe can be read only once.

@@ -233,11 +233,10 @@ impl Variables {
         let (first, rest) = name.split_once('.').map_or((name, None), |(first, rest)| (first, Some(rest)));
         if let Some(item) = context.items.iter().rev().find(|item| item.name == first && item.scope == scope)
         {
-            self.has_used_context = true;
             return item.get(rest).ok_or_else(|| item.unknown_field(rest, range));
         }
 
-        self.has_used_context |= matches!(first, "id" | "path");
+        self.has_used_path |= matches!(first, "id" | "path");
         let text = |text: &str| Ok(Datum::Text(text.to_owned()));
         match (first, rest) {
             ("env", Some(variable)) => match self.env(variable) {
