@@ -13,6 +13,8 @@ use woodward_engine::{Effect, Engine, Event, Exit, Gen, Key, ReqId, Time, Verb, 
 const HORIZON: Duration = Duration::from_secs(3600);
 /// The number of engine steps after which the prediction is abandoned.
 const MAX_STEPS: usize = 50_000;
+/// The total [`step_cost`] after which it is abandoned.
+const MAX_COST: usize = 10_000_000;
 
 /// The result of a prediction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,7 +38,7 @@ pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
     let add = Verb::AddTree(Box::new(tree.clone()));
     let mut events = VecDeque::from([Event::Request { id: ReqId(0), path: tree.id.clone(), verb: add }]);
 
-    for _ in 0..MAX_STEPS {
+    for _ in 0..MAX_STEPS.min(MAX_COST / step_cost(&tree.root).max(1)) {
         let event = match (events.pop_front(), engine.next_deadline()) {
             (Some(event), _) => event,
             (None, Some(at)) if at <= Time(0) + HORIZON => {
@@ -78,6 +80,21 @@ pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
         }
     }
     None
+}
+
+/// Returns how many children one step may examine because of `restart_with`: for each dependency that is
+/// followed and down, the engine looks at the children that it waits for.
+fn step_cost(supervisor: &spec::Supervisor) -> usize {
+    let children = supervisor.list();
+    let followed: HashSet<&str> =
+        children.iter().flat_map(spec::Child::restart_with).map(|id| &**id).collect();
+    let waiting = children.iter().filter(|child| !child.after.is_empty()).count();
+
+    let below = children.iter().filter_map(|child| match &child.kind {
+        Kind::Supervisor(inner) => Some(step_cost(inner)),
+        Kind::Worker(_) => None,
+    });
+    below.fold(followed.len().saturating_mul(waiting), usize::saturating_add)
 }
 
 /// Returns the input events that follow the start of a service.
