@@ -73,6 +73,11 @@ class Comparison:
     # The comparison of outcomes
 
     def outcome(self, side: Side, is_exact: bool) -> Outcome:
+        ignored = set() if len(self.steps) == 1 else {"order"}
+        # A start of the root unit begins a new run of the tree, but `woodward start` continues the daemon's run.
+        if f"start {self.root.id}" in self.transcript:
+            ignored.add("command_on_restart")
+
         outcome: Outcome = {}
         for child in self.workers():
             pid, (old, lines) = side.pid(child), self.before.get((side, child), (None, 0))
@@ -86,7 +91,7 @@ class Comparison:
             else:
                 outcome[child.id] = "gone" if pid is None else "kept" if pid == old else "new"
                 outcome[f"{child.id} log"] = Counter(log) if is_exact else [word for word in log if word == "TWICE"]
-                outcome[f"{child.id} facts"] = pid and side.facts(child, pid, with_order=len(self.steps) == 1)
+                outcome[f"{child.id} facts"] = pid and side.facts(child, pid, ignored)
 
             if "listen" in child.keys and self.has_defined_sockets(child):
                 outcome[f"{child.id} socket"] = side.socket_state(child)

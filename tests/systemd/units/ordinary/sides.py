@@ -75,9 +75,9 @@ class Side(ABC):
     def log(self, child: Child) -> list[str]:
         return read(self.of(child, "log")).split()
 
-    def facts(self, child: Child, pid: int, with_order: bool) -> list[str]:
+    def facts(self, child: Child, pid: int, ignored: set[str]) -> list[str]:
         """Returns what the keys of a service have done to its process."""
-        keys = {*child.keys, "environment", "environment_file", *(["order"] if with_order else [])}
+        keys = {*child.keys, "environment", "environment_file", "order"} - ignored
         facts = [line for line in read(self.of(child, "facts")).splitlines() if line.split()[0] in keys]
 
         kernel = (read(Path(f"/proc/{pid}/status")) + read(Path(f"/proc/{pid}/limits"))).splitlines()
