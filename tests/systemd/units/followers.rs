@@ -151,6 +151,9 @@ fn a_following_supervisor_leaves_finished_and_stopped_services_down_and_a_one_sh
     assert_eq!(trace_of(&mut bed, "systemctl start t-all-stopped", "+stopped"), "+stopped");
     assert_eq!(bed.sh("woodward is-up t >/dev/null && echo up"), "up", "{}", bed.sh("woodward status"));
 
+    // The services are down long before their supervisor, and the apply must not take that for a failure.
+    let slow = ("slow.conf".to_owned(), "[Service]\nExecStopPost=sleep 2\n".to_owned());
+    bed.write(&[slow], "/run/systemd/system/t-all.service.d");
     let change =
         "sed -i 's/service manager/& new/' /proof/t.toml; woodward units apply /proof/t.toml; echo status $?";
     let output = bed.sh(change);

@@ -36,7 +36,7 @@ pub(crate) mod runs;
 pub(crate) mod sockets;
 mod start;
 pub(crate) mod trial;
-mod waiting;
+pub(crate) mod waiting;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -16,7 +16,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::signalfd::SignalFd;
@@ -79,6 +79,19 @@ impl UnitState {
     fn active_since(&self) -> u64 {
         self.get("ActiveEnterTimestampMonotonic").parse().unwrap_or_default()
     }
+}
+
+/// Returns whether `unit` is down, or on its way down, until `sibling` is back.
+pub(crate) fn has_note(state_dir: &Path, unit: &str, sibling: &str) -> bool {
+    waiting_file(state_dir, unit).exists() && waiters_dir(state_dir, sibling).join(unit).exists()
+}
+
+fn waiting_file(state_dir: &Path, unit: &str) -> PathBuf {
+    state_dir.join(format!("{unit}.waiting"))
+}
+
+fn waiters_dir(state_dir: &Path, unit: &str) -> PathBuf {
+    state_dir.join(format!("{unit}.waiters"))
 }
 
 impl Supervisor {
@@ -156,7 +169,7 @@ impl Supervisor {
 
     /// Starts the units that were skipped because `unit` was down. They are ordered after it.
     pub(super) fn start_waiters(&self, unit: &str) {
-        let Ok(notes) = fs::read_dir(self.waiters_dir(unit)) else { return };
+        let Ok(notes) = fs::read_dir(waiters_dir(&self.state_dir, unit)) else { return };
         for note in notes.flatten() {
             // A note that remains only causes another look at its unit.
             let _ = fs::remove_file(note.path());
@@ -178,28 +191,22 @@ impl Supervisor {
     /// Records that the start of `unit` is no longer skipped.
     pub(super) fn forget_waiting(&self, unit: &str) {
         // Usually there is no such file.
-        let _ = fs::remove_file(self.waiting_file(unit));
+        let _ = fs::remove_file(waiting_file(&self.state_dir, unit));
     }
 
     pub(super) fn note_waiting(&self, unit: &str, sibling: &str) {
-        let waiters = self.waiters_dir(sibling);
+        let waiters = waiters_dir(&self.state_dir, sibling);
         // This fails if the directory exists. Any other failure shows in the write below.
         let _ = fs::create_dir(&waiters);
-        if let Err(error) = fs::write(self.waiting_file(unit), "").and(fs::write(waiters.join(unit), "")) {
+        if let Err(error) =
+            fs::write(waiting_file(&self.state_dir, unit), "").and(fs::write(waiters.join(unit), ""))
+        {
             print_stderr(format_args!("cannot record that {unit} waits, so start it manually: {error}"));
         }
     }
 
     pub(super) fn is_waiting(&self, unit: &str) -> bool {
-        self.waiting_file(unit).exists()
-    }
-
-    fn waiting_file(&self, unit: &str) -> PathBuf {
-        self.state_dir.join(format!("{unit}.waiting"))
-    }
-
-    fn waiters_dir(&self, unit: &str) -> PathBuf {
-        self.state_dir.join(format!("{unit}.waiters"))
+        waiting_file(&self.state_dir, unit).exists()
     }
 
     /// Returns the first sibling that is not ready, with its state.

@@ -10,7 +10,7 @@ use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent, rfc3339};
 use crate::record::state::{Cause, ChildState, LastRun, Moment, STEADY_AFTER, Wanted};
 use crate::record::view::{Kind, State, blank};
-use crate::tools::systemd::admission::{kept_down, launch, parking};
+use crate::tools::systemd::admission::{kept_down, launch, parking, waiting};
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::util::report::{Code, Failure};
 
@@ -95,6 +95,15 @@ impl Installed {
                 child.row.manual = false;
                 child.wanted = Wanted::usual(child.kind, child.state);
                 child.set_cause(Some(Cause::WaitingFor { path: path.to_owned() }));
+            }
+
+            // The children of a supervisor that stops with a dependency are down first, and return with it.
+            if node.is_supervisor() && child.state == State::Stopping {
+                let own = node.needs.iter().find(|name| waiting::has_note(&directory, &node.unit, name));
+                let own = own.and_then(|name| paths.get(name.as_str()).copied());
+                if let Some(path) = own.or_else(|| awaited.get(parent(&node.path)?).copied()) {
+                    awaited.insert(&node.path, path);
+                }
             }
 
             if let Some((above, wanted)) = parent(&node.path).and_then(|above| down.get_key_value(above))
@@ -238,7 +247,7 @@ impl Installed {
         }
 
         // A sibling that is starting removes the note before it starts this child.
-        let has_note = |name: &String| directory.join(format!("{name}.waiters")).join(&node.unit).exists();
+        let has_note = |name: &String| waiting::has_note(&directory, &node.unit, name);
         let is_down = |name: &String| states.get(&**name).is_some_and(|it| it.get("ActiveState") != "active");
         let earlier: Vec<String> = earlier.chain(states.keys().map(|name| (*name).to_owned())).collect();
         let noted = earlier.iter().find(|name| is_down(name) && has_note(name));
