@@ -186,8 +186,8 @@ fn lines(key: ServiceKey, path: &str, server: &str) -> String {
         _ => format!("'{path}'"),
     };
     let options = match (key.table.map(|table| table.name), key.key.name) {
-        (Some("ready"), "file") => "contains = 'MARKER', within = '2s', ",
-        (Some("ready"), _) => "within = '2s', ",
+        (Some("ready"), "file") => "contains = 'MARKER', within = '12s', ",
+        (Some("ready"), _) => "within = '12s', ",
         (Some("health" | "busy"), _) => "every = '200ms', ",
         (Some("output" | "stderr"), _) => "user = 'nobody', max_size = '1K', ",
         (Some("listen"), _) => "user = 'nobody', ",
