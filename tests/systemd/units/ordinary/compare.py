@@ -54,6 +54,8 @@ class Comparison:
         self.held: Child | None = None
         self.last_victim: Child | None = None
         self.requested = -float(TRIAL)
+        # The services for which only systemd has queued a client, because only its socket was open.
+        self.queued: set[Child] = set()
 
         for child in self.root.children:
             if child.id[0] == "m" and self.random.random() < 0.4:
@@ -81,7 +83,7 @@ class Comparison:
         outcome: Outcome = {}
         for child in self.workers():
             pid, (old, lines) = side.pid(child), self.before.get((side, child), (None, 0))
-            log = side.log(child)[lines:]
+            log = [word for word in side.log(child)[lines:] if word != "served" or child not in self.queued]
 
             if child.id[0] == "j":
                 outcome[f"{child.id} has run"] = bool(side.log(child))
@@ -216,9 +218,10 @@ class Comparison:
             return False
 
         self.begin("clients")
-        for side in self.sides:
-            for child in served:
-                side.connect(child)
+        for child in served:
+            native, woodward = (side.connect(child) for side in self.sides)
+            if native and not woodward and not self.has_defined_sockets(child):
+                self.queued.add(child)
         self.settle()
         return True
 

@@ -104,12 +104,14 @@ class Side(ABC):
             return "closed"
         return f"open {about.st_mode:o} {about.st_uid}:{about.st_gid}"
 
-    def connect(self, child: Child) -> None:
-        """Leaves a request at a service's socket, if that is open."""
+    def connect(self, child: Child) -> bool:
+        """Leaves a request at a service's socket, and returns whether that was open."""
         address = self.address(child)
         with socket.socket(socket.AF_INET if isinstance(address, tuple) else socket.AF_UNIX) as client:
-            if client.connect_ex(address) == 0:
+            is_open = client.connect_ex(address) == 0
+            if is_open:
                 client.send(b"?", socket.MSG_NOSIGNAL)
+            return is_open
 
 
 class Woodward(Side):
