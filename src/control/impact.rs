@@ -52,6 +52,9 @@ pub(crate) struct RestartImpact {
     /// The running services that are stopped and stay down, because they are temporary or below a temporary
     /// sibling.
     pub stops: Vec<String>,
+    /// The other running services that the same `each` has declared.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<String>,
 }
 
 /// `GET /v1/impact?path=`.
@@ -82,6 +85,7 @@ pub(super) async fn impact<H: DaemonApi>(
     let restart = RestartImpact {
         restarts: running_below(&children, restart.starts.iter().chain([&path])),
         stops: running_below(&children, &restart.stops),
+        replicas: running_below(&children, &siblings::replicas(plan.as_deref(), &path)),
         siblings,
         with_only: alone.starts,
     };

@@ -1,7 +1,7 @@
 //! Reads the siblings of a child from its plan. What a request does to them now is known only to the engine.
 
 use woodward_engine::Verb;
-use woodward_engine::spec::{Children, Kind, Restart, Supervisor, after, dependents};
+use woodward_engine::spec::{Child, Children, Kind, Restart, Supervisor, after, dependents};
 
 use crate::plan::Plan;
 use crate::runtime::Impact;
@@ -31,6 +31,23 @@ pub(super) fn planned_impact(plan: Option<&Plan>, path: &str, verb: &Verb) -> Im
     }
 }
 
+/// Returns the other services that the same `each` has declared.
+pub(super) fn replicas(plan: Option<&Plan>, path: &str) -> Vec<String> {
+    let Some((supervisor, above, at)) = plan.and_then(|plan| locate(plan, path)) else {
+        return Vec::new();
+    };
+    let pool = |child: &Child| match &child.kind {
+        Kind::Worker(worker) => worker.pool,
+        Kind::Supervisor(_) => 0,
+    };
+
+    let children = supervisor.list();
+    let own = &children[at];
+    let others =
+        children.iter().filter(|child| pool(own) != 0 && pool(child) == pool(own) && child.id != own.id);
+    others.map(|child| format!("{above}/{}", child.id)).collect()
+}
+
 /// Returns the supervisor of a listed child, its path, and the position of the child.
 fn locate<'a>(plan: &'a Plan, path: &'a str) -> Option<(&'a Supervisor, &'a str, usize)> {
     let (above, id) = path.rsplit_once('/')?;
@@ -48,7 +65,7 @@ fn locate<'a>(plan: &'a Plan, path: &'a str) -> Option<(&'a Supervisor, &'a str,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use woodward_engine::spec::{Child, Order, Shutdown, Strategy, Tree, Worker};
+    use woodward_engine::spec::{Order, Shutdown, Strategy, Tree, Worker};
 
     fn child(id: &str, after: &[&str]) -> Child {
         Child {

@@ -178,3 +178,33 @@ fn stopping_a_service_leaves_its_dependents_running() {
     assert_eq!(bed.state("t/app"), "up");
     bed.stop();
 }
+
+#[test]
+fn a_rolling_restart_leaves_the_replicas_of_a_failed_service_running() {
+    let bed = Bed::up(
+        r#"
+        id = "t"
+        [[child]]
+        id = "worker${n}"
+        each.n = 3
+        command = ["sh", "-c", "test -e broken && exit 1; echo up; exec sleep 1000"]
+        ready.log = "up"
+        [[child]]
+        id = "writer${n}"
+        each.n = 2
+        command = "sleep 1000"
+        "#,
+    );
+    let replicas = || ["t/worker1", "t/worker2"].map(|path| bed.pid(path));
+    let before = replicas();
+
+    bed.write("broken", "");
+    let texts = ["left t/worker1, t/worker2 running", "t/writer0 is up", "t/writer1 is up"];
+    check(&bed, &["restart", "w*"], 1, &texts);
+    check(&bed, &["restart", "worker*", "--json"], 1, &["left t/worker1 running", "left t/worker2 running"]);
+    assert_eq!((bed.state("t/worker0").as_str(), replicas()), ("parked", before));
+
+    std::fs::remove_file(bed.path().join("broken")).expect("the file can be removed");
+    check(&bed, &["restart", "worker*"], 0, &["t/worker0 is up", "t/worker1 is up", "t/worker2 is up"]);
+    bed.stop();
+}

@@ -232,6 +232,9 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
     let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, Problem>> = HashMap::new();
 
     let mut unsaved_stops = Vec::new();
+    // A restart would probably make the running replicas of a failed service fail too.
+    let mut protected: HashSet<String> = HashSet::new();
+    let mut left_running = Vec::new();
 
     let located = locate_here(&client, request)?;
     for (at, (endpoint, path)) in located.iter().cloned().enumerate() {
@@ -244,9 +247,23 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
         if request.command == "restart" && above.any(|path| restarted.contains(path)) {
             continue;
         }
+        if protected.contains(&path) {
+            left_running.push(path.clone());
+            continue;
+        }
 
         let (along, ended) = send_one(args, request, &client, endpoint, &path, &wait)?;
         restarted.extend(along);
+
+        // A refused request says nothing about the replicas.
+        if request.command == "restart"
+            && at + 1 < located.len()
+            && ended.as_ref().is_err_and(|failure| failure.code == Code::Failed)
+            && refusal(&client, endpoint, request, &path).is_none()
+        {
+            protected.extend(followers(&client, endpoint, &path, "/restart/replicas"));
+        }
+
         if ended.is_ok() && ["start", "restart"].contains(&request.command) && !args.no_wait && !args.json {
             let forecasts =
                 forecasts.entry(&endpoint.socket).or_insert_with(|| preview_apply(&client, endpoint));
@@ -280,6 +297,10 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
         }
     }
 
+    if !left_running.is_empty() {
+        report_left_running(&left_running, args.json);
+    }
+
     if !unsaved_stops.is_empty() {
         let paths =
             if unsaved_stops.len() > MAX_NAMED { "PATH".to_owned() } else { shell_quote(&unsaved_stops) };
@@ -294,6 +315,36 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
     }
 
     skipped.filter(|_| !succeeded && worst == Code::Done).map_or(Ok(worst), Err)
+}
+
+/// Reports the replicas that were not restarted because another one had failed.
+fn report_left_running(paths: &[String], json: bool) {
+    let problem = |names: &str| {
+        Problem::with_code(
+            Code::Failed,
+            format!("left {names} running, because the restart of another replica failed"),
+        )
+        .hint("fix the cause, and repeat the command")
+    };
+
+    if json {
+        for path in paths {
+            let outcome = Step::Outcome {
+                path: path.clone(),
+                row: None,
+                problem: Some(problem(path)),
+                lines: Vec::new(),
+            };
+            wait::print(&format!("{}\n", serde_json::json!(outcome)));
+        }
+        return;
+    }
+
+    let mut names = paths[..paths.len().min(MAX_NAMED)].join(", ");
+    if paths.len() > MAX_NAMED {
+        names += &format!(" and {} more", paths.len() - MAX_NAMED);
+    }
+    Failure::from(problem(&names)).report();
 }
 
 /// Describes what an interrupt leaves undone while the request for `path` is under way.
