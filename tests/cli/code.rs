@@ -421,6 +421,27 @@ fn enable_keeps_the_search_path_and_a_removal_names_the_file_that_undoes_it() {
 }
 
 #[test]
+fn enable_says_that_a_reboot_would_undo_a_rollback() {
+    let mut bed = Bed::new();
+    let top = bed.path().display().to_string();
+    bed.settings(&format!(
+        "trees = '{top}/trees'\nstate_directory = '{top}/kept'\nruntime_directory = '{top}/run'"
+    ));
+    let tree = "id = 'shop'\n[[child]]\nid = 'web'\ncommand = 'sleep 1000'";
+    bed.write("shop.toml", tree);
+    bed.run(&["shop.toml"]);
+    check(&bed, &["is-up", "--wait", "1m"], 0, &[]);
+    bed.wait("a live revision", |bed| bed.client_ok(&["revisions"]).contains("live"));
+    assert!(!check(&bed, &["enable", "shop.toml"], 0, &[]).contains("note:"));
+
+    bed.write("shop.toml", &tree.replace("sleep 1000", "false"));
+    check(&bed, &["apply"], 1, &[]);
+    check(&bed, &["rollback"], 0, &["reboot"]);
+    check(&bed, &["enable", "shop.toml"], 0, &["after a reboot, will read", "shop.toml, which differs"]);
+    bed.stop();
+}
+
+#[test]
 fn a_removed_tree_was_last_seen_at_its_removal() {
     let mut bed = Bed::new();
     for id in ["shop", "wiki"] {

@@ -41,7 +41,9 @@ fn a_repeated_rollout_continues_and_is_undone_as_one() {
     // An edit that was never applied is in no revision, so the rollback must keep it.
     let edited = format!("{new}# edited\n");
     hosts[1].write("trees/t.toml", &edited);
-    operator.run(0, &["status", "-H", "all"]).shows("note: on b, t: the next start will read");
+    operator
+        .run(0, &["status", "-H", "all"])
+        .shows("note: on b, t: the next start, such as after a reboot, will read");
     operator.run(0, &["rollback", "-H", "all"]).shows("was edited on this host").shows("a done b done");
     assert_eq!(hosts.each_ref().map(|host| host.read("trees/t.toml")), [TREE, &edited]);
     assert!(!hosts[0].path().join("trees/t.d/extra.toml").exists());

@@ -8,7 +8,9 @@ use crate::control::target::{self, Target};
 use crate::daemon::trees::{absolute, cannot_read_settings, linked_directory, through_links, variable};
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Passes, Plan};
+use crate::record::format::printable;
 use crate::record::is_journal_unreadable;
+use crate::runtime::changes::Listed;
 use crate::runtime::saved;
 use crate::settings::boot::{self, Environment};
 use crate::tools::systemd::boot_unit::{self, BootUnit};
@@ -95,12 +97,24 @@ fn enable(args: &Args) -> Result<(), Failure> {
         ));
     }
 
+    if let Some((client, endpoint)) = running {
+        print_revision_notes(client, endpoint, &id);
+    }
+
     match BootUnit::of(&entry) {
         Some(unit) => enable_unit(&unit, &entry, &id, working_directory.as_deref(), running.is_some()),
         None => {
             explain_missing_unit(&entry, &id, working_directory.as_deref());
             Ok(())
         }
+    }
+}
+
+/// Prints the notes that `status` has about a running tree. They say how a boot would differ from what runs.
+fn print_revision_notes(client: &Client, endpoint: &Endpoint, id: &str) {
+    let revisions: Vec<Listed> = client.get(endpoint, "/v1/revisions").unwrap_or_default();
+    for notice in revisions.iter().filter(|it| it.in_effect && it.tree == id).flat_map(|it| &it.notices) {
+        print_stderr(format_args!("note: {}", printable(notice)));
     }
 }
 

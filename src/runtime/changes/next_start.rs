@@ -87,7 +87,7 @@ fn differing_files(running: &Snapshot) -> Option<String> {
     };
     let path = edited.or_else(added)?;
     Some(format!(
-        "the next start will read {path}, which differs from what runs; woodward apply --dry-run shows how"
+        "the next start, such as after a reboot, will read {path}, which differs from what runs; woodward apply --dry-run shows how"
     ))
 }
 
