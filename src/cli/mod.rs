@@ -302,12 +302,12 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
 
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            report::print(&error.render().to_string());
             if let Some([name]) = topic
                 && let Some(pointer) = docs::keys::pointer(&name.to_string_lossy())
             {
-                report::print(&format!("\n{pointer}"));
+                report::print(&format!("{pointer}\n"));
             }
+            report::print(&error.render().to_string());
             Code::Done.into()
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -447,7 +447,7 @@ mod tests {
             );
         };
         check("ps", "woodward status");
-        check("up", "woodward run FILE");
+        check("up", "woodward run FILE, or woodward run -d FILE to run in the background");
         check("statsu", "woodward status");
         check("daemon-reload", "woodward apply FILE");
         assert_eq!(docs::hints::suggest_command("completely-else", &["status"]), None);

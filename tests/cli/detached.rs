@@ -87,6 +87,8 @@ fn services_without_a_readiness_check_get_one_note_on_standard_error() {
 
         let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(stdout.starts_with("everything is up") && stdout.lines().count() == 1, "{output:?}");
+        assert!(stdout.contains("see woodward logs"), "{output:?}");
+        assert_eq!(stderr.contains("or ready.log = "), note.is_some(), "{output:?}");
         let notes: Vec<&str> = stderr.lines().filter(|line| line.contains("readiness check")).collect();
         assert_eq!(notes, Vec::from_iter(note.map(|note| format!("note: {note} little"))));
     }

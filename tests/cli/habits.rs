@@ -28,12 +28,15 @@ fn the_commands_and_options_of_other_tools_get_our_form() {
         ("exec -it web sh", "woodward exec PATH -- COMMAND"),
         ("exec web sh", "woodward exec PATH -- COMMAND"),
         ("-f compose.yaml up", "woodward run FILE"),
+        ("up -d", "woodward run -d FILE"),
         ("status --frobnicate", "woodward status --help"),
     ] {
         let hint = hint_for(&bed, line, 64);
         assert!(hint.contains(ours), "{line}: {hint}");
     }
     assert!(hint_for(&bed, "enable web", 78).contains("woodward enable FILE"));
+    check(&bed, &["run", "npm", "start"], 78, &["woodward run -- npm start", "woodward init -- npm start"]);
+    assert!(!check(&bed, &["run", "missing.toml"], 78, &[]).contains("hint: "));
 }
 
 #[test]
@@ -70,6 +73,16 @@ fn the_service_names_of_other_tools_get_our_path() {
 }
 
 #[test]
+fn the_common_name_of_replicas_gets_their_pattern() {
+    let bed = Bed::up("id = 't'\n[[child]]\nid = 'worker${n}'\neach.n = 3\ncommand = 'sleep 1000'");
+    for command in ["restart", "logs"] {
+        assert_eq!(hint_for(&bed, &format!("{command} worker"), 64), "did you mean 'worker*'?");
+    }
+    assert_eq!(hint_for(&bed, "restart wo", 64), "list all paths with woodward status");
+    bed.stop();
+}
+
+#[test]
 fn the_start_of_a_file_gets_the_command_that_takes_it() {
     let bed = Bed::new();
     bed.write("t.toml", TREE);
@@ -93,6 +106,12 @@ fn the_keys_of_other_tools_get_our_form() {
         ("env_file = '.env'", "`environment_file`"),
         ("max_memory_restart = '300M'", "`health.memory = "),
         ("kill_timeout = 3000", "`shutdown = \"10s\"`"),
+        (
+            "timeout = '1h'",
+            "`runtime_max` for the run of a one-shot, `shutdown` for the stop, or `ready.within`",
+        ),
+        ("stop.timeout = '1m'", "`shutdown = \"10s\"`"),
+        ("replicas = 3", "`each.n = 3` and put the number into the ID, as in `id = \"web${n}\"`"),
         ("health.test = ['CMD', 'true']", "`health.exec = "),
         ("ready.port = 80", "`tcp`"),
         ("WantedBy = 'multi-user.target'", "woodward enable FILE"),

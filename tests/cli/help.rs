@@ -77,7 +77,11 @@ fn help_explains_keys_and_settings() {
 #[test]
 fn the_help_of_a_command_points_to_the_key_of_the_same_name() {
     let bed = Bed::new();
-    check(&bed, &["help", "restart"], 0, &["Usage: woodward restart", "see: woodward help child.restart\n"]);
+    for name in ["ready", "shutdown", "restart", "reload"] {
+        let help = check(&bed, &["help", name], 0, &[&format!("Usage: woodward {name}")]);
+        let first = help.lines().next().unwrap_or_default();
+        assert!(first.ends_with(&format!("see: woodward help child.{name}")), "{help}");
+    }
     check(&bed, &["help", "child.restart"], 0, &["Default: permanent"]);
     check(&bed, &["help", "trees"], 0, &["Usage: woodward trees", "see: woodward help settings.trees\n"]);
     check(&bed, &["help", "settings.trees"], 0, &["woodward.toml"]);

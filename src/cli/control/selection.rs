@@ -6,6 +6,7 @@ use glob::{MatchOptions, Pattern};
 
 use crate::cli::deploy::cluster::explain_not_found;
 use crate::control::client::{Client, Endpoint};
+use crate::control::message::Problem;
 use crate::control::target::warn_if_silent;
 use crate::plan::ChildPath;
 use crate::runtime::view::Row;
@@ -85,7 +86,7 @@ impl Selection {
                     let problem = match command.filter(|_| is_missing && asked == "all") {
                         Some("signal") => problem.hint("use a pattern: woodward signal 'web*' SIGNAL"),
                         Some(command) => problem.hint(format!("woodward {command} --all")),
-                        None => problem,
+                        None => suggest_replicas(client, asked, problem),
                     };
                     let failure = explain_not_found(client, asked, problem);
                     if is_missing { LocateError::Missing(failure) } else { LocateError::Other(failure) }
@@ -124,6 +125,29 @@ impl Selection {
         });
         Ok(found)
     }
+}
+
+/// Replaces the hint for a missing path with a pattern, if several services have that name and a number.
+pub(in crate::cli) fn suggest_replicas(client: &Client, asked: &str, problem: Problem) -> Problem {
+    if problem.code != Code::Usage.number() || !problem.paths.is_empty() {
+        return problem;
+    }
+
+    let mut rows: Vec<Row> = Vec::new();
+    for endpoint in client.endpoints() {
+        rows.extend(client.get::<Vec<Row>>(endpoint, "/v1/status").unwrap_or_default());
+    }
+    let pattern = format!("{asked}*");
+    let found = matching(&pattern, rows.iter().map(|row| row.path.as_str())).unwrap_or_default();
+
+    let is_numbered = |path: &&str| {
+        let name = path.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches(['-', '_', '@', '#']);
+        crate::control::resolve::ends_with(name, asked)
+    };
+    if found.len() > 1 && found.iter().all(is_numbered) {
+        return problem.hint(format!("did you mean '{pattern}'?"));
+    }
+    problem
 }
 
 pub(in crate::cli) fn is_pattern(asked: &str) -> bool {

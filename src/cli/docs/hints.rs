@@ -4,10 +4,11 @@
 //! In these tables, a command line begins with `woodward` and ends at a comma, a semicolon or ` to `. The tests
 //! parse each one.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::control::resolve;
 use crate::util::report::{Code, Failure};
+use crate::util::values::shell_quote;
 
 /// Commands of tools such as `systemctl`, `supervisorctl`, `pm2`, `docker compose` and `svc`, with their
 /// woodward equivalent.
@@ -69,7 +70,7 @@ const FOREIGN_COMMANDS: &[(&[&str], &str)] = &[
     (&["undrain", "unstandby"], "woodward cluster undrain NODE"),
     (&["unpause", "resume"], "woodward start PATH, or woodward release PATH to end a hold"),
     (&["unstartup", "uninstall"], "woodward disable TREE"),
-    (&["up"], "woodward run FILE"),
+    (&["up"], "woodward run FILE, or woodward run -d FILE to run in the background"),
     (&["validate", "configtest", "lint", "test", "verify"], "woodward check FILE"),
     (&["version"], "woodward --version"),
     (&["wait"], "woodward is-up --wait TIME"),
@@ -167,6 +168,22 @@ pub(in crate::cli) fn for_start_of_file(paths: &[String], failure: Failure) -> F
         }
         _ => failure,
     }
+}
+
+/// Adds a hint to the failure of a `run` that was given a command instead of tree files.
+pub(in crate::cli) fn for_run_of_command(files: &[PathBuf], failure: Failure) -> Failure {
+    let is_command = files.first().is_some_and(|first| {
+        first.extension().is_none() && first.components().count() == 1 && !first.is_file()
+    });
+    if !is_command || failure.code != Code::Config || failure.hint.is_some() {
+        return failure;
+    }
+
+    let words: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
+    let command = shell_quote(&words);
+    failure.hint(format!(
+        "if that is a command, use woodward run -- {command}, or write a tree file with woodward init -- {command}"
+    ))
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ pub(super) fn is_key(name: &str) -> bool {
     explain(name).is_some()
 }
 
-/// Returns the line that ends the help of a command if a key has the same name.
+/// Returns the line that precedes the help of a command if a key has the same name.
 pub(in crate::cli) fn pointer(command: &str) -> Option<String> {
     if SECTIONS.iter().any(|(_, keys)| keys::find(keys, command).is_some()) {
         return Some(format!("For the key `{command}` of a tree file, see: woodward help child.{command}\n"));

@@ -94,7 +94,11 @@ pub fn run(mut args: Args) -> ExitCode {
     let detached = args.detach;
     #[cfg(feature = "full")]
     let timeout = crate::ui::wait::Timeout { timeout: args.timeout };
-    let (config, places) = match prepare(&mut args) {
+    let prepared = prepare(&mut args);
+    #[cfg(feature = "full")]
+    let prepared =
+        prepared.map_err(|failure| crate::cli::docs::hints::for_run_of_command(&args.trees.files, failure));
+    let (config, places) = match prepared {
         Ok(prepared) => prepared,
         Err(failure) => return end(Err(failure)),
     };

@@ -120,8 +120,10 @@ fn wait_and_report(
 ) -> Result<Code, Failure> {
     let began = crate::os::clock::wall();
     let target = Target::at(places.socket.clone());
-    let runs =
-        format!("woodward is running in the background, pid {pid}; its log is {}\n", log.path.display());
+    let runs = format!(
+        "woodward is running in the background, pid {pid}; see woodward logs for service output, and {} for its own messages\n",
+        log.path.display()
+    );
 
     let found = loop {
         // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must not do

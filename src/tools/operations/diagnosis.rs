@@ -57,7 +57,8 @@ const FORWARDERS: [&str; 12] = [
 
 const BUFFER_HINT: &str = "a program that writes to a pipe often buffers its output; for Python, set \
      environment = { PYTHONUNBUFFERED = \"1\" }, and start other programs with stdbuf -oL";
-const READY_HINT: &str = "add one, such as ready.tcp = 8080; see woodward help child.ready";
+const READY_HINT: &str =
+    "add one, such as ready.tcp = 8080 or ready.log = \"started\"; see woodward help child.ready";
 const PORT_HINT: &str = "stop that process, or give the service and its probe another port";
 
 /// What is known about one start, and what has been reported.

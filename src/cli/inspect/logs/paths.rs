@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::cli::control::selection::{is_pattern, matching};
+use crate::cli::control::selection::{is_pattern, matching, suggest_replicas};
 use crate::cli::deploy::cluster::explain_not_found;
 use crate::control::client::{Client, Endpoint};
 use crate::control::offline::{self, LastKnown};
@@ -98,9 +98,9 @@ impl Scope<'_> {
                     paths.extend(matches.into_iter().map(str::to_owned));
                 }
             } else {
-                let (owner, path) = client
-                    .locate_recorded(asked)
-                    .map_err(|problem| explain_not_found(client, asked, problem))?;
+                let (owner, path) = client.locate_recorded(asked).map_err(|problem| {
+                    explain_not_found(client, asked, suggest_replicas(client, asked, problem))
+                })?;
                 let query = queries.iter_mut().find(|(endpoint, _)| endpoint.socket == owner.socket);
                 found = query.map(|(_, paths)| paths.push(path)).is_some();
             }
