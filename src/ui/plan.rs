@@ -26,6 +26,8 @@ const READY_WIDTH: usize = 21;
 const WITHIN: usize = 6;
 /// The maximum number of supervisors for which the plan shows what happens if all their services fail.
 const MAX_BUDGETS_SHOWN: usize = 16;
+/// The summary of the stop names at most this many children.
+const MAX_STOPS_SHOWN: usize = 8;
 
 struct PlanFormatter<'a> {
     plan: &'a Plan,
@@ -337,8 +339,13 @@ impl PlanFormatter<'_> {
             let time = time.map_or_else(|| "no limit".to_owned(), show);
             format!("{} {time}", outline::children(root)[*at].id)
         };
-        let chain: Vec<String> = chain.iter().map(one).collect();
-        self.text += &wrap_indented(&format!("stop: in reverse order, {most} ({})", chain.join(", ")), 6);
+        let named: Vec<String> = chain.iter().take(MAX_STOPS_SHOWN).map(one).collect();
+        let more = match chain.len() - named.len() {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        self.text +=
+            &wrap_indented(&format!("stop: in reverse order, {most} ({}{more})", named.join(", ")), 6);
     }
 }
 

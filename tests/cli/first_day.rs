@@ -179,3 +179,13 @@ fn a_service_that_forks_into_the_background_is_reported() {
     check(&bed, &["check", &file], 0, &["sh goes into the background", "without the final &"]);
     bed.stop();
 }
+
+#[test]
+fn the_plan_of_a_large_tree_names_only_its_first_stops() {
+    let bed = Bed::new();
+    bed.write("t.toml", "id = 't'\n[[child]]\nid = 'w${n}'\neach.n = 100\ncommand = 'sleep 1000'");
+    let plan = check(&bed, &["plan", "t.toml"], 0, &[]);
+    let summary = plan.split_once("\nstop: ").expect("the plan has a summary of the stop").1;
+    let summary = summary.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(summary.contains("(w99 5s, ") && summary.contains("w92 5s and 92 more)"), "{summary}");
+}
