@@ -13,6 +13,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// Exit with 0 if every service is up or has completed
+///
+/// A failed run of a scheduled job does not change the exit code.
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
     /// Services or supervisors: paths or unique endings of paths [default: all]
