@@ -57,6 +57,8 @@ struct ChildRecord {
     /// The child has been ready at least once.
     was_ready: bool,
     parked: bool,
+    /// See [`Account::share_limit`]. It is not stored.
+    shares_limit: bool,
 }
 
 /// The restart policy of a child.
@@ -175,6 +177,13 @@ impl Account {
     /// Updates the restart policy of a child.
     pub fn agree(&mut self, name: &str, terms: Terms) {
         self.members.entry(name.to_owned()).or_default().terms = terms;
+    }
+
+    /// Makes the next [`Account::notice`] count a child's restart among those of its supervisor, although the
+    /// child has a limit in its terms. That limit stands for the supervisor's while the child is on trial.
+    #[doc(hidden)]
+    pub fn share_limit(&mut self, name: &str) {
+        self.members.entry(name.to_owned()).or_default().shares_limit = true;
     }
 
     /// Records the restarts since the last call. `asked` is the child that is asking to start.
@@ -412,6 +421,14 @@ impl ChildRecord {
         self.tries = self.tries.saturating_add(1);
 
         match &self.terms.limit {
+            Some(limit) if self.shares_limit => {
+                if count_exceeds_limit(supervisor_restarts, (limit.intensity, limit.period), now) {
+                    self.parked = true;
+                    // Otherwise the next crash of any sibling would end the supervisor because of this release.
+                    supervisor_restarts.clear();
+                }
+                false
+            }
             Some(limit) => {
                 let many = count_exceeds_limit(&mut self.restarts, (limit.intensity, limit.period), now);
                 self.parked |= many && limit.exhausted == Exhausted::Park;
@@ -597,6 +614,7 @@ fn parse_child_line(line: &str) -> Option<(String, ChildRecord)> {
         crashes_seen: number(answered)?,
         was_ready: up == "1",
         parked: parked == "1",
+        shares_limit: false,
     };
     Some((name.to_owned(), member))
 }
@@ -657,6 +675,27 @@ mod tests {
             account.notice("a", &looks, Time(3000));
             assert_eq!(account.answer("a", &looks, Time(3000)).0, answer);
         }
+    }
+
+    #[test]
+    fn a_child_on_trial_uses_its_supervisors_budget_and_is_parked_when_that_is_spent() {
+        let answers = |order: &[&str]| {
+            let mut account = account(&["new", "old", "other"], "intensity=1/10s");
+            account.agree("new", "intensity=1/10s limit=1/10s,park".parse().unwrap());
+            account.share_limit("new");
+
+            let crash = |name: &&str| {
+                let looks =
+                    unit_states(&[(name, unit_state(Restart::Permanent, 1, &[], (1000, 2500, 2500)))]);
+                account.notice(name, &looks, Time(3000));
+                account.answer(name, &looks, Time(3000)).0
+            };
+            order.iter().map(crash).collect::<Vec<_>>()
+        };
+
+        let start = || Answer::Start(Time(3000));
+        assert_eq!(answers(&["new", "old"]), [start(), Answer::GiveUp]);
+        assert_eq!(answers(&["old", "new", "other"]), [start(), Answer::Park, start()]);
     }
 
     #[test]

@@ -73,7 +73,11 @@ impl Supervisor {
             if uptime >= PROBATION {
                 cancel(&self.state_dir, unit);
             } else {
-                terms.limit = limit_on_trial(&terms, uptime >= MIN_UPTIME || account.tries(unit) > 0);
+                let has_come_up = uptime >= MIN_UPTIME || account.tries(unit) > 0;
+                if has_come_up && terms.limit.is_none() {
+                    account.share_limit(unit);
+                }
+                terms.limit = limit_on_trial(&terms, has_come_up);
             }
             account.agree(unit, terms);
         }
