@@ -15,6 +15,16 @@ pub(crate) struct Args {
 
 /// Runs `woodward units started`.
 pub(crate) fn run(Args { file }: &Args) -> Result<Code, Failure> {
+    // systemd also runs this command after a start that only waited for its dependencies.
+    let has_only_waited = match std::env::var("SERVICE_RESULT").as_deref() {
+        Ok("exec-condition") => true,
+        Ok("success") => std::env::var_os("EXIT_CODE").is_none(),
+        _ => false,
+    };
+    if has_only_waited {
+        return Ok(Code::Done);
+    }
+
     match File::create_new(file) {
         Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
             Err(Failure::new(Code::Failed, format!("cannot create {}: {error}", file.display())))
