@@ -84,6 +84,44 @@ fn a_service_waits_uncounted_while_all_instances_of_a_dependency_are_down() {
 }
 
 #[test]
+fn a_group_restarts_while_a_member_waits_for_the_start_of_an_earlier_one() {
+    let tree = [
+        "strategy = 'one_for_all'\n",
+        &service("child", "a", "ready = { exec = 'test ! -e /run/slow', within = '1h' }"),
+        &service("child", "b", "shutdown = 'infinity'"),
+    ];
+    let mut bed = Bed::with_tree("", &tree.concat(), "");
+    bed.sh(
+        "systemctl start t.target; systemctl stop t-b t-a; touch /run/slow; systemctl start --no-block t-b",
+    );
+    bed.wait(
+        "[ $(systemctl show -P SubState t-a) != dead ] && [ $(systemctl show -P SubState t-b) = condition ]",
+    );
+
+    bed.sh("systemctl restart --no-block t-a t-b; rm /run/slow");
+    bed.wait("[ \"$(systemctl is-active t-a t-b | sort -u)\" = active ]");
+}
+
+#[test]
+fn a_start_that_was_skipped_for_a_dependency_does_not_make_the_first_run_a_restart() {
+    let tree = [
+        "order = 'dependencies'\n[[child]]\nid = 'migrate'\nkind = 'oneshot'\ncommand = 'test -e /run/fixed'\n",
+        "limit = { intensity = 0, period = '1h' }\n",
+        "[[child]]\nid = 'web'\nafter = ['migrate']\ncommand = 'sleep 1001'\ncommand_on_restart = 'sleep 1002'\n",
+    ];
+    let mut bed = Bed::with_tree("", &tree.concat(), "");
+    bed.sh("systemctl start --no-block t.target");
+    bed.wait("journalctl -u t-web | grep -q 'Skipped due to'");
+
+    bed.sh("touch /run/fixed; systemctl start t-migrate");
+    bed.wait("pgrep -fx 'sleep 100[12]'");
+    assert_eq!(bed.sh("pgrep -cfx 'sleep 1001'"), "1");
+
+    crash_web(&mut bed);
+    bed.wait("pgrep -fx 'sleep 1002'");
+}
+
+#[test]
 fn a_parked_service_stays_parked_after_reset_failed() {
     let mut bed = Bed::with_tree("", &service("child", "a", "limit.intensity = 0"), "");
     bed.sh("systemctl start t.target; systemctl kill -s KILL t-a");

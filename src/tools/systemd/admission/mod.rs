@@ -490,9 +490,7 @@ impl Supervisor {
     /// Runs a command and returns its standard output. A failure is only logged, because no caller could
     /// recover from it.
     fn run(&self, command: &mut Command) -> String {
-        let runtime = std::env::var_os("XDG_RUNTIME_DIR");
-        let environment = runtime.filter(|_| self.user_scope).map(|dir| ("XDG_RUNTIME_DIR", dir));
-        match command.env_clear().envs(environment).output() {
+        match self.with_clean_environment(command).output() {
             Ok(out) => {
                 if !out.status.success() {
                     print_stderr_raw(String::from_utf8_lossy(&out.stderr));
@@ -504,6 +502,12 @@ impl Supervisor {
                 String::new()
             }
         }
+    }
+
+    fn with_clean_environment<'c>(&self, command: &'c mut Command) -> &'c mut Command {
+        let runtime = std::env::var_os("XDG_RUNTIME_DIR");
+        let environment = runtime.filter(|_| self.user_scope).map(|dir| ("XDG_RUNTIME_DIR", dir));
+        command.env_clear().envs(environment)
     }
 
     fn scope(&self) -> Scope {

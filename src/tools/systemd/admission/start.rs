@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use nix::sys::signalfd::SignalFd;
 use woodward_engine::Time;
@@ -11,11 +12,14 @@ use woodward_engine::trial::MIN_UPTIME;
 use super::job::StartJob;
 use super::waiting::Outcome;
 use super::{Args, FAILED, LockedBudget, Supervisor};
-use super::{block_signals, describe_limit, fail_when_stopped, wait_for_backoff};
+use super::{block_signals, describe_limit, fail_when_stopped, sleep_until_signal, wait_for_backoff};
 use crate::os::clock;
 use crate::units::native::gate::Admission;
 use crate::units::native::waits::{Rule, Wait};
 use crate::util::report::print_stderr;
+
+/// How often to check whether a `systemctl start` has finished.
+const CLIENT_POLL: Duration = Duration::from_millis(20);
 
 /// Runs `units admit`.
 pub fn admit(args: &Args) -> ExitCode {
@@ -140,7 +144,7 @@ impl Start<'_> {
             with.iter().partition(|other| after.contains(other));
         supervisor.systemctl(&["start", "--no-block"], &behind);
         if answer == Answer::Start(now) {
-            supervisor.systemctl(&["start"], &before);
+            self.start_and_wait(&before);
         } else {
             supervisor.systemctl(&["start", "--no-block"], &before);
         }
@@ -171,6 +175,29 @@ impl Start<'_> {
                 supervisor.note_parked(unit, &limit);
                 supervisor.give_up(&format!("{limit}, most recently of {unit}"));
                 fail_when_stopped(self.signals.as_ref())
+            }
+        }
+    }
+
+    /// Starts earlier siblings, and waits until they have started or this unit is stopped. If their group
+    /// restarts meanwhile, their jobs wait for that stop.
+    fn start_and_wait(&self, units: &[&String]) {
+        if units.is_empty() {
+            return;
+        }
+
+        let mut command = self.supervisor.command();
+        command.args(["start", "--"]).args(units);
+        let mut client = match self.supervisor.with_clean_environment(&mut command).spawn() {
+            Ok(client) => client,
+            Err(error) => return print_stderr(format_args!("cannot run systemctl: {error}")),
+        };
+
+        while matches!(client.try_wait(), Ok(None)) {
+            if sleep_until_signal(CLIENT_POLL, self.signals.as_ref()) {
+                // The jobs stay queued without their client. Both calls fail only if it is gone already.
+                let _ = client.kill().and_then(|()| client.wait());
+                return;
             }
         }
     }
