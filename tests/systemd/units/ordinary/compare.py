@@ -102,6 +102,9 @@ class Comparison:
     def has_defined_sockets(self, child: Child) -> bool:
         """systemd leaves the sockets of a service open while it waits or is stopped (`socket-starts`)."""
         state = self.states.get(child.path, "down")
+        # woodward keeps them open after a failed apply, which depends on how soon the service has failed.
+        if state == "parked" and "apply" in self.steps:
+            return False
         return state in ["up", "parked", "backoff"] or self.states.get(self.root.id) == "parked"
 
     def is_at_rest(self, states: dict[str, str]) -> bool:
@@ -138,6 +141,12 @@ class Comparison:
 
     def check_trial(self, native: dict[str, str]) -> None:
         """Ends the comparison if a trial has parked a service on only one side."""
+        # woodward parks a one-shot at its first failure after a manual start, and the units retry it.
+        one_shots = [child.path for child in self.workers() if child.id[0] == "m"]
+        is_manual = self.steps[-1] in ["start", "restart"]
+        if is_manual and native == self.states and any(native.get(path) == "parked" for path in one_shots):
+            raise Deviated("manual-start-counts")
+
         for victim in self.on_trial:
             if [self.states.get(victim.path), self.states.get(self.root.id)] == ["parked", "up"]:
                 if "limit" not in victim.keys:
