@@ -102,9 +102,6 @@ class Comparison:
     def has_defined_sockets(self, child: Child) -> bool:
         """systemd leaves the sockets of a service open while it waits or is stopped (`socket-starts`)."""
         state = self.states.get(child.path, "down")
-        # woodward keeps them open after a failed apply, which depends on how soon the service has failed.
-        if state == "parked" and "apply" in self.steps:
-            return False
         return state in ["up", "parked", "backoff"] or self.states.get(self.root.id) == "parked"
 
     def is_at_rest(self, states: dict[str, str]) -> bool:
@@ -140,7 +137,7 @@ class Comparison:
                 raise Different("\n".join([*lines, f"native {self.native.states()}", f"woodward {self.states}"]))
 
     def check_trial(self, native: dict[str, str]) -> None:
-        """Ends the comparison if a trial has parked a service on only one side."""
+        """Ends the comparison if a trial explains the difference."""
         # woodward parks a one-shot at its first failure after a manual start, and the units retry it.
         one_shots = [child.path for child in self.workers() if child.id[0] == "m"]
         is_manual = self.steps[-1] in ["start", "restart"]
@@ -148,6 +145,8 @@ class Comparison:
             raise Deviated("manual-start-counts")
 
         for victim in self.on_trial:
+            if "apply" in self.steps and "listen" in victim.keys and self.states.get(victim.path) == "parked":
+                raise Deviated("sockets that stay open after a failed apply")
             if [self.states.get(victim.path), self.states.get(self.root.id)] == ["parked", "up"]:
                 if "limit" not in victim.keys:
                     raise Deviated("manual-start-counts")
