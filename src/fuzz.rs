@@ -11,8 +11,8 @@ use crate::cluster::store::codec::{self, Prefix};
 use crate::plan::{command_line, schedule};
 use crate::units::Release;
 use crate::units::read::{self, Entry, SearchPath, UnitGraph};
-use crate::util::values;
-use crate::{alert, import, os, record, runtime, tree, units};
+use crate::util::{terminal, values};
+use crate::{alert, control, import, os, record, runtime, tree, units};
 
 /// Parses the input as the contents of a `${...}`, and as the `[vars]` table of a tree file.
 pub fn tree_expression(data: &[u8]) {
@@ -168,11 +168,22 @@ pub fn older_row(data: &[u8]) {
 }
 
 /// Reads a line of output from the journal's JSON and from a daemon's log, and removes its control sequences.
+/// Also reads the input as Git's reflog.
 pub fn log_record(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     record::log_search::fuzz::journal_record(data);
     record::log_search::fuzz::detached_line(&text);
     record::log_search::fuzz::control_sequences(&text);
+    runtime::changed_code::fuzz_reflog(&text);
+
+    let shown = terminal::inert(&text);
+    assert!(!shown.contains(|c: char| c.is_control() && c != '\t' && c != '\n'));
+    assert_eq!(terminal::inert(&shown), shown);
+}
+
+/// Reads a request to supervisord's XML-RPC interface, or a response from it.
+pub fn xml_rpc(data: &[u8]) {
+    control::rpc::fuzz::message(data);
 }
 
 /// Reads the standard output of one of supervisord's event listeners.
@@ -233,7 +244,7 @@ mod tests {
 
     type Target = fn(&[u8]);
 
-    const TARGETS: [(&str, Target); 23] = [
+    const TARGETS: [(&str, Target); 24] = [
         ("acs_database", acs_database),
         ("admission", admission),
         ("applied_copy", applied_copy),
@@ -257,6 +268,7 @@ mod tests {
         ("stored_state", stored_state),
         ("tree_expression", tree_expression),
         ("unit_file", unit_file),
+        ("xml_rpc", xml_rpc),
     ];
 
     /// The seeds include the inputs of past findings.

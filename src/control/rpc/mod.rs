@@ -11,6 +11,8 @@
 //! | `GET /` | A pointer to `woodward web` |
 
 mod client;
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub(crate) mod fuzz;
 mod logs;
 mod methods;
 mod processes;

@@ -108,6 +108,7 @@ pub(super) fn write_value(out: &mut String, value: &Value) {
     match value {
         Value::Null => *out += "<nil/>",
         Value::Bool(value) => *out += if *value { "<boolean>1</boolean>" } else { "<boolean>0</boolean>" },
+        Value::Number(number) if number.is_f64() => *out += &format!("<double>{number}</double>"),
         Value::Number(number) => *out += &format!("<int>{number}</int>"),
         Value::String(text) => {
             *out += "<string>";

@@ -54,3 +54,13 @@ pub(super) fn has_moved(moves: &[Move], is_new: &dyn Fn(u64) -> bool) -> bool {
     let first = moves.iter().find(|it| is_new(it.at));
     first.zip(moves.last()).is_some_and(|(first, last)| first.from != last.to)
 }
+
+/// Checks that a commit message cannot change an entry of the reflog.
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub(crate) fn fuzz(text: &str) {
+    let fields = |line: &str| parse(line).map(|entry| (entry.at, entry.from, entry.to));
+
+    for line in text.lines() {
+        assert_eq!(fields(&format!("{line}\t{text}")), fields(line));
+    }
+}

@@ -30,6 +30,8 @@ use crate::util::secrets::hide;
 use crate::util::sync::Locked;
 use crate::util::values::encoding::to_path;
 use crate::util::values::shell_quote;
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub(crate) use checkouts::fuzz as fuzz_reflog;
 
 /// The comparison is left out if it takes longer, so that a hung disk cannot hold up `status`.
 const TIMEOUT: Duration = Duration::from_secs(2);
