@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::Control;
 use super::events::supervision_ended;
@@ -17,6 +18,9 @@ use crate::util::task::boxed;
 
 /// How long a program has to exit by itself once signals have no tree left to stop.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A stop signal that follows a SIGHUP within this time is part of the same request. systemd stops a login
+/// session with SIGTERM and SIGHUP, which can arrive in either order.
+const SAME_REQUEST: Duration = Duration::from_secs(1);
 
 /// The process in which the thread has been started, and the channel to it. A forked process has no thread.
 static THREAD: Mutex<Option<(u32, mpsc::UnboundedSender<Control>)>> = Mutex::new(None);
@@ -61,6 +65,7 @@ async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<
     let count = watch::Sender::new(0_u64);
     let mut heeded = 0;
     let mut is_stopping = false;
+    let mut hung_up_at = None;
     let mut trees = JoinSet::new();
     // Dropping these timers cancels the exit.
     let mut exits = JoinSet::new();
@@ -85,6 +90,10 @@ async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<
                 if std::mem::replace(&mut is_stopping, true) && signal == StopSignal::Hangup {
                     continue;
                 }
+                if hung_up_at.take().is_some_and(|at: Instant| at.elapsed() < SAME_REQUEST) {
+                    continue;
+                }
+                hung_up_at = (signal == StopSignal::Hangup).then(Instant::now);
 
                 count.send_modify(|count| *count += 1);
                 if !trees.is_empty() {

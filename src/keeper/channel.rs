@@ -163,7 +163,9 @@ impl Channel {
         }
 
         if message.has_room() {
-            for signal in (1..=64).filter(|s| signals >> (s - 1) & 1 == 1) {
+            // systemd stops a login session with SIGTERM and then SIGHUP. The mask has lost that order, and a
+            // SIGHUP that came first would apply the tree files.
+            for signal in (2..=64).chain([libc::SIGHUP as u8]).filter(|s| signals >> (s - 1) & 1 == 1) {
                 message.report(&Report::Signalled { signal });
                 composed.signals |= 1 << (signal - 1);
             }

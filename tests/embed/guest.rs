@@ -21,6 +21,7 @@ multi_thread_tests![
     the_programs_own_handlers_still_get_their_signals,
     a_signal_to_a_forked_process_terminates_only_that_process,
     sighup_stops_the_tree_unless_the_program_has_a_use_for_it,
+    the_two_signals_that_end_a_login_session_stop_the_tree_in_order,
     services_do_not_inherit_what_is_addressed_to_the_program,
     the_run_state_survives_cleaners_of_the_temporary_directory,
     a_killed_program_leaves_nothing_in_the_temporary_directory,
@@ -136,6 +137,17 @@ async fn sighup_stops_the_tree_unless_the_program_has_a_use_for_it() {
         program.0.try_wait().expect("a child").is_some()
     });
     assert_eq!((program.exit_code(), log(&directory).as_str()), (Some(0), RUN));
+}
+
+async fn the_two_signals_that_end_a_login_session_stop_the_tree_in_order() {
+    for signals in [[Signal::SIGTERM, Signal::SIGHUP], [Signal::SIGHUP, Signal::SIGTERM]] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut program = spawn_until_ready(command("plain", &directory), &directory);
+        let pid = Pid::from_raw(program.0.id().cast_signed());
+
+        signals.into_iter().for_each(|signal| kill(pid, signal).expect("it is not reaped"));
+        assert_eq!((program.exit_code(), log(&directory).as_str()), (Some(0), RUN), "{signals:?}");
+    }
 }
 
 async fn services_do_not_inherit_what_is_addressed_to_the_program() {

@@ -162,6 +162,24 @@ fn sighup_applies_the_tree_and_reports_errors() {
 }
 
 #[test]
+fn the_two_signals_that_end_a_login_session_apply_nothing() {
+    // An apply would have time to read the file while this service stops.
+    let slow = "trap 'sleep 1; exit' TERM; echo up; while :; do sleep 1 & wait; done";
+    let mut bed = Bed::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", \"{slow}\"]\nready.log = \"up\"\n"
+    ));
+    bed.write("tree.toml", "id = 3");
+
+    // A stopped keeper finds both signals at once, as it does on a busy host.
+    for signal in [libc::SIGSTOP, libc::SIGTERM, libc::SIGHUP, libc::SIGCONT] {
+        kill(bed.keeper_pid(), signal);
+    }
+    assert_eq!(bed.wait_for_exit().code(), Some(0), "{}", bed.output());
+    assert!(!bed.output().contains("nothing was changed"), "{}", bed.output());
+    assert!(!bed.output().contains("cannot apply"), "{}", bed.output());
+}
+
+#[test]
 fn sighup_warns_that_changed_settings_need_an_upgrade() {
     let mut bed = Bed::new();
     bed.settings("history_keep = 7\n");
