@@ -266,7 +266,8 @@ pub fn strip_env_lookup(argv: &[String]) -> &[String] {
     }
 }
 
-/// Converts the options of `woodward ready` to tree keys. Returns `None` for any other program.
+/// Converts the options of `woodward ready` to tree keys. Returns `None` for any other program, and for options
+/// that cannot be written as keys. Such a command is imported as it is.
 pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     let ours = argv.first()?.rsplit('/').next() == Some("woodward") && argv.get(1)? == "ready";
     if !ours {
@@ -276,6 +277,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     let mut keys = Vec::new();
     let mut at = 2;
     let string = crate::tree::write::string;
+    let number = |value: &str| value.parse::<u32>().ok().map(|number| number.to_string());
     let health = |keys: &[(String, String)]| keys.iter().any(|(key, _)| key.starts_with("health."));
     while let Some(word) = argv.get(at).filter(|word| *word != "--") {
         at += 1;
@@ -309,16 +311,17 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
             "within" | "settle" => format!("ready.{name}"),
             "every" | "timeout" => format!("health.{name}"),
             "misses" => {
-                keys.push(("health.misses".to_owned(), value));
+                keys.push(("health.misses".to_owned(), number(&value)?));
                 continue;
             }
             "start-after" => "health.start_after".to_owned(),
             "max-age" => "health.max_age".to_owned(),
             "status" | "contains" => format!("{}.{name}", if health(&keys) { "health" } else { "ready" }),
             "fd" => {
-                keys.push(("ready.fd".to_owned(), value));
+                keys.push(("ready.fd".to_owned(), number(&value)?));
                 continue;
             }
+            _ if !name.split('-').all(is_word) => return None,
             _ => match name.strip_prefix("health-") {
                 Some(probe) => format!("health.{probe}"),
                 None => format!("ready.{name}"),
@@ -333,10 +336,15 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
             continue;
         }
 
-        let value = if key == "ready.status" || key == "health.status" { value } else { string(&value) };
+        let value =
+            if key == "ready.status" || key == "health.status" { number(&value)? } else { string(&value) };
         keys.push((key, value));
     }
     Some(keys)
+}
+
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase())
 }
 
 /// Returns the directories that a generated hook creates, or `None` for any other command.

@@ -259,6 +259,17 @@ fn a_start_limit_parks_only_what_systemd_stops_retrying() {
 }
 
 #[test]
+fn a_readiness_wrapper_with_a_malformed_option_stays_in_the_command() {
+    let lines = |option: &str| format!("ExecStart=/bin/woodward ready {option} -- /bin/a");
+    check_command(&lines("--fd=03"), &[r#"command = ["/bin/a"]"#, "ready.fd = 3"]);
+
+    for option in ["--log?up=1", "--health-=1", "--=1", "--fd=x", "--misses=1.", "--status=ok"] {
+        let command = format!(r#"command = ["/bin/woodward", "ready", "{option}", "--", "/bin/a"]"#);
+        check_command(&lines(option), &[&command]);
+    }
+}
+
+#[test]
 fn common_lines_of_upstream_units_are_not_left() {
     let lines = "SyslogIdentifier=a\nPrivateDevices=false\nRuntimeDirectory=a b\nRuntimeDirectoryMode=2750\n\
                  [Unit]\nRequires=network-online.target";
