@@ -1,8 +1,9 @@
 //! Tests what woodward reports and does when code is deployed without a change of the tree file.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::os::unix::fs::symlink;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 
 use super::check;
 use crate::support::bed::{Bed, kill, write_program};
@@ -375,6 +376,29 @@ fn logs_and_events_follow_across_daemons_and_a_search_finds_a_renamed_service() 
         1,
         "{printed}"
     );
+}
+
+#[test]
+fn a_follower_exits_with_75_if_woodward_exits_between_its_requests() {
+    let mut bed = Bed::new();
+    bed.write("input", &format!("{}\n", "x".repeat(3000)).repeat(20));
+    bed.write("last", "the end\n");
+    let child = |id: u8| format!("[[child]]\nid = 'c{id}'\ncommand = 'tail -q -n 20 -f input last'\n");
+    start(&mut bed, &format!("id = 't'\n{}", (0..4).map(child).collect::<String>()));
+    bed.wait("all lines", |bed| {
+        String::from_utf8_lossy(&bed.client(&["logs", "-n", "84"]).stdout).matches("the end").count() == 4
+    });
+
+    // The old lines do not fit into the pipe, so the client cannot request the new ones yet.
+    let mut logs =
+        bed.command().args(["logs", "-f", "-n", "84"]).stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut printed = logs.stdout.take().expect("the output is a pipe");
+    printed.read_exact(&mut [0]).expect("the client prints");
+    check(&bed, &["shutdown"], 0, &[]);
+
+    let size = std::io::copy(&mut printed, &mut std::io::sink()).expect("the pipe can be read");
+    assert!(size > 1 << 17, "{size} bytes do not fill the pipe");
+    assert_eq!(logs.wait().expect("the client exits").code(), Some(75));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use http::Method;
 
 use super::logs::paths::{self, Query, ResolvedScope, Scope};
+use super::successor::{Followed, connection_closed};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Dropped;
 use crate::control::offline::LastKnown;
@@ -92,6 +93,7 @@ impl Output<'_> {
     }
 
     fn show_running(&mut self, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
+        let mut followed = Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
         let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
             // All events are requested, because a change of the clock has no path.
             let mut recent: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
@@ -119,11 +121,10 @@ impl Output<'_> {
         let key = |fact: &FactLine| (fact.seq, fact.at, fact.path.clone());
         let mut seen: HashSet<(u64, u64, String)> = facts.iter().map(key).collect();
         let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
-        let mut followed = super::successor::Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
         // A new daemon repeats the recent events of its predecessor.
         let mut resume_at = 0;
 
-        let result = loop {
+        loop {
             let mut latest = (resume_at, Vec::new());
             let requests = queries.iter().map(|(endpoint, paths)| {
                 let path = if let [path] = &paths[..] { encode(path) } else { String::new() };
@@ -158,17 +159,11 @@ impl Output<'_> {
 
             let Some(result) = closed else { return Ok(()) };
             if !followed.await_successor(client) {
-                break result;
+                return Err(connection_closed("events", result.err()));
             }
             resume_at = latest.0;
             seen.extend(latest.1);
-        };
-
-        result?;
-        Err(Failure::new(
-            Code::TryAgain,
-            "cannot keep following the events: the daemon closed the connection",
-        ))
+        }
     }
 
     /// Reads the history back to `--since`, or until it has the last `-n` events. The older events in

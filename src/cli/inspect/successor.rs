@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::Daemon;
+use crate::control::message::{Daemon, Problem};
 use crate::daemon::existing::keeper_of;
 use crate::os::{self, clock};
+use crate::util::report::{Code, Failure};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -14,6 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct Followed<'c>(Vec<(&'c Endpoint, u32, i32)>);
 
 impl<'c> Followed<'c> {
+    /// Call this before printing anything. The output can block, and the keeper of a dead daemon cannot be found.
     pub(super) fn new(endpoints: impl Iterator<Item = &'c Endpoint>) -> Followed<'c> {
         let with_pids = |it: &'c Endpoint| (it, it.daemon.pid, keeper_of(it.daemon.pid.cast_signed()));
         Followed(endpoints.map(with_pids).collect())
@@ -41,4 +43,13 @@ impl<'c> Followed<'c> {
         }
         false
     }
+}
+
+/// Returns the failure of a command that followed `subject` until no daemon was left. The exit code does not depend on
+/// whether woodward exited during a request or between two requests.
+pub(super) fn connection_closed(subject: &str, last_error: Option<Problem>) -> Failure {
+    last_error.map(Failure::from).filter(|failure| failure.code != Code::NoDaemon).unwrap_or_else(|| {
+        let message = format!("cannot keep following the {subject}: the daemon closed the connection");
+        Failure::new(Code::TryAgain, message)
+    })
 }

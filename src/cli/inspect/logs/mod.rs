@@ -15,7 +15,7 @@ use http::Method;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::events::read_history;
-use super::successor::Followed;
+use super::successor::{Followed, connection_closed};
 use crate::control::client::{Client, encode};
 use crate::control::comes_after;
 use crate::control::message::Dropped;
@@ -116,6 +116,7 @@ fn from_daemons(
     queries: &[Query<'_>],
     others: OtherSources,
 ) -> Result<(), Failure> {
+    let mut followed = Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
     let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
     let has_others = !others.cursors.is_empty();
     let mut printer = Printer::new(args.json, if has_others { &[] } else { &paths });
@@ -177,7 +178,6 @@ fn from_daemons(
         std::thread::spawn(follow);
     }
 
-    let mut followed = Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
     let mut show = |line: &Line| {
         if paths::contains(&paths, &line.path) && filter.accepts(line.at, &line.text) {
             printer.line(line);
@@ -213,18 +213,23 @@ fn from_daemons(
             });
 
         let Some(result) = closed else { return Ok(()) };
-        if !followed.await_successor(client) {
-            result?;
-            return Err(Failure::new(
-                Code::TryAgain,
-                "cannot keep following the logs: the daemon closed the connection",
-            ));
-        }
+        let mut last_error = result.err();
+        // The successor can itself exit or crash before it has answered.
+        let answers: Vec<Vec<Line>> = loop {
+            if !followed.await_successor(client) {
+                return Err(connection_closed("logs", last_error));
+            }
+            let answers = queries.iter().map(|(endpoint, selected)| {
+                client.get(endpoint, &format!("{}&n={ALL_LINES}", uri("logs", selected)))
+            });
+            match answers.collect() {
+                Ok(answers) => break answers,
+                Err(problem) => last_error = Some(problem),
+            }
+        };
 
         seen.clear();
-        for (endpoint, selected) in queries {
-            let lines: Vec<Line> =
-                client.get(endpoint, &format!("{}&n={ALL_LINES}", uri("logs", selected)))?;
+        for lines in answers {
             missed_lines(&lines, &latest).for_each(&mut show);
             seen.extend(lines.into_iter().map(|line| (key(&line), line)));
         }
