@@ -106,12 +106,13 @@ fn a_procfile_becomes_a_tree_that_runs() {
 }
 
 /// A fake `docker` that logs its arguments and runs `sleep` in place of a container.
+/// It reports a container as running only after `run`, because a readiness probe can ask before that.
 const DOCKER: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit 1
 echo "$*" | sed 's/ --\(ulimit\|label\)=[^ ]*//g' >> asked
 case $1 in
     run) exec sleep 1000 ;;
-    container) echo true ;;
+    container) for name; do :; done; grep -q "^run --name=$name " asked && echo true || echo false ;;
     network) [ "$2" = create ] || [ "$3" = '--format={{.Id}}' ] ;;
 esac
 "#;
