@@ -63,6 +63,26 @@ fn a_client_waits_behind_a_failed_migration_without_repeated_starts() {
 }
 
 #[test]
+fn a_client_does_not_start_a_crashed_service_while_an_indirect_dependency_is_parked() {
+    let head = "order = 'dependencies'\n[[child]]\nid = 'db'\ncommand = 'sleep infinity'\nlimit.intensity = 0\n\
+                [[child]]\nid = 'migrate'\nkind = 'oneshot'\ncommand = 'true'\nafter = ['db']\n";
+    let tree = head.to_owned() + &app("child", "exec sleep infinity", ", lazy = true", "after = ['migrate']");
+    let mut bed = Bed::with_tree("", &tree, "");
+    assert_eq!(bed.sh(&format!("systemctl start t.target t-app.socket; {CONNECT}")), "True");
+    bed.wait("systemctl -q is-active t-app.service && [ -s /run/starts ]");
+
+    // The service has not accepted its client, so systemd keeps starting it.
+    bed.sh("systemctl kill -s KILL t-db");
+    bed.wait("systemctl -q is-failed t-db");
+    bed.sh("systemctl kill -s KILL t-app.service");
+    bed.wait("[ -e /run/woodward-units/t/t-app.service.lingering ]");
+    assert_eq!(bed.sh("wc -l </run/starts"), "1");
+
+    bed.sh("systemctl start t-db");
+    bed.wait("systemctl -q is-active t-app.service && [ $(wc -l </run/starts) = 2 ]");
+}
+
+#[test]
 fn the_sockets_below_a_supervisor_are_closed_while_it_waits_or_is_stopped() {
     let head = "order = 'dependencies'\n[[child]]\nid = 'migrate'\nkind = 'oneshot'\n\
                 command = 'test -e /run/fixed'\nlimit.intensity = 0\n[[child]]\nid = 's'\nafter = ['migrate']\n";

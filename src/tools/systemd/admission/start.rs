@@ -226,9 +226,10 @@ impl Start<'_> {
         last_start: Time,
         has_backoff: bool,
     ) {
+        // A client must not end the wait that a crash has begun.
+        let follows_crash = origin == Origin::Crash || self.may_have_client();
         let (supervisor, waits) = (self.supervisor, &mut self.settings.waits);
-        waits
-            .retain(|wait| wait.rule != Rule::First && (wait.rule != Rule::Blame || origin == Origin::Crash));
+        waits.retain(|wait| wait.rule != Rule::First && (wait.rule != Rule::Blame || follows_crash));
         if self.settings.is_lazy && origin == Origin::Request && !self.was_waiting {
             waits.clear();
         }
@@ -273,10 +274,14 @@ impl Start<'_> {
     }
 
     fn wait_for_siblings(&self, job: &mut StartJob<'_>) -> Outcome {
-        let (supervisor, unit) = (self.supervisor, self.unit);
-        let may_have_client = self.was_waiting && !supervisor.sockets_of(&[unit]).is_empty();
+        let (waits, signals) = (&self.settings.waits, self.signals.as_ref());
 
-        supervisor.wait_for_siblings(unit, &self.settings.waits, job, may_have_client, self.signals.as_ref())
+        self.supervisor.wait_for_siblings(self.unit, waits, job, self.may_have_client(), signals)
+    }
+
+    /// Returns whether a connection may have started this unit again after its start was skipped.
+    fn may_have_client(&self) -> bool {
+        self.was_waiting && !self.supervisor.sockets_of(&[self.unit]).is_empty()
     }
 
     /// Skips the start. Only an anchor has a state directory.
