@@ -127,12 +127,11 @@ impl<'a> Follower<'a> {
         // An admission removes the notes, so the order matters. A follower that seems to be outdated and
         // running is not a new run, and one that has just stopped waiting does not seem to be gone.
         let was_waiting = supervisor.is_waiting(self.unit);
-        let own = supervisor.run_of(self.unit);
-        let Some((lost, _)) = supervisor.read_outdated(self.unit) else { return false };
-        let standing = match self.standing(&own) {
+        let standing = match self.standing(&supervisor.run_of(self.unit)) {
             Standing::Exited | Standing::Gone if was_waiting => Standing::Waiting,
             standing => standing,
         };
+        let Some((lost, _)) = supervisor.read_outdated(self.unit) else { return false };
 
         match (standing, self.supply(lost)) {
             (Standing::Changing, _) | (Standing::Running, Supply::Starting(_)) => {}
@@ -169,10 +168,16 @@ impl<'a> Follower<'a> {
     }
 
     fn standing(&self, own: &UnitProperties) -> Standing {
+        if own.has_job() && self.supervisor.is_being_stopped(self.unit) {
+            return Standing::Changing;
+        }
+
+        // The job may have been a stop that finished between the two queries.
+        let later = own.has_job().then(|| self.supervisor.run_of(self.unit));
+        let own = later.as_ref().unwrap_or(own);
         let is_starting = ["start-pre", "start", "start-post"].contains(&own.get("SubState"));
 
         match own.get("ActiveState") {
-            _ if own.has_job() && self.supervisor.is_being_stopped(self.unit) => Standing::Changing,
             _ if own.is_active() || is_starting => Standing::Running,
             "inactive" | "failed" if own.has_job() => Standing::Changing,
             "inactive" | "failed" if self.supervisor.is_waiting(self.unit) => Standing::Waiting,
