@@ -28,6 +28,9 @@ pub struct Difference {
 /// are noticed is random. A stop signal is ignored if the worker is killed soon after it and logged it on
 /// only one side.
 ///
+/// After an exit, only the order of the starts is compared for two workers that [`Shape::follow_separately`],
+/// because systemd stops them in separate transactions.
+///
 /// After a failed start, the retry races with the siblings that do not wait for it. So besides the outcomes, only
 /// the siblings that must wait are compared.
 pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward: &Trace) -> Vec<Difference> {
@@ -63,7 +66,12 @@ pub fn differences(shape: &Shape, incident: &Incident, native: &Trace, woodward:
     let unsure: Vec<&str> = workers.iter().copied().filter(unsure).collect();
     for (n, a) in workers.iter().enumerate() {
         for b in workers[n..].iter().filter(|b| *b == a || shape.in_order(a, b)) {
-            let (one, other) = (native.events_of(&[a, b], &unsure), woodward.events_of(&[a, b], &unsure));
+            let only_starts = matches!(incident, Incident::End(..)) && shape.follow_separately(a, b);
+            let [one, other] = [native, woodward].map(|trace| {
+                let mut events = trace.events_of(&[a, b], &unsure);
+                events.retain(|event| !only_starts || event.what == EventKind::Start);
+                events
+            });
             // Skip a pair if one of the two already has a difference of its own.
             let known = found.iter().any(|d| d.paths.iter().all(|path| path == a || path == b));
             if one != other && !known {

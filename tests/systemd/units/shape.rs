@@ -24,6 +24,8 @@ pub struct Node {
     pub short_shutdown: bool,
     /// The ids of the siblings in its `after` list.
     after: Vec<String>,
+    /// The ids of the siblings in its `restart_with` list.
+    followed: Vec<String>,
 }
 
 /// A tree's nodes in start order, parents before children.
@@ -37,7 +39,7 @@ impl Shape {
     pub fn of(plan: &Plan) -> Shape {
         let id = plan.tree.id.to_string();
         let mut shape = Shape { id: id.clone(), nodes: Vec::new() };
-        shape.add_supervisor(&plan.tree.root, id, Restart::Permanent, Vec::new());
+        shape.add_supervisor(&plan.tree.root, id, Restart::Permanent, Vec::new(), Vec::new());
         shape
     }
 
@@ -47,6 +49,7 @@ impl Shape {
         path: String,
         restart: Restart,
         after: Vec<String>,
+        followed: Vec<String>,
     ) {
         let (strategy, order) = (supervisor.strategy, supervisor.order);
         let intensity = supervisor.intensity;
@@ -62,6 +65,7 @@ impl Shape {
             is_significant: false,
             short_shutdown: false,
             after,
+            followed,
         };
         self.nodes.push(node);
         if let Children::List(children) = &supervisor.children {
@@ -72,8 +76,9 @@ impl Shape {
     fn add(&mut self, child: &Child, parent: &str) {
         let path = format!("{parent}/{}", child.id);
         let after = child.after.iter().map(ToString::to_string).collect();
+        let followed = child.restart_with().iter().map(ToString::to_string).collect();
         match &child.kind {
-            Kind::Supervisor(supervisor) => self.add_supervisor(supervisor, path, child.restart, after),
+            Kind::Supervisor(supervisor) => self.add_supervisor(supervisor, path, child.restart, after, followed),
             Kind::Worker(worker) => self.nodes.push(Node {
                 path,
                 worker: true,
@@ -86,6 +91,7 @@ impl Shape {
                 is_significant: child.significant,
                 short_shutdown: matches!(child.shutdown, Shutdown::Time(time) if time < Duration::from_secs(60)),
                 after,
+                followed,
             }),
         }
     }
@@ -119,6 +125,24 @@ impl Shape {
             }
             at = format!("{at}/{one}");
         }
+    }
+
+    /// Returns whether two workers belong to children of the root that both have `restart_with`, but neither of
+    /// which follows the other. Each of them survives a restart of the other.
+    pub fn follow_separately(&self, a: &str, b: &str) -> bool {
+        let (Some(one), Some(other)) = (ids(a).next(), ids(b).next()) else { return false };
+        let is_separate = |child, other| !self.followed_by(child).is_empty() && !self.follows(child, other);
+
+        one != other && is_separate(one, other) && is_separate(other, one)
+    }
+
+    /// Returns whether a child of the root restarts with another one, directly or indirectly.
+    fn follows(&self, child: &str, other: &str) -> bool {
+        self.followed_by(child).iter().any(|elder| elder == other || self.follows(elder, other))
+    }
+
+    fn followed_by(&self, child: &str) -> &[String] {
+        &self.node(&format!("{}/{child}", self.id)).followed
     }
 
     /// Returns whether a worker must not start after a failed start of `failed`, until that has succeeded.

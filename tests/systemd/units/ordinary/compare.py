@@ -336,7 +336,8 @@ class Comparison:
         if not running or not self.is_whole() or self.root.keys["strategy"] != "one_for_one":
             return False
 
-        changed = [child for child in running if "files" in child.keys]
+        # Only `units apply` restarts a temporary service that has changed; see docs/reference/unit-deviations.md.
+        changed = [child for child in running if "files" in child.keys and child.keys.get("restart") != "temporary"]
         leaves = [child for child in running if child.parent is self.root and not child.dependents()]
         if changed:
             for side in self.sides:
