@@ -290,7 +290,9 @@ fn a_native_unit_has_its_credentials_checked_before_each_start() {
     bed.write("tree.toml", &format!("id = 't'\n[[child]]\n{child}"));
     bed.client_ok(&["units", "generate", "tree.toml", "--mode", "native", "-o", "units"]);
     assert!(bed.read("units/t-a.service").contains("t-a.log.service"));
-    assert!(bed.read("units/t-a.log.service").contains("units credentials -- /srv/app/key"));
+    // Where a command is folded depends on the length of the program's path.
+    let unit = bed.read("units/t-a.log.service").replace("\\\n    ", "");
+    assert!(unit.contains("units credentials -- /srv/app/key"), "{unit}");
 
     // systemd loads every file of a directory, and root sees more in /proc than the modes say.
     let own = directory(bed.path().join("own"), NOBODY, 0o755);

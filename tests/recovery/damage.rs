@@ -112,6 +112,8 @@ fn a_loss_stays_a_problem_when_the_daemon_crashes() {
 fn a_damaged_copy_of_the_saved_stops_is_reported_and_kept() {
     let bed = Bed::up(TREE);
     bed.client_ok(&["stop", "--save", "t/motor"]);
+    // A running daemon can still write the copy again, which would repair it.
+    kill(daemon_pid(&bed).unwrap(), libc::SIGSTOP);
     bed.write("state/t/run/saved.json", "{ torn");
 
     kill_the_daemon(&bed);
