@@ -7,7 +7,7 @@
 //! The CRC-32 checksum covers the bytes of the event. Incomplete or damaged lines are skipped, so a power cut
 //! loses only the last moment's events. `history.jsonl` is rotated by size.
 
-use std::fs::{DirBuilder, File};
+use std::fs::{DirBuilder, File, Metadata};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -82,19 +82,29 @@ pub(in crate::record) fn for_each_event(
 /// All are opened before any is read, because reading may last until the next rotation. If a rotation happens
 /// while they are being opened, one may have been missed, so they are opened again.
 pub(in crate::record) fn open_all(path: &Path) -> io::Result<Vec<File>> {
-    let places = || (files(path), std::fs::metadata(path).map(|file| (file.dev(), file.ino())).ok());
+    let id = |file: Metadata| (file.dev(), file.ino());
+    let id_at = |path: &Path| std::fs::metadata(path).map(id).ok();
     loop {
-        let before = places();
+        let current = id_at(path);
+        let names = files(path);
+
         let mut found = Vec::new();
-        for path in &before.0 {
-            match File::open(path) {
-                Ok(file) => found.push(file),
+        let mut ids = Vec::new();
+        for name in &names {
+            match File::open(name) {
+                Ok(file) => {
+                    ids.push(Some(id(file.metadata()?)));
+                    found.push(file);
+                }
                 // The file is being rotated, or does not exist.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => ids.push(None),
                 Err(error) => return Err(error),
             }
         }
-        if places() == before {
+
+        // Two listings during a rotation can have the same names, so each name must also still have its file.
+        let is_same_listing = files(path) == names;
+        if is_same_listing && names.iter().map(|name| id_at(name)).eq(ids) && id_at(path) == current {
             return Ok(found);
         }
     }
