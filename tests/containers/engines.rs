@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use super::host::Host;
-use crate::support::bed::{free_port, program, repository};
+use crate::support::bed::{free_port, kill, program, repository};
 use crate::support::wait;
 
 macro_rules! under_both {
@@ -98,6 +98,31 @@ container = false
         wait_for_answer(&host, &["why", path], cause);
     }
     host.shut_down();
+}
+
+#[test]
+fn another_docker_container_with_the_same_name_does_not_make_a_service_ready() {
+    let mut host = Host::docker().with_networks();
+    host.sh(
+        "docker run --detach --name=taken --label=woodward=other --network=none localhost/small sleep 1000",
+    );
+    host.start(
+        r#"
+id = "t"
+[[child]]
+id        = "s"
+command   = ["sleep", "1000"]
+ready     = { exec = ["sh", "-c", ":"] }
+container = { engine = "ENGINE", image = "localhost/small", name = "taken", network = "none" }
+"#,
+    );
+
+    host.wait_for_output("t/s ended");
+    kill(host.bed.keeper_pid(), libc::SIGTERM);
+    host.bed.wait_for_exit();
+
+    let output = host.bed.output();
+    assert!(output.contains("has another owner") && !output.contains("t/s ready"), "{output}");
 }
 
 fn a_pull_does_not_count_as_start_time(mut host: Host) {

@@ -41,6 +41,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::signal::Signal;
 
+use crate::os::container::{Wrapped, wrapped_by};
 use crate::os::sidecar::{self, Side};
 use crate::plan::container::{Engine, name_of, own_words};
 use crate::tools::systemd::attend::{UnitExit, exit_by_signal};
@@ -128,7 +129,7 @@ pub fn run(args: Args) -> ExitCode {
 
     if args.exec {
         let is_starting = match args.engine {
-            Engine::Docker => args.early && !container.is_running(),
+            Engine::Docker => args.early && (!container.is_running() || is_wrapper_starting()),
             _ => sidecar::has_guests() == Some(false),
         };
         let is_for_operator = args.interactive || args.tty;
@@ -248,6 +249,14 @@ impl Container {
         let path = std::env::var("PATH").unwrap_or_default();
         path.split(':').any(|directory| std::path::Path::new(directory).join(self.engine.name()).is_file())
     }
+}
+
+/// Returns whether the wrapper that this command probes has yet to start its container. Until then, a running
+/// container with that name is another one, such as one that outlived a killed keeper.
+fn is_wrapper_starting() -> bool {
+    let wrapper = std::env::var("MAINPID").ok().and_then(|pid| pid.parse().ok());
+
+    wrapper.is_some_and(|wrapper| matches!(wrapped_by(wrapper), Wrapped::Starting))
 }
 
 /// Returns the Go template expression for the value of a container's label, which is empty if it is not set.
