@@ -54,7 +54,7 @@ class Comparison:
         self.held: Child | None = None
         self.last_victim: Child | None = None
         self.requested = -float(TRIAL)
-        # The services for which only systemd has queued a client, because only its socket was open.
+        # The services for which only one side has queued a client, because only its socket was open.
         self.queued: set[Child] = set()
 
         for child in self.root.children:
@@ -100,7 +100,7 @@ class Comparison:
         return outcome
 
     def has_defined_sockets(self, child: Child) -> bool:
-        """systemd leaves the sockets of a service open while it waits or is stopped (`socket-starts`)."""
+        """The sides differ in which sockets stay open during a wait or a stop; see docs/reference/unit-deviations.md."""
         state = self.states.get(child.path, "down")
         return state in ["up", "parked", "backoff"] or self.states.get(self.root.id) == "parked"
 
@@ -228,7 +228,7 @@ class Comparison:
         self.begin("clients")
         for child in served:
             native, woodward = (side.connect(child) for side in self.sides)
-            if native and not woodward and not self.has_defined_sockets(child):
+            if native != woodward and not self.has_defined_sockets(child):
                 self.queued.add(child)
         self.settle()
         return True
