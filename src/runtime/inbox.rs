@@ -123,6 +123,8 @@ pub(super) struct Inbox(Arc<Mutex<Queue>>);
 struct Queue {
     inputs: VecDeque<Input>,
     state: State,
+    /// Whether a turn was requested while one was running.
+    needs_another_turn: bool,
     /// The tasks that end with the dispatcher.
     tasks: Vec<Task>,
 }
@@ -186,9 +188,12 @@ impl Inbox {
         }
     }
 
-    /// Requests a turn, unless one is already requested or running.
+    /// Requests a turn for a change that has no input. A turn that is running on another thread may be past
+    /// the point where it would notice the change, so another one follows it.
     pub(super) fn request_turn(&self) {
-        self.lock().request_turn();
+        let mut queue = self.lock();
+        queue.needs_another_turn |= matches!(queue.state, State::InTurn(_));
+        queue.request_turn();
     }
 
     /// Moves all queued inputs into `inputs`, which must be empty, and marks a turn as running.
@@ -204,7 +209,7 @@ impl Inbox {
         std::mem::swap(&mut queue.inputs, inputs);
     }
 
-    /// Ends a turn. It requests another one if `again` is set or inputs are waiting.
+    /// Ends a turn. It requests another one if `again` is set, inputs are waiting or one was requested.
     pub(super) fn end_turn(&self, again: bool) {
         let mut queue = self.lock();
         queue.state = match std::mem::take(&mut queue.state) {
@@ -213,7 +218,7 @@ impl Inbox {
             }
             State::Closed => State::Closed,
         };
-        if again || !queue.inputs.is_empty() {
+        if std::mem::take(&mut queue.needs_another_turn) || again || !queue.inputs.is_empty() {
             queue.request_turn();
         }
     }
@@ -232,5 +237,40 @@ impl Queue {
             },
             other => other,
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ractor::{Actor, ActorProcessingErr};
+
+    use super::*;
+
+    struct Silent;
+
+    impl Actor for Silent {
+        type Msg = Turn;
+        type State = ();
+        type Arguments = ();
+
+        async fn pre_start(&self, _: ActorRef<Turn>, (): ()) -> Result<(), ActorProcessingErr> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_during_a_turn_causes_exactly_one_more_turn() {
+        let (actor, _) = Actor::spawn(None, Silent, ()).await.expect("it starts");
+        let inbox = Inbox::default();
+        inbox.open(actor);
+
+        inbox.take_all(&mut VecDeque::new());
+        inbox.request_turn();
+        inbox.end_turn(false);
+        assert!(matches!(inbox.lock().state, State::TurnRequested(_)));
+
+        inbox.take_all(&mut VecDeque::new());
+        inbox.end_turn(false);
+        assert!(matches!(inbox.lock().state, State::Idle(_)));
     }
 }
