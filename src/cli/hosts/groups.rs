@@ -10,6 +10,7 @@ use super::site::{Running, Site, Surveyed, surveys};
 use crate::cli::deploy::cluster::survival;
 use crate::cluster::starts::{Start, VERDICT_DELAY};
 use crate::control::cluster::condition::ClusterReport;
+use crate::control::cluster::sheet::Part;
 use crate::control::hosts::protocol::{Group, Request};
 use crate::control::message::Problem;
 use crate::record::condition::{Condition, Verdict};
@@ -181,34 +182,90 @@ async fn judge(
     })
 }
 
-/// Returns a group as the cluster status of `host` shows it. The survey of a node that was removed from
-/// `nodes` no longer has the group.
+/// Returns a group as the cluster status of `host` shows it, or `None` if the cluster no longer has it. The
+/// survey of a node that was removed from `nodes` does not have the group.
 async fn follow_departed_group(site: &Site, host: &Surveyed, earlier: &Group) -> Option<Group> {
-    let (link, _) = host.answer.as_ref().ok()?;
+    let unknown = || {
+        let reason = format!("Its state is unknown, because {} does not report it.", host.name);
+        Some(Group { verdict: Verdict::new(Condition::Unknown, reason), ..earlier.clone() })
+    };
+    let Ok((link, _)) = &host.answer else { return unknown() };
     let request = request_for(site, &["cluster", "status", "--json"]);
     let verdict_due = Instant::now() + VERDICT_DELAY;
 
     loop {
         let (text, _) = Running::start(&host.name, link, &request).await.finish().await;
-        let report: ClusterReport = serde_json::from_str(&text).ok()?;
+        let Ok(report) = serde_json::from_str::<ClusterReport>(&text) else { return unknown() };
         let part = report.sheet.group(&earlier.name)?;
 
-        let verdict = match report.start(part) {
-            Some(start) if start.is_pending => {
-                Verdict::new(Condition::Starting, "Its services are starting.")
-            }
-            Some(Start { failure: Some(why), .. }) => Verdict::new(Condition::Failed, format!("{why}.")),
-            None if report.sheet.is_up(part) && Instant::now() < verdict_due => {
-                sleep(POLL_INTERVAL).await;
-                continue;
-            }
-            _ => report.verdict(part),
-        };
-        return Some(Group { owner: part.node.clone(), verdict, ..earlier.clone() });
+        if let Some(verdict) = departed_verdict(&report, part, Instant::now() >= verdict_due) {
+            return Some(Group { owner: part.node.clone(), verdict, ..earlier.clone() });
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Judges a group that the reporting node may no longer run. Returns `None` while the new owner can still
+/// publish the verdict on its start.
+fn departed_verdict(report: &ClusterReport, part: &Part, is_overdue: bool) -> Option<Verdict> {
+    // Until etcd has the handover, the status still describes the services that the apply has stopped.
+    if part.node.as_ref() == Some(&report.sheet.node) {
+        return Some(Verdict::new(Condition::Starting, format!("It is leaving {}.", report.sheet.node)));
+    }
+
+    match report.start(part) {
+        Some(start) if start.is_pending => {
+            Some(Verdict::new(Condition::Starting, "Its services are starting."))
+        }
+        Some(Start { failure: Some(why), .. }) => Some(Verdict::new(Condition::Failed, format!("{why}."))),
+        None if report.sheet.is_up(part) && !is_overdue => None,
+        _ => Some(report.verdict(part)),
     }
 }
 
 fn request_for(site: &Site, words: &[&str]) -> Request {
     let socket = site.invocation.values("socket").map(|socket| format!("--socket={socket}"));
     Request::Run(site.command(words.iter().map(|word| (*word).to_owned()).chain(socket).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the condition of a group that is active on `owner`, as gas01 reports it.
+    fn condition(owner: &str, start: Option<Start>, is_overdue: bool) -> Option<Condition> {
+        let node = |name| json!({ "name": name, "state": "alive", "groups": [], "trees": ["acs"] });
+        let status = json!({
+            "cluster": "site", "node": "gas01", "at": 0, "revision": 1, "store": [],
+            "term": { "number": 1, "left": 1000 },
+            "nodes": [node("gas01"), node("gas02")],
+            "groups": [{
+                "group": "acs", "node": owner, "epoch": 1, "since": 0, "why": "", "phase": "active",
+                "candidates": [], "start": start,
+            }],
+        });
+        let report: ClusterReport = serde_json::from_value(status).unwrap();
+
+        departed_verdict(&report, &report.sheet.groups[0], is_overdue).map(|verdict| verdict.condition)
+    }
+
+    fn finished(failure: Option<&str>) -> Option<Start> {
+        Some(Start { epoch: 1, is_pending: false, failure: failure.map(str::to_owned) })
+    }
+
+    #[test]
+    fn a_departed_group_is_not_up_while_etcd_still_has_its_old_node() {
+        assert_eq!(condition("gas01", finished(None), false), Some(Condition::Starting));
+        assert_eq!(condition("gas01", None, true), Some(Condition::Starting));
+    }
+
+    #[test]
+    fn a_departed_group_has_the_verdict_of_its_new_node() {
+        assert_eq!(condition("gas02", None, false), None);
+        assert_eq!(condition("gas02", None, true), Some(Condition::Healthy));
+        assert_eq!(condition("gas02", finished(None), false), Some(Condition::Healthy));
+        assert_eq!(condition("gas02", finished(Some("manager exited")), false), Some(Condition::Failed));
+    }
 }
