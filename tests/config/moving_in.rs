@@ -121,11 +121,11 @@ const COMPOSE: &str = r#"
 name: shop
 x-common: &common
   restart: unless-stopped
-  environment: { MODE: "${MODE:-live}" }
+  environment: { MODE: "${SHOP_MODE:-live}" }
 services:
   web:
     <<: *common
-    image: "nginx:${TAG:-1}"
+    image: "nginx:${SHOP_NGINX_TAG:-1}"
     ports: ["8080:80"]
     volumes: ["./www:/www:ro", "data:/data"]
     depends_on:

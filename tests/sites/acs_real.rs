@@ -398,8 +398,10 @@ fn imported_containers_on_two_hosts_restart_with_the_central_services() {
     // These probes are too rare to see any outage, so the container's own check must find each one.
     let blind =
         ["manager", "notify"].map(|id| format!("[[child.child]]\nid = '{id}'\nhealth.every = '1h'\n"));
+    // The failed check then stops a container that is not frozen, and its components need time to clean up.
+    let patient = "defaults.health.shutdown = '2m'";
     let dome = Acs::install(&sample_tree("dome01"), "127.0.0.2")
-        .with_layer(&format!("[[child]]\nid = 'containers'\n{}", blind.concat()))
+        .with_layer(&format!("[[child]]\nid = 'containers'\n{patient}\n{}", blind.concat()))
         .boot();
     assert_eq!(central.count_calls("-Factory TelemetryNotifyEventChannelFactory"), 1);
     assert_eq!(central.lines("USED_NOTIFY_PORTS"), ["Telemetry 3020 127.0.0.1"]);

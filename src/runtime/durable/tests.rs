@@ -69,7 +69,8 @@ async fn a_failed_write_is_a_problem_until_a_retry_has_stored_the_latest_content
 async fn a_file_comes_back_after_it_was_deleted_moved_or_damaged() {
     let bed = Fixture::new();
     bed.store("state/t/a.json", "{}").await.unwrap();
-    let is_back = || bed.text("state/t/a.json") == "{}";
+    // The file appears before its directory is synced, and that sync would fail after the next fault.
+    let is_back = || bed.text("state/t/a.json") == "{}" && !bed.durable.shared.files.locked().has_needs();
 
     fs::remove_dir_all(bed.path("state")).unwrap();
     bed.wait_until(is_back).await;
@@ -79,7 +80,7 @@ async fn a_file_comes_back_after_it_was_deleted_moved_or_damaged() {
 
     fs::write(bed.path("state/t/a.json"), "{ torn").unwrap();
     bed.wait_until(|| bed.reports() == ["not_kept"]).await;
-    assert!(is_back());
+    assert_eq!(bed.text("state/t/a.json"), "{}");
     assert_eq!(bed.text("state/t/a.json.damaged"), "{ torn");
 }
 
