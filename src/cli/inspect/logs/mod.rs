@@ -2,6 +2,7 @@
 
 #[cfg(feature = "full")]
 mod growing_file;
+mod missed;
 pub(in crate::cli) mod paths;
 pub(in crate::cli) mod printer;
 #[cfg(feature = "full")]
@@ -29,6 +30,7 @@ use crate::record::log_search::search::{Cursor, FoundLine, Search, StreamKey};
 use crate::record::stores::Store;
 use crate::util::report::{self, Code, Failure, print_stderr};
 use crate::util::sort::StableSort;
+use missed::{key, missed_lines};
 use paths::{Query, ResolvedScope, Scope};
 use printer::Printer;
 
@@ -234,29 +236,6 @@ fn from_daemons(
             seen.extend(lines.into_iter().map(|line| (key(&line), line)));
         }
     }
-}
-
-fn key(line: &Line) -> StreamKey {
-    (line.path.clone(), line.stream.clone())
-}
-
-/// Returns the `lines` of a new daemon that follow the `latest` ones of its predecessor. A new daemon numbers
-/// the lines again, and after a crash it does not know their times.
-fn missed_lines<'l>(lines: &'l [Line], latest: &HashMap<StreamKey, Line>) -> impl Iterator<Item = &'l Line> {
-    let mut last_shown = HashMap::new();
-    for (at, line) in lines.iter().enumerate() {
-        let was_shown = latest.get(&key(line)).is_some_and(|last| match line.at {
-            0 => line.text == last.text,
-            time => time < last.at || time == last.at && line.text == last.text,
-        });
-        if was_shown {
-            last_shown.insert(key(line), at);
-        }
-    }
-
-    let is_missed =
-        move |(at, line): &(usize, &Line)| last_shown.get(&key(line)).is_none_or(|last| at > last);
-    lines.iter().enumerate().filter(is_missed).map(|(_, line)| line)
 }
 
 /// Encodes paths for a request, unless there are too many.
