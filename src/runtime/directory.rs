@@ -6,7 +6,7 @@
 //! | `providers/PATH//NODE` | each host that runs `PATH`, while it has a claim | an [`Offer`], which expires |
 //!
 //! The dispatcher states what this host wants to watch and to write ([`Wanted`]), and receives what the other
-//! hosts have written ([`Update`]). It never waits for etcd; `daemon/directory.rs` does the reading and
+//! hosts have written ([`Update`]). It never waits for etcd; `daemon/directory` does the reading and
 //! writing.
 //!
 //! `dispatcher/external.rs` and `dispatcher/providing.rs` turn the updates into inputs of the engine.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::namespace::{has_address, in_a_network, node, wait_until_on};
+use super::namespace::{has_address, in_a_network, node, output, wait_until_on};
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 use crate::support::etcd::Etcd;
@@ -188,6 +188,37 @@ fn a_lost_etcd_stops_nothing_and_missed_lives_cause_one_restart() {
     etcd.start(0);
     new_containers(&antenna, containers);
     wait_for_claims(&etcd, &central, "gas01", 2);
+    assert_eq!(antenna.row("dv/containers")["restarts"], 1);
+}
+
+#[test]
+fn two_providers_of_one_tree_share_a_watch_and_cause_one_restart() {
+    let mut etcd = Etcd::with_members(1);
+    let notify = "[[child]]\nid = 'notify'\n";
+    let both = CENTRAL.replace("intensity", "strategy = 'one_for_all'\nintensity");
+    let central = host(&etcd, "gas01", &format!("{both}{notify}command = 'sleep 1000'\n"));
+    let following = ANTENNA.replace("rest_for_one", "one_for_one").replace(
+        "after = [\"manager\"]",
+        "after = ['manager', 'notify']\nrestart_with = ['manager', 'notify']",
+    );
+    let external = "kind = 'external'\nready = { service = 'acs/notify' }\n";
+    let antenna = host(&etcd, "dv01", &format!("{following}{notify}{external}"));
+    let containers = new_containers(&antenna, 0);
+
+    // Each host also watches for the dependents of its own tree.
+    antenna.wait("three watches", |_| {
+        let metrics = output("curl", &format!("-s --noproxy * {}/metrics", etcd.url(0)));
+        metrics.lines().any(|line| line == "etcd_debugging_mvcc_watcher_total 3")
+    });
+
+    etcd.kill(0);
+    wait_for_text(&antenna, "condition", "degraded");
+    crash_manager(&central);
+    central.wait_until_up();
+    etcd.start(0);
+    let containers = new_containers(&antenna, containers);
+    wait_for_claims(&etcd, &central, "gas01", 2);
+    assert_eq!(antenna.pid("dv/containers"), containers);
     assert_eq!(antenna.row("dv/containers")["restarts"], 1);
 }
 

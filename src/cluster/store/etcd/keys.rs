@@ -12,7 +12,9 @@ use tokio::time::{Instant, timeout};
 
 use super::Etcd;
 use super::fault::Fault;
-use super::gateway::{self, ChangeKind, HasHeader, RangeResponse, TxnResponse, Unchecked, WatchLine, base64};
+use super::gateway::{
+    self, ChangeKind, HasHeader, KeyValue, RangeResponse, TxnResponse, Unchecked, WatchLine, base64,
+};
 use super::member::Pool;
 use crate::cluster::store::StoreError;
 
@@ -24,7 +26,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(25 * 60);
 const MAX_LINE: usize = 64 << 20;
 
 /// The ID of an etcd lease, with which keys expire unless it is renewed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Expiry(String);
 
 /// How much is left of an [`Expiry`].
@@ -42,9 +44,9 @@ impl TimeLeft {
     }
 }
 
-/// A key that existed when a watch began.
+/// A key as etcd has stored it.
 #[derive(Clone)]
-pub(crate) struct ListedKey {
+pub(crate) struct StoredKey {
     pub key: String,
     pub value: Vec<u8>,
     pub expiry: Option<Expiry>,
@@ -59,9 +61,9 @@ pub(crate) enum KeyWrite {
 /// What [`Etcd::follow_prefix`] reports. The keys do not include the prefix.
 pub(crate) enum KeyEvent {
     /// All keys with their values. This is the first event.
-    Listed(Vec<ListedKey>),
-    /// A key has a new value, or was deleted.
-    Changed(String, Option<Vec<u8>>),
+    Listed(Vec<StoredKey>),
+    Written(StoredKey),
+    Deleted(String),
 }
 
 impl Etcd {
@@ -141,6 +143,11 @@ impl Etcd {
         let end = base64(format!("{}0", prefix.strip_suffix('/').unwrap_or(prefix)).as_bytes());
         let name =
             |key: &[u8]| String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()).into_owned();
+        let stored = |entry: KeyValue| StoredKey {
+            key: name(&entry.key),
+            value: entry.value,
+            expiry: entry.lease.filter(|id| id != "0").map(Expiry),
+        };
 
         let range = json!({ "key": first, "range_end": end });
         let listed: RangeResponse = match self.request_from_any(gateway::RANGE, &range).await {
@@ -162,12 +169,7 @@ impl Etcd {
                 Err(fault) => return fault.into_store_error(&member),
             };
 
-        let keys = listed.kvs.into_iter().map(|entry| ListedKey {
-            key: name(&entry.key),
-            value: entry.value,
-            expiry: entry.lease.filter(|id| id != "0").map(Expiry),
-        });
-        report(KeyEvent::Listed(keys.collect()));
+        report(KeyEvent::Listed(listed.kvs.into_iter().map(stored).collect()));
 
         let mut rest = Vec::new();
         let why = 'watch: loop {
@@ -189,8 +191,10 @@ impl Etcd {
                     break 'watch "it cancelled the watch".to_owned();
                 }
                 for change in batch.events {
-                    let value = (change.kind == ChangeKind::Put).then_some(change.kv.value);
-                    report(KeyEvent::Changed(name(&change.kv.key), value));
+                    report(match change.kind {
+                        ChangeKind::Put => KeyEvent::Written(stored(change.kv)),
+                        ChangeKind::Delete => KeyEvent::Deleted(name(&change.kv.key)),
+                    });
                 }
             }
 

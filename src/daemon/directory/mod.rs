@@ -1,38 +1,36 @@
 //! Connects the dispatcher to the service directory in etcd. See [`crate::runtime::directory`].
 //!
-//! Each topic has a task that holds a watch open, and one task writes. While nothing changes, the only
-//! requests are the renewal of a provider's offers, and one every few minutes that keeps a dependent's login.
+//! A task holds each watch open ([`following`]), and one task writes. While nothing changes, the only requests
+//! are the renewal of a provider's offers, and one every few minutes that keeps a dependent's login.
+
+mod following;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use woodward_engine::cluster::register::Why;
 
 use super::member;
 use crate::cluster::store::StoreError;
 use crate::cluster::store::etcd::Etcd;
-use crate::cluster::store::etcd::keys::{Expiry, KeyEvent, KeyWrite, ListedKey};
+use crate::cluster::store::etcd::keys::{Expiry, KeyWrite};
 use crate::cluster::{self, messages};
 use crate::plan::{ChildPath, Plan, external};
 use crate::runtime::Handle;
-use crate::runtime::directory::{Offer, Topic, Update, Wanted, claim_key, offer_key};
+use crate::runtime::directory::{Offer, Update, Wanted, claim_key, offer_key};
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
-use crate::util::sort::CollectMap;
-use crate::util::sync::Locked;
 use crate::util::task::spawn;
+use following::{Watch, follow};
 
 /// The offers of a host disappear this long after it has lost power or its link to etcd.
 const OFFER_LIFETIME: Duration = Duration::from_secs(10);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
-/// How often an offer is checked until its host has shown that it is alive.
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay before a failed request is repeated. It doubles with each failure.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The longest delay while etcd is unreachable.
@@ -151,7 +149,7 @@ struct Writer {
     directory: Arc<Directory>,
     dispatcher: Handle,
     cluster: Option<cluster::Handle>,
-    watches: BTreeMap<Topic, AbortHandle>,
+    watches: BTreeMap<Watch, AbortHandle>,
     /// The keys of this host, each with its value as the dispatcher wanted it, or `None` if etcd may have
     /// another value.
     written: BTreeMap<String, Option<String>>,
@@ -216,18 +214,20 @@ impl Writer {
     }
 
     fn update_watches(&mut self, wanted: &Wanted) {
-        self.watches.retain(|topic, task| {
-            let stays = wanted.topics.contains(topic);
+        let watches = Watch::for_topics(&wanted.topics);
+        self.watches.retain(|watch, task| {
+            let stays = watches.contains(watch);
             if !stays {
                 task.abort();
             }
             stays
         });
-        for topic in &wanted.topics {
-            self.watches.entry(topic.clone()).or_insert_with(|| {
+
+        for watch in watches {
+            self.watches.entry(watch).or_insert_with_key(|watch| {
                 let directory = self.directory.clone();
                 let dispatcher = self.dispatcher.clone();
-                spawn(follow(directory, topic.clone(), dispatcher, self.rewrite.clone())).abort_handle()
+                spawn(follow(directory, watch.clone(), dispatcher, self.rewrite.clone())).abort_handle()
             });
         }
     }
@@ -315,100 +315,6 @@ impl Writer {
                 format!("because {}", messages::why(why).replacen("its node", from, 1))
             }
         })
-    }
-}
-
-/// Passes the keys of a topic to the dispatcher, for as long as the task runs.
-async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rewrite: Arc<Notify>) {
-    let prefix = format!("{}{}", directory.root, topic.prefix());
-    let mut delay = FIRST_RETRY_DELAY;
-    let mut was_lost = false;
-
-    loop {
-        let began = Instant::now();
-        let unconfirmed = Unconfirmed::default();
-        let report = |event| {
-            let (update, may_have_lost_keys) = match event {
-                KeyEvent::Listed(entries) => {
-                    if matches!(topic, Topic::Providers(_)) {
-                        unconfirmed.set(&entries);
-                    }
-                    let entries = entries.into_iter().map(|entry| (entry.key, entry.value)).collect();
-                    (Update::Listed(topic.clone(), entries), was_lost)
-                }
-                KeyEvent::Changed(key, value) => {
-                    unconfirmed.offers.locked().remove(&key);
-                    // If an operator has deleted the whole directory, the provider waits for a new claim.
-                    let is_offer_gone = value.is_none() && matches!(topic, Topic::Providers(_));
-                    (Update::Changed(topic.clone(), key, value), is_offer_gone)
-                }
-            };
-
-            dispatcher.update_directory(update);
-            if may_have_lost_keys {
-                rewrite.notify_one();
-            }
-        };
-        let confirm = |offer: ListedKey| {
-            dispatcher.update_directory(Update::Changed(topic.clone(), offer.key, Some(offer.value)));
-        };
-
-        let error = tokio::select! {
-            biased;
-            error = directory.etcd.follow_prefix(&prefix, report) => error,
-            never = unconfirmed.await_renewals(&directory.etcd, confirm) => match never {},
-        };
-
-        was_lost = true;
-        directory.log_denial(&error, matches!(topic, Topic::Providers(_)));
-        dispatcher.update_directory(Update::Lost(topic.clone(), error.to_string()));
-
-        if began.elapsed() > MAX_REFUSED_DELAY {
-            delay = FIRST_RETRY_DELAY;
-        }
-        sleep(next_delay(&mut delay, &error)).await;
-    }
-}
-
-/// The offers that a watch has found at its beginning, and whose hosts have shown no sign of life since.
-///
-/// etcd gives every lease its full time when it starts, so such an offer may date from before a power cut.
-#[derive(Default)]
-struct Unconfirmed {
-    offers: Mutex<BTreeMap<String, ListedKey>>,
-    listed: Notify,
-}
-
-impl Unconfirmed {
-    fn set(&self, offers: &[ListedKey]) {
-        *self.offers.locked() = offers.iter().map(|offer| (offer.key.clone(), offer.clone())).collect_map();
-        self.listed.notify_one();
-    }
-
-    /// Calls `confirm` for each offer that its host renews, which hosts of all releases do.
-    async fn await_renewals(&self, etcd: &Etcd, confirm: impl Fn(ListedKey)) -> Infallible {
-        let mut last_seen = BTreeMap::new();
-        loop {
-            let offers = self.offers.locked().clone();
-            if offers.is_empty() {
-                self.listed.notified().await;
-                continue;
-            }
-
-            for (key, offer) in offers {
-                if let Some(expiry) = &offer.expiry {
-                    let Ok(left) = etcd.time_left(expiry).await else { continue };
-                    if !last_seen.insert(key.clone(), left).is_some_and(|last| left.is_renewed_since(last)) {
-                        continue;
-                    }
-                }
-                // The watch may have delivered a newer value during the request.
-                if self.offers.locked().remove(&key).is_some() {
-                    confirm(offer);
-                }
-            }
-            sleep(CONFIRM_INTERVAL).await;
-        }
     }
 }
 
