@@ -11,7 +11,7 @@ use crate::cli::deploy::cluster::survival;
 use crate::cluster::starts::{Start, VERDICT_DELAY};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Part;
-use crate::control::hosts::protocol::{Group, Request};
+use crate::control::hosts::protocol::{Group, Request, Survey};
 use crate::control::message::Problem;
 use crate::record::condition::{Condition, Verdict};
 use crate::record::format::printable;
@@ -139,7 +139,7 @@ async fn judge(
 ) -> Result<(), Problem> {
     let name = &earlier.name;
     let is_same = |group: &&Group| group.name == *name && group.cluster == earlier.cluster;
-    let reported = match groups(&now[host..=host]).chain(groups(now)).find(is_same) {
+    let reported = match surveyed_group(now[host].survey(), surveys(now), earlier) {
         Some(group) => Some(group.clone()),
         None => follow_departed_group(site, &now[host], earlier).await,
     };
@@ -182,6 +182,21 @@ async fn judge(
     })
 }
 
+/// Returns a group as the survey `own` shows it, or else as another survey does. A host whose survey lacks the
+/// group has stopped it, so a survey that still names that host as the owner is out of date.
+fn surveyed_group<'a>(
+    own: Option<&'a Survey>,
+    all: impl Iterator<Item = &'a Survey>,
+    earlier: &Group,
+) -> Option<&'a Group> {
+    let find = |survey: &'a Survey| {
+        survey.groups.iter().find(|group| group.name == earlier.name && group.cluster == earlier.cluster)
+    };
+    let is_current = |group: &&Group| !own.is_some_and(|own| own.owns(group));
+
+    own.and_then(find).or_else(|| all.filter_map(find).find(is_current))
+}
+
 /// Returns a group as the cluster status of `host` shows it, or `None` if the cluster no longer has it. The
 /// survey of a node that was removed from `nodes` does not have the group.
 async fn follow_departed_group(site: &Site, host: &Surveyed, earlier: &Group) -> Option<Group> {
@@ -195,7 +210,8 @@ async fn follow_departed_group(site: &Site, host: &Surveyed, earlier: &Group) ->
 
     loop {
         let (text, _) = Running::start(&host.name, link, &request).await.finish().await;
-        let Ok(report) = serde_json::from_str::<ClusterReport>(&text) else { return unknown() };
+        let report = serde_json::from_str::<ClusterReport>(&text).ok();
+        let Some(report) = report.filter(|report| !report.sheet.is_unread()) else { return unknown() };
         let part = report.sheet.group(&earlier.name)?;
 
         if let Some(verdict) = departed_verdict(&report, part, Instant::now() >= verdict_due) {
@@ -253,6 +269,27 @@ mod tests {
 
     fn finished(failure: Option<&str>) -> Option<Start> {
         Some(Start { epoch: 1, is_pending: false, failure: failure.map(str::to_owned) })
+    }
+
+    /// Returns the survey of `node`, which has the group if it knows an `owner`.
+    fn survey(node: &str, owner: Option<&str>) -> Survey {
+        let verdict = Verdict::new(Condition::Healthy, "It is up.");
+        let group = |owner| json!({ "name": "acs", "cluster": "site", "owner": owner, "verdict": verdict });
+        serde_json::from_value(json!({ "node": node, "groups": Vec::from_iter(owner.map(group)) })).unwrap()
+    }
+
+    #[test]
+    fn a_survey_that_names_the_departed_host_as_the_owner_is_ignored() {
+        let before = survey("gas01", Some("gas01"));
+        let owner = |own: &Survey, others: &[Survey]| {
+            surveyed_group(Some(own), others.iter(), &before.groups[0]).and_then(|group| group.owner.clone())
+        };
+        let departed = survey("gas01", None);
+        let others = [survey("gas02", Some("gas01")), survey("gas03", Some("gas03"))];
+
+        assert_eq!(owner(&departed, &others[..1]), None);
+        assert_eq!(owner(&departed, &others).as_deref(), Some("gas03"));
+        assert_eq!(owner(&before, &others[1..]).as_deref(), Some("gas01"));
     }
 
     #[test]
