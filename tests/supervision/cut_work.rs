@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::busy::{BY_FILE, end_exposure, exposing, finish, in_background, tree, waiting_client};
 use super::waits::{only_wait, waits};
-use crate::support::bed::{Bed, kill};
+use crate::support::bed::{Bed, has_closed_its_files, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 /// A job that runs until the file `go` exists.
@@ -101,14 +101,15 @@ fn saved_progress(bed: &Bed) -> String {
 
 /// Kills every process, and runs the tree again without its run state.
 fn cut_power(bed: &mut Bed) {
-    kill(daemon_pid(bed).expect("a daemon runs"), libc::SIGSTOP);
+    let daemon = daemon_pid(bed).expect("a daemon runs");
+    kill(daemon, libc::SIGSTOP);
     bed.kill_keeper();
     bed.wait("the end of all processes", |bed| {
         let left = bed.leftovers();
         left.iter()
             .filter_map(|it| it.split(' ').next()?.parse().ok())
             .for_each(|pid| kill(pid, libc::SIGKILL));
-        left.is_empty()
+        left.is_empty() && has_closed_its_files(daemon)
     });
     std::fs::remove_dir_all(bed.path().join("state/t/run")).expect("the run state exists");
 

@@ -454,6 +454,13 @@ pub fn is_alive(pid: i32) -> bool {
     !stat.is_empty() && (!ends || number(17) > 1)
 }
 
+/// Returns whether a process has released its sockets and locks. An exiting process does that only after it has
+/// disappeared from [`Bed::leftovers`].
+pub fn has_closed_its_files(pid: i32) -> bool {
+    let stat = stat(pid);
+    stat.is_empty() || matches!(stat[0].as_str(), "Z" | "X") && !is_alive(pid)
+}
+
 /// Returns the fields of `/proc/PID/stat` after the name, or none if the process does not exist.
 fn stat(pid: i32) -> Vec<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
