@@ -54,8 +54,8 @@ impl Handle {
         self.applied.load().command_of(generation).map(<[String]>::to_vec)
     }
 
-    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked. This parses the tree again,
-    /// which is slow for a large one.
+    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked, except those that the file
+    /// computes from others. This parses the tree again, which is slow for a large one.
     pub(crate) fn running_variables(&self, tree: &str) -> Vec<String> {
         let applied = self.applied.load_full();
         let Some(source) = applied.sources().iter().find(|source| source.id == tree) else {
@@ -63,6 +63,7 @@ impl Handle {
         };
         let options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
         let variables = tree::read_without_keys(&source.file, &options).variables.into_iter();
+        let variables = variables.filter(|known| known.literal || !known.in_file);
         variables.map(|known| format!("{} = {}", known.name, hide_value(&known.name, &known.value))).collect()
     }
 }

@@ -207,6 +207,14 @@ pub(crate) fn is_path(name: &str, value: &str) -> bool {
         && value.split(':').filter(|path| !["", "."].contains(path)).all(is_one_path)
 }
 
+/// Returns whether the value of a variable is an IP address, or a host name under a name such as `DB_HOST`.
+pub(crate) fn is_host(name: &str, value: &str) -> bool {
+    let names_host = ends_with(name, "host") || ends_with(name, "hostname");
+
+    value.parse::<std::net::IpAddr>().is_ok()
+        || names_host && value.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
+}
+
 /// Compares without regard to case, and takes `-` and `.` for `_`.
 fn ends_with(name: &str, ending: &str) -> bool {
     let plain = |byte: u8| if matches!(byte, b'-' | b'.') { b'_' } else { byte.to_ascii_lowercase() };

@@ -172,6 +172,20 @@ fn the_key_of_a_webhook_is_private_and_gone_after_a_shutdown() {
 }
 
 #[test]
+fn hosts_from_an_environment_file_are_shown() {
+    let bed = Bed::new();
+    bed.write("env", "ADDRESS=192.0.2.17\nDB_HOST=db01.example\nMAIL_HOST=ana:hush@mail\nKEY=hush.example");
+    let command = r#"["echo", "${env.ADDRESS}", "${env.DB_HOST}", "${env.MAIL_HOST}", "${env.KEY}"]"#;
+    bed.write(
+        "tree.toml",
+        &format!("id = 't'\nenvironment_file = 'env'\n[[child]]\nid = 'a'\ncommand = {command}"),
+    );
+
+    assert_masked(&bed, &["plan", "tree.toml", "t/a"], "192.0.2.17");
+    assert_masked(&bed, &["plan", "tree.toml", "t/a"], "db01.example");
+}
+
+#[test]
 fn paths_from_an_environment_file_are_shown_and_secrets_that_look_like_paths_are_not() {
     let mut bed = Bed::new();
     let variables = [

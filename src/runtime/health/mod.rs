@@ -534,7 +534,10 @@ pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
         Check::Fresh { .. } | Check::Watchdog(_) => return why.to_owned(),
     };
     let target = what.split_once(' ').map_or(&*what, |(_, target)| target);
-    let rest = why.strip_prefix(target).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(why);
+    let after = |start: &str| why.strip_prefix(start)?.strip_prefix(": ");
+    // The reason of a command begins with its program, without the arguments.
+    let program_path = target.split(' ').next().filter(|program| program.contains('/'));
+    let rest = after(target).or_else(|| after(program_path?)).unwrap_or(why);
     format!("{what}: {rest}")
 }
 

@@ -409,9 +409,11 @@ pub fn is_secret_name(name: &str) -> bool {
 }
 
 /// Returns whether a variable from an environment file is to be masked. Errors would be unreadable without
-/// their paths.
+/// their paths and hosts.
 pub(crate) fn may_be_secret(name: &str, value: &str) -> bool {
-    is_secret_name(name) || !crate::util::secrets::is_path(name, value)
+    use crate::util::secrets::{is_host, is_path};
+
+    is_secret_name(name) || !(is_path(name, value) || is_host(name, value))
 }
 
 fn warn_if_world_readable(
