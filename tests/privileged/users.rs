@@ -48,6 +48,7 @@ fn the_control_socket_refuses_other_users() {
     };
     let (code, text) = stranger();
     assert!(code == Some(77) && text.contains("it belongs to another user"), "{code:?} {text}");
+    assert!(text.contains("`socket_group`"), "{text}");
     // The daemon also checks the peer's credentials, and does not rely on the file mode alone.
     open(&bed.socket(), 0o666);
     let (code, text) = stranger();

@@ -161,7 +161,7 @@ pub(super) async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocke
     let error = format!("cannot reach a daemon: no woodward runs here (looked in {})", looked.join(", "));
     Err(Problem::with_code(Code::NoDaemon, error).hint(match others.first() {
         Some(socket) => {
-            format!("{} belongs to another user; run the command as that user or as root", socket.display())
+            format!("{} belongs to another user; {}", socket.display(), super::request::ACCESS_HINT)
         }
         None => {
             let hint = "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere";

@@ -113,6 +113,9 @@ impl From<TransportError> for RequestError {
     }
 }
 
+/// How to get access to the daemon of another user.
+pub(super) const ACCESS_HINT: &str = "run the command as that user or as root, or as a member of the group in that daemon's `socket_group` setting";
+
 impl RequestError {
     pub(super) fn into_problem(self, socket: &Path) -> Problem {
         let socket = socket.display();
@@ -123,7 +126,7 @@ impl RequestError {
                 NOT_PERMITTED,
                 format!("cannot access the daemon at {socket}: it belongs to another user"),
             )
-            .hint("run the command as that user or as root"),
+            .hint(ACCESS_HINT),
             RequestError::Connect(error) => {
                 let why = match error.kind() {
                     ErrorKind::NotFound => "no such socket".to_owned(),
