@@ -228,6 +228,10 @@ fn check_notes_a_shared_restart_limit_and_its_hint_works() {
     let hint = output.split_once("the first [[child]]:\n").unwrap_or_else(|| panic!("{output}")).1;
     assert!(output.contains("note: if any service of t keeps crashing, t gives up after"), "{output}");
     assert!(!check(&format!("id = \"t\"\n{hint}{children}")).contains("note:"), "the hint works");
+    let exempt = "limit = { exhausted = \"park\" }\n";
+    assert!(check(&format!("id = \"t\"\n{children}{exempt}")).contains("note:"));
+    assert!(check(&format!("id = \"t\"\nintensity = 10\n{children}")).contains("note:"));
+    assert!(!check(&format!("id = \"t\"\nintensity = 10\n{children}{exempt}")).contains("note:"));
     for (open, close) in [("defaults = { stdin = \"null\"", " }"), ("defaults.stdin = \"null\"", "")] {
         let output = check(&format!("id = \"t\"\n{open}{close}\n{children}"));
         let hint = output.split_once("`defaults`:\n").and_then(|(_, rest)| rest.lines().next());

@@ -234,8 +234,13 @@ fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
     let heads = |line: &str| line.split('#').next().is_some_and(|head| head.trim() == "[defaults]");
     let has_defaults = text.lines().any(heads);
 
-    // TOML does not allow a header for a table that the root has already defined inline or with dotted keys.
     let root = text.lines().map(str::trim_start).take_while(|line| !line.starts_with('['));
+    // A tree that sets its own limit and exempts some services from it has chosen which ones may stop it.
+    if failing::has_own_limits(&plan.tree.root) && root.clone().any(|line| line.starts_with("intensity")) {
+        return None;
+    }
+
+    // TOML does not allow a header for a table that the root has already defined inline or with dotted keys.
     let mut after_name = root.filter_map(|line| line.strip_prefix("defaults")).map(str::trim_start);
     let place = if has_defaults {
         "this line below [defaults]:\n"
