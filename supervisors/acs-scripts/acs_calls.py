@@ -28,6 +28,28 @@ class CallFailed(Exception):
 class Raised(CallFailed):
     """The server has responded with an exception."""
 
+    def __init__(self, message: str, members: Reply) -> None:
+        super().__init__(message)
+        self.members = members
+
+    def details(self) -> list[str]:
+        """Returns the values in ACS's error trace, for an exception that has one."""
+        trace = self.members
+        values: list[str] = []
+        has_entry = True
+        while has_entry:
+            _file, _line, _routine = trace.string(), trace.number(), trace.string()
+            _host, _process, _thread, _time = trace.string(), trace.string(), trace.string(), trace.number(8)
+            _source, _type, _code, _severity = trace.string(), trace.number(), trace.number(), trace.number()
+            _description = trace.string()
+            values += [(trace.string(), trace.string())[1] for _ in range(trace.number())]
+            has_entry = trace.number() > 0
+        return values
+
+
+class MalformedRecord(CallFailed):
+    """A file of the database is not valid."""
+
 
 def encode(*values: int | str | bytes) -> bytes:
     """Encodes booleans, unsigned longs, strings and sequences of octets."""
@@ -125,7 +147,7 @@ class Object:
         if status == LOCATION_FORWARD and forwards:
             return reply.reference().call(operation, *arguments, timeout=timeout, forwards=forwards - 1)
         if status != 0:
-            raise Raised(f"{what}: {reply.string()}")
+            raise Raised(f"{what}: {reply.string()}", reply)
         return reply
 
     def is_listening(self) -> bool:
@@ -142,6 +164,13 @@ class Object:
         except CallFailed:
             return False
 
+    def is_gone(self) -> bool:
+        """Returns whether the server has confirmed that it no longer has the object."""
+        try:
+            return self == NIL or bool(self.call("_non_existent").take(1)[0])
+        except CallFailed as error:
+            return "OBJECT_NOT_EXIST" in str(error)
+
     def responds(self, operation: str = "_non_existent") -> bool:
         try:
             self.call(operation)
@@ -156,6 +185,7 @@ NIL = Object("", 0, b"")
 @dataclass
 class Login:
     handle: int
+    object: Object
     components: list[int]
 
 
@@ -190,6 +220,24 @@ def database() -> Object:
     return Object(manager().host, manager().port + 12, b"CDB")
 
 
+def read_record(path: str) -> Object | None:
+    """Returns a record of the database, or None if there is no such record."""
+    try:
+        return database().call("get_DAO_Servant", path, timeout=4 * TIMEOUT).reference()
+    except Raised as error:
+        if "CDBXMLErrorEx" in str(error):
+            details = ", ".join(" ".join(value.split()) for value in error.details() if value not in ("", path))
+            raise MalformedRecord(f"the database cannot read {path}: {details}") from error
+        if "CDBRecordDoesNotExistEx" in str(error):
+            return None
+        raise
+
+
+def clear_database_cache() -> None:
+    """Makes the database read its files again, and notify the manager, as cdbjDALClearCache does."""
+    database().call("clear_cache_all", timeout=12 * TIMEOUT)
+
+
 def names() -> list[tuple[str, str]]:
     """Returns the ID and the kind of each name at the top of the naming service."""
     reply = naming().call("list", ALL_NAMES)
@@ -213,9 +261,7 @@ def logins(pattern: str = "*") -> dict[str, Login]:
     for _ in range(reply.number()):
         name = reply.string()
         handle = reply.number()
-        reply.string()  # The container's reference is a type and a list of profiles.
-        reply.tagged_list()
-        found[name] = Login(handle, reply.numbers())
+        found[name] = Login(handle, reply.reference(), reply.numbers())
     return found
 
 

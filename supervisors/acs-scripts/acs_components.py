@@ -1,30 +1,51 @@
-"""The startup components of ACS's database, and whether they work."""
+"""The startup components of ACS's database, whether they work, and the retries of those that could not start."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import json
+import time
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
 
-from acs_calls import CallFailed, Object, Raised, database, known_components
+from acs_calls import (
+    MANAGER_HANDLE,
+    TIMEOUT,
+    CallFailed,
+    Object,
+    Raised,
+    known_components,
+    logins,
+    read_record,
+    request_component,
+)
 
 # The values of ACS::ComponentStates in which a component does no work.
 BROKEN_STATES = {4: "ERROR", 6: "ABORTING", 7: "DEFUNCT"}
 # Components are called in parallel, so that a few that hang do not make the whole check time out.
 PARALLEL_CALLS = 16
+# The records from which the manager learns which components to activate.
+MANAGER_RECORD, COMPONENTS_RECORD = "MACI/Managers/Manager", "MACI/Components"
+# The seconds between two attempts to activate a component. The delay doubles after each failure.
+FIRST_DELAY, LONGEST_DELAY = 2, 300
+# The seconds after which the database is read again, to find the components that were added to it.
+READ_INTERVAL = 30
+ACTIVATION_TIMEOUT = 24 * TIMEOUT
 
 
 def startup_components(is_wanted: Callable[[str], bool]) -> dict[str, str]:
     """Returns the container of each component that the manager activates by itself, for the wanted containers."""
-    listed = database().call("get_DAO_Servant", "MACI/Managers/Manager").reference()
-    records = database().call("get_DAO_Servant", "MACI/Components").reference()
+    listed, records = read_record(MANAGER_RECORD), read_record(COMPONENTS_RECORD)
     try:
-        startup = set(listed.call("get_string_seq", "Startup").strings())
+        startup = set(listed.call("get_string_seq", "Startup").strings() if listed else [])
     except Raised:
         startup = set()
 
     def has_autostart(name: str) -> bool:
         try:
-            return records.call("get_string", f"{name}/Autostart").string().lower() == "true"
+            return records is not None and records.call("get_string", f"{name}/Autostart").string().lower() == "true"
         except Raised:
             return False
 
@@ -50,3 +71,93 @@ def find_faults(names: list[str]) -> dict[str, str]:
     with ThreadPoolExecutor(PARALLEL_CALLS) as pool:
         faults = pool.map(find_fault, names, map(active.get, names))
     return {name: fault for name, fault in zip(names, faults) if fault}
+
+
+@dataclass(frozen=True)
+class Run:
+    """One run of a container that is ready."""
+
+    id: str
+    # These components were active when the container became ready.
+    activated: Collection[str] = ()
+
+
+class Retries:
+    """Requests the startup components that have never been active in the current run of their container.
+
+    The manager tries each one only once, so it loses a component whose `initialize` needs a slower container. A
+    component that has been active is not requested again, because it was released on purpose.
+    """
+
+    def __init__(self, file: Path) -> None:
+        # The file has the ID of the run in which each component was last seen active. It outlives this process.
+        self.file = file
+        self.activated: dict[str, str] = {}
+        with suppress(FileNotFoundError, ValueError):
+            self.activated = json.loads(file.read_text())
+
+        self.runs: Mapping[str, Run] = {}
+        self.startup: dict[str, str] = {}
+        self.next_read = 0.0
+        self.logins: set[tuple[str, int]] = set()
+        # The last delay of each component that has failed, and the time of its next attempt.
+        self.backoff: dict[str, tuple[float, float]] = {}
+
+    def step(self, current_runs: Callable[[], Mapping[str, Run]]) -> None:
+        """Makes the attempts that are due. `current_runs` returns the runs by container."""
+        runs = current_runs()
+        if any(run != self.runs.get(container) for container, run in runs.items()):
+            self.next_read = 0
+            self.backoff.clear()
+        self.runs = runs
+
+        if runs and time.monotonic() >= self.next_read:
+            self.startup = startup_components(lambda container: container in runs)
+            self.next_read = time.monotonic() + READ_INTERVAL
+        own = {name: container for name, container in self.startup.items() if container in runs}
+        pending = {name: container for name, container in own.items() if self.activated.get(name) != runs[container].id}
+        if not pending:
+            return
+
+        # The manager's logins also show the containers of other hosts.
+        logged_in = logins()
+        current = {(container, login.handle) for container, login in logged_in.items()}
+        if current - self.logins:
+            self.backoff.clear()
+        self.logins = current
+
+        for name, container in pending.items():
+            # An activation takes time, in which the container may have begun to stop.
+            if container in logged_in and current_runs().get(container) == runs[container]:
+                self.attend_to(name, runs[container])
+
+    def attend_to(self, name: str, run: Run) -> None:
+        active = known_components(name)
+        if active and MANAGER_HANDLE not in active[0].clients:
+            # Only its clients own this component, so it would be deactivated with them.
+            with suppress(Raised):
+                request_component(name)
+
+        if active or name in run.activated or self.try_to_activate(name):
+            self.activated[name] = run.id
+            draft = self.file.with_suffix(".new")
+            draft.write_text(json.dumps(self.activated))
+            draft.replace(self.file)
+
+    def try_to_activate(self, name: str) -> bool:
+        delay, due = self.backoff.get(name, (0, 0))
+        if time.monotonic() < due:
+            return False
+
+        with suppress(CallFailed):
+            request_component(name, timeout=ACTIVATION_TIMEOUT)
+        if known_components(name):
+            print(f"activated {name}", flush=True)
+            # Other components may have been waiting for this one.
+            self.backoff.clear()
+            return True
+
+        delay = min(max(2 * delay, FIRST_DELAY), LONGEST_DELAY)
+        self.backoff[name] = delay, time.monotonic() + delay
+        print(f"cannot activate {name}: see the log of {self.startup[name]}; next attempt in {delay} s", flush=True)
+        return False

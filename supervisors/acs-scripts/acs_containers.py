@@ -17,6 +17,7 @@ from pathlib import Path
 
 from acs_calls import (
     CallFailed,
+    Component,
     Object,
     Raised,
     container_keys,
@@ -37,6 +38,8 @@ MONITOR = re.compile("MC_(.*)NotifyEventChannelFactory")
 MULTIPLIER = int(os.environ.get("ACS_STARTUP_TIMEOUT_MULTIPLIER", "2"))
 # The seconds that a container takes to log in again. Java and Python containers first sleep for 10 s.
 LOGIN_TIME = float(os.environ.get("ACS_LOGIN_TIME", 12 + 2 * MULTIPLIER))
+# The seconds that a C++ container has to exit by itself after its last cleanup.
+EXIT_TIME = 1
 
 
 def instance_directory() -> Path:
@@ -107,11 +110,11 @@ class Container:
         self.adopted = self.directory / "adopted"
         # This file has the monitors of the notification services from before the container's start.
         self.monitors = self.directory / "monitors.json"
-        # This file has the names of the container's startup components.
-        self.startup = self.directory / "startup.json"
-        # These files exist once the container has become ready, and once the tree has begun to stop it.
+        # This file exists once the container has become ready, and has the components that were active then.
         self.ready = self.directory / "ready"
+        # These files exist once the tree has begun to stop the container, and once it is killed after its cleanup.
         self.stopping = self.directory / "stopping"
+        self.cleaned_up = self.directory / "cleaned-up"
 
     @staticmethod
     def load(child_id: str) -> Container:
@@ -119,7 +122,7 @@ class Container:
 
     def forget_last_run(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
-        remove(self.missed, self.asked, self.adopted, self.monitors, self.startup, self.ready, self.stopping)
+        remove(self.missed, self.asked, self.adopted, self.monitors, self.ready, self.stopping, self.cleaned_up)
 
     def save(self) -> None:
         self.forget_last_run()
@@ -165,6 +168,15 @@ class Container:
     def note_first_login(self) -> None:
         with suppress(CallFailed, KeyError):
             self.adopted.write_text(str(logins(self.name)[self.name].handle))
+
+    def note_ready(self) -> None:
+        active = []
+        with suppress(CallFailed):
+            active = [component.name for component in known_components() if component.container == self.name]
+
+        draft = self.ready.with_suffix(".new")
+        draft.write_text(json.dumps(active))
+        draft.replace(self.ready)
 
     def restore_components(self) -> list[str]:
         """Makes the manager adopt the running components after a new login. Returns those that it refuses.
@@ -221,14 +233,15 @@ class Container:
                     return f"{child_id} has been replaced, so {self.name} has lost its event channels"
         return None
 
-    def has_lost_channels(self) -> bool:
-        return not all(monitor.exists() for monitor in self.noted_monitors().values())
+    def has_lost_channels(self, service: str = "") -> bool:
+        """Returns whether this notification service, or else any, is gone since the container's start."""
+        return not all(monitor.exists() for name, monitor in self.noted_monitors().items() if service in name)
 
-    def deactivate_components(self) -> None:
+    def deactivate_components(self, is_logged_in: bool) -> None:
         """Deactivates each component after its clients, as far as the manager knows them."""
         remaining = {component.handle: component for component in running_components(self.object)}
         with suppress(CallFailed):
-            for known in known_components():
+            for known in known_components() if is_logged_in else []:
                 if known.handle in remaining and known.container == self.name:
                     remaining[known.handle].clients = known.clients
 
@@ -247,17 +260,59 @@ class Container:
         with suppress(OSError):
             os.kill(server_pid(self.pid_file, self.port), signal.SIGCONT)
 
+        # Each call to a host without power takes a whole timeout, so only this one is made.
+        is_logged_in = bool(self.is_logged_in())
+
         # A Python container cleans up the components that a client still holds only at SIGINT.
         if self.language == "py":
             pid = pid or server_pid(self.pid_file, self.port)
             # It gives up at the first cleanup that fails, as a consumer's does without its channel.
-            if self.has_lost_channels():
+            if not is_logged_in or self.has_lost_channels():
                 with suppress(CallFailed):
-                    self.deactivate_components()
+                    self.deactivate_components(is_logged_in)
             os.kill(pid, signal.SIGINT)
         # The manager releases components in the order of their dependencies, but only for a container it knows.
-        elif not self.is_logged_in() or subprocess.call(["maciContainerShutdown", self.name]) != 0:
+        elif not is_logged_in or subprocess.call(["maciContainerShutdown", self.name]) != 0:
+            # A C++ container also gives up at a cleanup that fails, and calls its old manager before the first one.
+            if self.language == "cpp":
+                with suppress(CallFailed):
+                    self.deactivate_components(is_logged_in)
             self.object.call("shutdown", EXIT, one_way=True)
+
+    def kill_after_cleanup(self) -> None:
+        """Waits until a C++ container hangs at the end of its shutdown, and kills it.
+
+        The shutdown ends with a call to the archive channel. If that channel is gone, the container stays in its
+        event loop and ignores SIGTERM. It does not list its components during a shutdown, so they are noted before.
+        """
+        while not self.ready.exists():
+            time.sleep(0.5)
+        pid = server_pid(self.pid_file, self.port)
+        components: list[Component] = []
+        with suppress(CallFailed):
+            components = running_components(self.object)
+
+        # The container lists its components without a lock, so it is not polled without need.
+        while not self.has_lost_channels("Archive"):
+            time.sleep(2)
+
+        while True:
+            try:
+                components = running_components(self.object)
+            except Raised as error:
+                if "BAD_OPERATION" in str(error):
+                    return
+                if all(component.object.is_gone() for component in components):
+                    break
+            except CallFailed:
+                pass
+            time.sleep(0.5)
+
+        time.sleep(EXIT_TIME)
+        print(f"killing {self.name}, which has cleaned up but cannot exit without its archive channel", flush=True)
+        self.cleaned_up.touch()
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
 
 
 def wait_for_logins(containers: list[Container], seconds: float) -> list[Container]:

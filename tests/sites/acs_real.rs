@@ -2,8 +2,9 @@
 //! programs do. Most of the checks are those of `acs-acceptance`, which sites run against their own ACS.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 
@@ -248,12 +249,131 @@ fn the_shipped_tree_passes_the_acceptance_script() {
     assert!(acs.lines("naming_persistence.data")[0].contains("Configured@DEFAULT"));
 
     acs.choose("reverse-order", "");
+    acs.choose("needs-aragornContainer", "frodoContainer");
+    acs.choose("needs-frodoContainer", "bilboContainer");
     acs.accept(&[]);
+    assert!(
+        acs.lines("failures").contains(&"frodoContainer".to_owned()),
+        "a component has started too early"
+    );
     assert!(!stop_lock.exists());
     for service in ["acs/manager", "acs/alarm", "acs/cdb"] {
         assert_eq!(acs.bed.row(service)["exit"], "exit 0", "{service}");
     }
     acs.bed.stop();
+}
+
+#[test]
+fn startup_components_are_retried_unless_they_were_released_or_their_container_is_stopped() {
+    enter_private_network();
+    let late = "[[child]]\nid = 'containers'\n[[child.child]]\nid = 'bilboContainer'\nautostart = false";
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(late);
+    acs.choose("needs-aragornContainer", "frodoContainer");
+    acs.choose("needs-frodoContainer", "bilboContainer");
+    acs.choose("break-frodoContainer_supplier", "");
+    let acs = acs.boot();
+    let count = |file: &str, line: &str| acs.lines(file).iter().filter(|it| *it == line).count();
+    let initializations = |name: &str| count("lifecycle", &format!("{name} initialize"));
+
+    acs.bed.wait("a retry", |_| count("failures", "aragornContainer") > 1);
+    run(acs.command("sw/bin/maciReleaseComponent").arg("aragornContainer_consumer"));
+    // This container was also added to the database after the database had read its files.
+    acs.choose("uncached", "bilboContainer");
+    acs.bed.client_ok(&["start", "bilboContainer"]);
+    acs.bed.wait("the chain to be active", |_| initializations("aragornContainer") == 1);
+
+    // A new process must know what was released. It retries the broken component after the released one.
+    acs.bed.client_ok(&["restart", "components"]);
+    fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/break-frodoContainer_supplier")).expect("a file");
+    acs.bed.wait("the repaired component", |_| initializations("frodoContainer_supplier") == 1);
+    acs.wait_for_reason("acs/components", "--all: exit 1: aragornContainer_consumer is not active");
+
+    acs.bed.client_ok(&["stop", "frodoContainer"]);
+    acs.bed.client_ok(&["restart", "bilboContainer"]);
+    for name in components_of(&["aragornContainer", "frodoContainer"]) {
+        assert_eq!(initializations(&name), 1, "{name}");
+    }
+    acs.bed.stop();
+}
+
+#[test]
+fn a_container_that_cannot_work_is_refused_with_the_reason() {
+    enter_private_network();
+    let acs = Acs::up(&shipped_tree(), "127.0.0.1");
+    let refusal = |args: &[&str]| {
+        let output = acs.bed.client(args);
+        assert!(!output.status.success(), "{args:?}");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    let status = acs.bed.client_ok(&["status", "acs"]);
+    assert!(status.contains("instance = 0") && !status.contains("base = "), "{status}");
+
+    acs.bed.client_ok(&["stop", "aragornContainer"]);
+    acs.choose("malformed", "Components.xml, line=7");
+    assert!(
+        refusal(&["start", "aragornContainer"])
+            .contains("cannot read MACI/Components: Components.xml, line=7")
+    );
+    assert!(refusal(&["reload", "cdb"]).contains("cdb"));
+    acs.choose("malformed", "");
+    acs.bed.client_ok(&["reload", "cdb"]);
+
+    let mut other = acs.command("sw/bin/ACSStartContainerPy");
+    other.args(["aragornContainer", "-ORBendPoint", "giop:tcp:127.0.0.1:4100"]).stdout(Stdio::piped());
+    let mut other = other.spawn().expect("the stand-in runs");
+    let ready = BufReader::new(other.stdout.take().expect("a pipe")).lines().next();
+    let text = refusal(&["start", "aragornContainer"]);
+    other.kill().and_then(|()| other.wait()).expect("the stand-in can be killed");
+    assert!(
+        ready.is_some() && text.contains("aragornContainer is already running at 127.0.0.1:4100"),
+        "{text}"
+    );
+    acs.bed.stop();
+}
+
+#[test]
+fn the_tree_is_ready_while_the_repository_is_loading() {
+    enter_private_network();
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1");
+    acs.choose("hang-loader", "");
+
+    // A failover group gets its address when its root is up.
+    let acs = acs.boot();
+    assert_eq!(acs.bed.row("acs")["state"], "up");
+    let loaded = acs.file("tmp/ifr_cache.0.loaded");
+    assert!(!loaded.exists());
+
+    fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/hang-loader")).expect("a file");
+    acs.bed.wait("a healthy tree with a full repository", |bed| {
+        loaded.exists() && bed.row("acs")["condition"] == "healthy"
+    });
+    acs.bed.stop();
+}
+
+#[test]
+fn check_has_no_remark_on_the_shipped_and_imported_trees() {
+    for tree in [shipped_tree(), sample_tree("gas01"), sample_tree("dome01")] {
+        let acs = Acs::install(&tree, "127.0.0.1");
+        let output = run(acs.command("sw/bin/woodward").arg("check").arg(acs.file("acs.toml")));
+        assert!(output.lines().count() == 1 && output.trim_end().ends_with("no errors"), "{output}");
+    }
+}
+
+#[test]
+fn the_saved_environment_does_not_depend_on_the_session() {
+    let tree = shipped_tree();
+    let line = tree.lines().find_map(|line| line.strip_suffix(" > /etc/acs/acs.env")).expect("the command");
+    let home = tempfile::tempdir().expect("a directory");
+    fs::write(home.path().join(".bash_profile"), "export ACSROOT=/alma").expect("a profile");
+
+    let save = |client: &str, directory: &Path| {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &line[1..]]).env("HOME", home.path()).env("SSH_CLIENT", client);
+        run(shell.current_dir(directory))
+    };
+    let saved = save("192.0.2.1 40000 22", home.path());
+    assert!(saved.contains("ACSROOT=/alma\n"), "{saved}");
+    assert_eq!(save("192.0.2.1 40001 22", Path::new("/")), saved);
 }
 
 #[test]
@@ -351,14 +471,18 @@ fn an_earlier_tree_works_with_these_scripts_but_does_not_recover() {
 #[test]
 fn the_repository_is_loaded_again_only_when_an_idl_file_has_changed() {
     enter_private_network();
-    let acs = Acs::up(&shipped_tree(), "127.0.0.1").reboot();
+    let loaded = |acs: Acs| {
+        acs.bed.wait("a full repository", |_| acs.file("tmp/ifr_cache.0.loaded").exists());
+        acs
+    };
+    let acs = loaded(loaded(Acs::up(&shipped_tree(), "127.0.0.1")).reboot());
     assert_eq!(acs.count_calls("acsstartupLoadIFR"), 1);
 
     acs.write("sw/idl/dome.idl", "");
     acs.kill("acs/interface-repository");
     assert_eq!(acs.lines("../ifr_cache.0"), ["filled"], "a restart keeps the contents");
 
-    let acs = acs.reboot();
+    let acs = loaded(acs.reboot());
     assert_eq!(acs.count_calls("acsstartupLoadIFR"), 2);
     acs.bed.stop();
 }
@@ -406,6 +530,14 @@ fn imported_containers_on_two_hosts_restart_with_the_central_services() {
     assert_eq!(central.count_calls("-Factory TelemetryNotifyEventChannelFactory"), 1);
     assert_eq!(central.lines("USED_NOTIFY_PORTS"), ["Telemetry 3020 127.0.0.1"]);
 
+    let retries = "/proc/sys/net/ipv4/tcp_retries2";
+    fs::write(retries, "15").expect("the setting belongs to this private network");
+    assert!(dome.reject("tcp-retries").contains("net.ipv4.tcp_retries2 to be 5"));
+    fs::write(retries, "5").expect("the setting can be changed");
+    dome.accept(&["tcp-retries"]);
+
+    // This component fails whenever its container is back before the one on the other host.
+    central.choose("needs-MountContainer", "DomeContainer");
     for (restarts, step) in (1..).zip(["manager-crash", "notify-crash"]) {
         run(central.acceptance(&[step]).args(dome.log_options()));
         assert_eq!(dome.count_calls("maciContainer DomeContainer"), 1 + restarts, "{step}");

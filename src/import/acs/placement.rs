@@ -83,18 +83,30 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
     let mut hosts: BTreeMap<String, Vec<PlacedContainer>> = BTreeMap::new();
     hosts.entry(manager.clone()).or_default();
     let work = ComponentIndex::new(deployment);
+    let mut without_host = Vec::new();
     for container in ordered_containers(deployment) {
         let of_project = deployment.project.as_ref().and_then(|project| project.container(&container.name));
         let Some((host, guess)) = choose_host(report, deployment, options, container, of_project, &manager)
         else {
             continue;
         };
+        if guess.is_some() && container.host == Host::Unsaid {
+            without_host.push(container.name.as_str());
+        }
         let Some(mut placed) = build_placed_container(report, container, of_project, &work, instance) else {
             continue;
         };
         placed.ping = placed.ping.filter(|ping| *ping != deployment.manager.ping);
         placed.host_guess_reason = guess;
         hosts.entry(host).or_default().push(placed);
+    }
+
+    if !without_host.is_empty() {
+        let message =
+            format!("containers without a host are placed on {manager}: {}", without_host.join(", "));
+        report
+            .without_span(Severity::Warning, message)
+            .hint("choose a host for all of them with --host HOST, or for one with --host NAME=HOST");
     }
 
     for (host, placed) in &mut hosts {
@@ -202,12 +214,6 @@ fn choose_host(
     }
 
     let host = if is_local(&host) { manager.to_owned() } else { short_host_name(&host, &options.here) };
-    if let Some(why) = guess.filter(|_| container.host == Host::Unsaid) {
-        let message = format!("{} is placed on {host}: {why}", container.name);
-        report
-            .warning(container.span, message)
-            .hint(format!("choose a host with --host {}=HOST", container.name));
-    }
     Some((host, guess))
 }
 

@@ -8,8 +8,25 @@ use super::xml::{Attribute, Element};
 use crate::util::diagnostic::Report;
 
 const PROJECT_ATTRIBUTES: [&str; 2] = ["creator", "version"];
-const PROJECT_ELEMENTS: [&str; 6] =
-    ["mode", "scriptBase", "remoteHost", "remoteAccount", "remotePassword", "containers"];
+const PROJECT_ELEMENTS: [&str; 16] = [
+    "mode",
+    "scriptBase",
+    "remoteHost",
+    "remoteAccount",
+    "remotePassword",
+    "containers",
+    // The remaining ones concern only the Command Center's own tools and its Java-only mode.
+    "servicesLocalJavaPort",
+    "servicesLocalJavaRoot",
+    "managerLocalJavaPort",
+    "managerLocalJavaAgainstCDBHost",
+    "managerLocalJavaAgainstCDBPort",
+    "toolRunAgainstDedicatedSettings",
+    "toolAgainstManagerHost",
+    "toolAgainstManagerPort",
+    "toolAgainstInterfaceRepository",
+    "toolAgainstNameService",
+];
 const CONTAINER_ELEMENTS: [&str; 10] = [
     "name",
     "type",

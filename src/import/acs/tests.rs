@@ -107,6 +107,18 @@ fn instances_other_than_zero_have_25_ports_per_host() {
 }
 
 #[test]
+fn containers_without_a_host_share_one_warning_and_standard_project_elements_have_none() {
+    let project = "<AcsCommandCenterProject><servicesLocalJavaRoot/><toolAgainstManagerHost/>\
+                   <toolRunAgainstDedicatedSettings>false</toolRunAgainstDedicatedSettings></AcsCommandCenterProject>";
+    let input =
+        Input { project: Some(file("project.xml", project)), ..containers(&["a", "b"], "ImplLang='cpp'") };
+
+    let import = import(&input, &Options { hosts: Vec::new(), ..options(0) }).expect("no error");
+    let messages: Vec<&str> = import.said.iter().map(|warning| warning.message.as_str()).collect();
+    assert_eq!(messages, ["containers without a host are placed on gas01: a, b"]);
+}
+
+#[test]
 fn containers_that_would_share_an_id_are_rejected() {
     let two = containers(&["A/B", "A:B"], "ImplLang='cpp'");
     assert_eq!(

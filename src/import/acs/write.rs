@@ -92,7 +92,7 @@ fn header_comment(placement: &Placement, host: &str, main: bool, containers: &[P
         format!("ACS instance {instance} on {host}: {containers}; manager and services are on {manager}.")
     };
     format!(
-        "# {what}\n#\n# `woodward import acs-cdb` overwrites this file and acs-scripts. Put local changes in acs.d/*.toml. These layers have the same\n# format; children are matched by `id`, and later files take precedence. For example, acs.d/site.toml:\n#\n#   [vars]\n#   account = \"acs\"                 # the user that all services run as\n#\n#   bash -lc 'env -u ACS_INSTANCE -u PS1' | grep '^[A-Za-z_][A-Za-z_0-9]*=' > /etc/acs/acs.env       run once as that user to save its environment\n#   woodward check acs.toml && woodward run acs.toml\n#\n"
+        "# {what}\n#\n# `woodward import acs-cdb` overwrites this file and acs-scripts. Put local changes in acs.d/*.toml. These layers have the same\n# format; children are matched by `id`, and later files take precedence. For example, acs.d/site.toml:\n#\n#   [vars]\n#   account = \"acs\"                 # the user that all services run as\n#\n# Save the environment of that user once, and run the tree:\n#\n#   env -i HOME=$HOME USER=$USER LANG=$LANG bash -lc 'env -u ACS_INSTANCE -u PS1 -u PWD -u OLDPWD' | grep '^[A-Za-z_][A-Za-z_0-9]*=' > /etc/acs/acs.env\n#   woodward check acs.toml && woodward run acs.toml\n#\n"
     )
 }
 
