@@ -97,6 +97,8 @@ pub(super) struct Builder {
     supervisors: HashSet<String>,
     /// The paths that an apply is removing.
     removed: HashSet<String>,
+    /// The trees that are stopping for a shutdown.
+    shutting_down: HashSet<String>,
     /// Whether the last event of the engine left a tree running.
     is_running: bool,
 }
@@ -131,7 +133,10 @@ impl Builder {
 
         match fact.meaning() {
             Meaning::DaemonStart { follows } => self.daemon_started(&fact, follows),
-            Meaning::Starting => drop(self.removed.remove(&fact.path)),
+            Meaning::Starting => {
+                self.removed.remove(&fact.path);
+                self.shutting_down.remove(&fact.path);
+            }
             Meaning::Ready | Meaning::Completed | Meaning::Adopted | Meaning::Resting => {
                 self.end_impairment(&fact);
                 self.release(&fact.path, fact.at, Outcome::Recovered);
@@ -152,6 +157,7 @@ impl Builder {
                 if parent(&fact.path).is_none() && !self.by_number.contains_key(&fact.incident) =>
             {
                 self.command(&fact, Command::Stop);
+                self.shutting_down.insert(fact.path.clone());
             }
             // A task counts as down only when it has exited.
             Meaning::StopRequest { has_signal: true } | Meaning::Stopped => self.interrupted(&fact),
@@ -249,8 +255,10 @@ impl Builder {
     /// Ends the failures at or below the event's path, because those services are no longer meant to run.
     fn give_up_on(&mut self, fact: &FactLine) {
         self.close_problems_within(&fact.path, fact.at, Outcome::Stopped);
+        // A tree that an operator has stopped keeps its incident open, but a shutdown is complete at its end.
+        let is_final = !fact.has_kind(EventKind::TreeEnded) || self.shutting_down.remove(&fact.path);
         for (path, number) in self.down_within(&fact.path) {
-            if self.drafts[number].incident.kind == Kind::Failure || !fact.has_kind(EventKind::TreeEnded) {
+            if self.drafts[number].incident.kind == Kind::Failure || is_final {
                 self.release(&path, fact.at, Outcome::Stopped);
             }
         }
