@@ -124,6 +124,10 @@ impl Annotations {
             && self.by_path.get_mut(path).is_some_and(|found| std::mem::take(&mut found.daemonized));
         let cause = if has_daemonized { Some(Cause::Daemonized) } else { self.own_cause(path, fact, known) };
         let Some(cause) = cause else {
+            // A stop request can reach a supervisor that is giving up, and its failure still explains the end.
+            if let (What::Ended { .. }, Some(cause)) = (fact.what, self.gave_up(path).cloned()) {
+                self.pass_failure_up(path, fact, &cause);
+            }
             if matches!(fact.what, What::Ended { .. } | What::Starting) {
                 self.inherit_cause(path, fact);
             }

@@ -17,9 +17,9 @@ use crate::effect::ErrorKind;
 use crate::event::{Exit, FailedStart, PathId};
 use crate::fact::What;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, SpecSummary, Stop};
-use crate::records::node::{FOREST_NODE, Msg, NodeIndex, WaitKind};
+use crate::records::node::{FOREST_NODE, Msg, NodeIndex, Phase, WaitKind};
 use crate::records::timers::Alarm;
-use crate::spec::{AutoShutdown, Exhausted, Limit, Restart, Strategy};
+use crate::spec::{AutoShutdown, Exhausted, InitialStart, Limit, Restart, Strategy};
 use crate::time::Time;
 use crate::{Engine, Reason, Reply};
 use std::time::Duration;
@@ -269,6 +269,32 @@ impl Engine {
         self.nodes[node_index].gave_up = Some(self.nodes[node_index].sup.exhausted);
         self.nodes[node_index].culprit = Some(child_index);
         self.stop_supervisor(node_index, Reason::Shutdown);
+    }
+
+    /// Returns whether a supervisor is going to exit with a failure. Either it is stopping its children for that
+    /// reason, or a supervisor below it is, and there is no restart left for that one.
+    pub(crate) fn is_bound_to_fail(&self, child_index: ChildIndex) -> bool {
+        let Some(node_index) = self.child[child_index].sub else { return false };
+        let node = &self.nodes[node_index];
+        let exits = matches!(node.sup.exhausted, Exhausted::Escalate | Exhausted::Exit);
+        if let Phase::Ending(reason) = node.phase {
+            return reason == Reason::FailedStart || exits && node.gave_up.is_some();
+        }
+
+        let has_no_restart_left = node.window.clone().add(self.now, node.sup.period) > node.sup.intensity;
+        let is_fatal = |below: ChildIndex| {
+            let child = &self.child[below];
+            let fails_start = self.is_initial_start(below) && node.sup.initial_start == InitialStart::Fail;
+            let is_counted = child.summary.restart == Restart::Permanent
+                && !self.has_waiter(below, WaitKind::StartChild)
+                && !self.is_on_trial(below)
+                // The request has already marked the root as stopped, which `is_held` would count.
+                && !self.paths[child.path].is_held_itself();
+
+            !matches!(child.state, ChildStatus::Stopping { .. })
+                && (fails_start || is_counted && exits && has_no_restart_left)
+        };
+        self.children(node_index).any(|below| self.is_bound_to_fail(below) && is_fatal(below))
     }
 
     fn next_backoff_delay(&mut self, child_index: ChildIndex) -> Duration {

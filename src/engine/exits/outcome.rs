@@ -370,7 +370,7 @@ impl Engine {
     }
 
     /// Returns whether the supervisor is in its initial start and `child_index` has not been ready yet.
-    fn is_initial_start(&self, child_index: ChildIndex) -> bool {
+    pub(super) fn is_initial_start(&self, child_index: ChildIndex) -> bool {
         self.node_of(child_index).phase == Phase::Starting && !self.child[child_index].was_ready
     }
 

@@ -91,7 +91,7 @@ impl Engine {
         match root {
             Some(child_index) if self.child[child_index].state.is_live() => {
                 self.add_waiter(child_index, id, WaitKind::Stopped);
-                self.stop_tree(child_index, TreeEnd::Stopped);
+                self.stop_tree(child_index, self.end_by_request(child_index));
             }
             Some(child_index) if self.child[child_index].state == ChildStatus::Parked => {
                 self.cancel_timer(child_index);
@@ -103,6 +103,12 @@ impl Engine {
             }
             Some(_) | None => self.reply(id, Reply::Error(ErrorKind::Noproc)),
         }
+    }
+
+    /// Returns how a tree ends if it is stopped now. The request does not hide a failure that is already ending
+    /// the tree, but it does cancel parking, a failover or a reboot.
+    pub(crate) fn end_by_request(&self, root: ChildIndex) -> TreeEnd {
+        if self.is_bound_to_fail(root) { TreeEnd::GaveUp } else { TreeEnd::Stopped }
     }
 
     /// Returns whether a tree has been added and has not been forgotten.

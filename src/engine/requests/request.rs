@@ -396,7 +396,7 @@ impl Engine {
                     return None;
                 }
                 if node_index == FOREST_NODE {
-                    self.set_tree_end(child_index, crate::effect::TreeEnd::Stopped);
+                    self.set_tree_end(child_index, self.end_by_request(child_index));
                 }
                 self.terminate(node_index, id, child_index)
             }

@@ -131,6 +131,38 @@ fn a_readiness_timeout_after_a_restart_counts_as_a_crash() {
 }
 
 #[test]
+fn a_stop_request_does_not_hide_that_the_tree_gives_up() {
+    for request in ["stop_tree", "stop"] {
+        check(
+            "supervisor t intensity=0\n worker t/a\n worker t/b",
+            &format!(
+                "boot => open t, start a, start b, ready t, reply ok
+                 b exit 1 => limit b, ask a 5000
+                 t: {request} =>
+                 a exit 0 => close t, reply ok, ended GaveUp"
+            ),
+        );
+    }
+}
+
+#[test]
+fn a_stop_request_during_an_escalation_fails_only_if_the_root_has_no_restart_left() {
+    for (intensity, end) in [(0, "GaveUp"), (1, "Stopped")] {
+        check(
+            &format!(
+                "supervisor t intensity={intensity}\n supervisor t/s intensity=0\n worker t/s/a\n worker t/s/b"
+            ),
+            &format!(
+                "boot => open t, open s, start s/a, start s/b, ready s, ready t, reply ok
+                 s/b exit 1 => limit s/b, ask s/a 5000
+                 t: stop_tree =>
+                 s/a exit 0 => close s, close t, reply ok, ended {end}"
+            ),
+        );
+    }
+}
+
+#[test]
 fn an_exit_before_readiness_is_a_failed_start() {
     check(
         "supervisor t

@@ -185,10 +185,15 @@ impl Dispatcher {
 
     /// Reports that a group's tree has terminated. Returns `false` if the tree is not an active group.
     pub(super) fn group_ended(&mut self, tree: &str, how: TreeEnd) -> bool {
-        let Some(ActiveGroup { epoch, stopped_by: by, last_failure: words, .. }) = self.active.0.remove(tree)
+        let Some(ActiveGroup { epoch, stopped_by: by, last_failure: words, is_leaving, .. }) =
+            self.active.0.remove(tree)
         else {
             return false;
         };
+
+        // A failure must not move a group that an operator or the cluster has stopped meanwhile.
+        let was_stopped = how == TreeEnd::GaveUp && (is_leaving || by.is_some());
+        let how = if was_stopped { TreeEnd::Stopped } else { how };
         self.groups.report(tree, epoch, Happening::Ended { how, by, words });
         true
     }
