@@ -4,14 +4,14 @@
 //! cargo run --example telescope
 //!
 //! telescope
-//! ├── mount            rest_for_one: a new driver needs a new connection
+//! ├── mount            one_for_all: the actor may be the first to notice that the driver is frozen
 //! │   ├── driver       external process, so that its crash does not kill this program
 //! │   └── control      actor, which parks the mount when it stops
 //! ├── camera           one_for_all: the actor and the thread share the state of an exposure
 //! │   ├── sensor       thread, which makes the blocking calls
 //! │   └── control      actor with a health check; it is busy during an exposure
 //! └── observations
-//!     └── M31, …       one temporary task for each observation
+//!     └── M31, …       one job for each observation
 //! ```
 //!
 //! The hardware is simulated, and two things disturb the night. The mount's driver crashes during the slew to
@@ -29,8 +29,8 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use woodward::embed::{
-    ActorError, ActorHandle, Backoff, Builder, Context, Control, Outcome, Probe, Restart, Service, Strategy,
-    Supervisor, Task, check,
+    ActorError, ActorHandle, Builder, Context, Control, Job, Outcome, Probe, Service, Strategy, Supervisor,
+    Task, check,
 };
 
 const TICK: Duration = Duration::from_millis(100);
@@ -119,32 +119,26 @@ async fn observe_all(control: &Control, devices: &Devices) -> Outcome {
     }
 
     for target in TARGETS {
-        let result = match control.spawn_child("observations", observation(target, devices.clone())).await {
-            Ok(child) => child.wait().await.map_err(|error| error.to_string()),
-            Err(refused) => Err(refused.to_string()),
-        };
-        if let Err(error) = result {
-            println!("skipping {}: {error}", target.name);
+        match control.run_job("observations", observation(target, devices.clone())).await {
+            Ok(frame) => println!("observed {} in frame {frame}", target.name),
+            Err(error) => println!("skipping {}: {error}", target.name),
         }
     }
     Ok(())
 }
 
-/// Returns a temporary child, so its failure restarts nothing and its ID is free afterwards.
-fn observation(target: Target, devices: Devices) -> Task {
-    let task = Task::new(target.name, move |task| {
-        let work = observe(target, devices.clone());
-        async move {
-            tokio::select! {
-                outcome = work => outcome,
-                () = task.stopped() => Ok(()),
-            }
+/// Returns a job, so its failure restarts nothing and its ID is free afterwards.
+fn observation(target: Target, devices: Devices) -> Job<u32> {
+    Job::new(target.name, move |task| async move {
+        tokio::select! {
+            frame = observe(target, devices) => Ok(frame?),
+            () = task.stopped() => Err("the observation was interrupted".into()),
         }
-    });
-    task.restart(Restart::Temporary)
+    })
 }
 
-async fn observe(target: Target, Devices { mount, camera }: Devices) -> Outcome {
+/// Returns the number of the frame.
+async fn observe(target: Target, Devices { mount, camera }: Devices) -> Result<u32, ActorError> {
     // A slew is safe to repeat. The handle waits for the restarted actor.
     loop {
         match mount.call(|reply| MountMessage::Slew(target.name, reply), TIMEOUT).await {
@@ -153,16 +147,14 @@ async fn observe(target: Target, Devices { mount, camera }: Devices) -> Outcome 
         }
     }
 
-    let frame = loop {
+    loop {
         match camera.call(|reply| CameraMessage::Expose(target, reply), target.exposure + TIMEOUT).await {
-            Ok(Some(frame)) => break frame,
+            Ok(Some(frame)) => return Ok(frame),
             // The camera is being restarted.
             Ok(None) | Err(ActorError::NoReply) => tokio::time::sleep(TICK).await,
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         }
-    };
-    println!("observed {} in frame {frame}", target.name);
-    Ok(())
+    }
 }
 
 // ---- The camera: an actor in front of a thread ----
@@ -197,11 +189,11 @@ fn camera(handle: &ActorHandle<CameraMessage>) -> Supervisor {
         .health(handle.check(CameraMessage::IsExposing).every(SECOND).timeout(SECOND))
         .busy(is_exposing, LONGEST_EXPOSURE)
         .drain(set_draining(true), set_draining(false));
-    device("camera", Strategy::OneForAll).child(sensor.notifies(TIMEOUT).watchdog(TIMEOUT)).child(control)
+    device("camera").child(sensor.notifies(TIMEOUT).watchdog(TIMEOUT)).child(control)
 }
 
-fn device(id: &str, strategy: Strategy) -> Supervisor {
-    Supervisor::new(id).strategy(strategy).intensity(5, 20 * TIMEOUT)
+fn device(id: &str) -> Supervisor {
+    Supervisor::new(id).strategy(Strategy::OneForAll).intensity(5, 20 * TIMEOUT)
 }
 
 /// The camera's actor. No handler waits for an exposure, because the health checks would queue behind it.
@@ -315,10 +307,7 @@ fn mount(handle: &ActorHandle<MountMessage>, socket: PathBuf) -> io::Result<Supe
     let control = Task::actor("control", handle, move |_| (Mount, socket.clone()))
         .health(handle.check(MountMessage::Ping).every(TIMEOUT).timeout(TIMEOUT));
 
-    // The actor may notice a crash before the driver has exited. Retries without a pause would use up the
-    // restart limit in that time.
-    let control = control.backoff(Backoff { immediate: 0, first: SECOND, ..Backoff::default() });
-    Ok(device("mount", Strategy::RestForOne).child(driver).child(control))
+    Ok(device("mount").child(driver).child(control))
 }
 
 struct Mount;

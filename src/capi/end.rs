@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use woodward::embed::{Control, Event, State};
 use woodward::record::Who;
+use woodward::record::format::printable;
 
 use super::{Host, host, usable_host, write_error};
 
@@ -30,7 +31,15 @@ fn final_event(host: &Host, control: &Control) -> Option<Arc<Event>> {
 fn explain(host: &Host, control: &Control) -> (End, String) {
     let view = control.status();
     let root = view.rows().next();
-    let why = |path: &str| control.raw_handle().record().why(path, &view, 0).answer;
+    let why = |path: &str| {
+        let why = control.raw_handle().record().why(path, &view, 0);
+        let lines: Vec<_> = why.lines.iter().map(|line| printable(&line.text)).collect();
+        if lines.is_empty() {
+            why.answer
+        } else {
+            format!("{}; last output: {}", why.answer, lines.join(" | "))
+        }
+    };
     match (final_event(host, control), root) {
         (Some(event), _) => {
             let end = match event.word("how") {

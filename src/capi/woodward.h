@@ -93,7 +93,7 @@ void woodward_host_on_event(woodward_host *host, woodward_listener listener, voi
 /* Stores the event history in this directory, so that it survives the program. By default, no history is kept. */
 void woodward_host_history(woodward_host *host, const char *directory);
 
-/* Sets whether events and service output are printed to standard error when journald is not available. The default is 0. */
+/* Sets whether events and service output are printed to standard error, in addition to journald. The default is 0. */
 void woodward_host_console(woodward_host *host, int enabled);
 
 /* Sets the control socket for `woodward status --socket FILE`, the other commands and libwoodward-client. */

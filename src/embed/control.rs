@@ -11,6 +11,7 @@ use woodward_engine::effect::ErrorKind;
 use woodward_engine::{Reply, Verb};
 
 use super::events::{Events, supervision_ended};
+use super::last_output::with_output;
 use super::{Context, Event, State, View};
 use crate::control::resolve;
 use crate::record::Who;
@@ -388,6 +389,9 @@ impl Control {
 
     /// Waits until the tree has terminated for any reason, or is no longer supervised.
     ///
+    /// It does not report the outcome. End the program with [`Running::finish`](super::Running::finish), which
+    /// does.
+    ///
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
@@ -580,7 +584,7 @@ impl Control {
             biased;
             reply = self.request(verb, path, what) => reply?,
             Some(Err(unmet)) = self.verdict(judge, path, GRACE_BEFORE_REPLY) => {
-                return Err(Refused { verb, why: unmet.describe(path), path: path.to_owned() });
+                return Err(Refused { verb, why: self.describe_unmet(&unmet, path), path: path.to_owned() });
             }
         }
         self.confirm_start(verb, path, goal()).await
@@ -615,7 +619,9 @@ impl Control {
         judge.started(path);
 
         match self.verdict(judge, path, Duration::ZERO).await {
-            Some(Err(unmet)) => Err(Refused { verb, path: path.to_owned(), why: unmet.describe(path) }),
+            Some(Err(unmet)) => {
+                Err(Refused { verb, path: path.to_owned(), why: self.describe_unmet(&unmet, path) })
+            }
             // If the tree has terminated since, as it does when an essential child completes, the reply
             // stands.
             Some(Ok(())) | None => Ok(()),
@@ -717,7 +723,7 @@ fn has_terminated(view: &View) -> bool {
 /// below a supervisor.
 pub(super) fn start_failure(fact: &Event) -> Option<(String, String)> {
     let is_own = fact.has_kind(EventKind::StartFailed) && fact.is_failure();
-    is_own.then(|| (fact.path.clone(), fact.outcome().to_owned()))
+    is_own.then(|| (fact.path.clone(), with_output(fact.outcome(), &fact.last_lines())))
 }
 
 pub(super) fn requester() -> Who {

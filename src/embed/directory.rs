@@ -14,11 +14,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use super::RunOptions;
 use crate::os::{self, clock, last_stop, notify, run_state};
 use crate::safe_path;
 use crate::util::atomic_file;
+use crate::util::task::spawn;
 
 const TEMPORARY_PREFIX: &str = "woodward-";
 const OWNER_FILE: &str = "owner.json";
@@ -26,6 +28,9 @@ const OWNER_FILE: &str = "owner.json";
 /// How long a keeper may take to exit after the last timeout of its services.
 const KEEPER_MARGIN: Duration = Duration::from_secs(15);
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long an owner that has just been signalled may take to exit, or to begin its stop.
+const OWNER_GRACE: Duration = Duration::from_secs(1);
 
 /// How long killed services may take to exit. A process can be stuck in a device driver.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,7 +67,7 @@ impl Owner {
         is_same_program || self.places.iter().any(|place| earlier.places.contains(place))
     }
 
-    /// Returns the owner of a directory of this user, if that owner has exited.
+    /// Returns the owner of a directory of this user, if that owner has exited or has released it.
     fn former_owner_of(&self, directory: &Path) -> Option<Owner> {
         // Any user can create a directory with such a name.
         if fs::symlink_metadata(directory).ok()?.uid() != nix::unistd::geteuid().as_raw() {
@@ -146,6 +151,31 @@ impl Directory {
         })
         .await;
         std::future::pending().await
+    }
+
+    /// Releases a directory that the program has chosen once its tree is stopping. The next run then waits for
+    /// that stop instead of being refused.
+    pub(super) fn release_when(&self, mut is_ending: watch::Receiver<bool>) {
+        let Some(Ok(lock)) = self.owner_lock.as_ref().map(File::try_clone) else { return };
+        if !self.is_temporary {
+            spawn(async move {
+                if is_ending.wait_for(|is_ending| *is_ending).await.is_ok() {
+                    // If this fails, the next run is only refused until this one has exited.
+                    let _ = lock.unlock();
+                }
+            });
+        }
+    }
+
+    /// Returns whether another tree runs in this directory, and is not stopping.
+    pub(super) async fn is_taken(&self, owner: &Owner) -> bool {
+        let has_owner = || self.path.join(OWNER_FILE).exists() && owner.former_owner_of(&self.path).is_none();
+        let released = async {
+            while has_owner() && woodward_keeper::served(&self.path).is_some() {
+                tokio::time::sleep(LOCK_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(OWNER_GRACE, released).await.is_err()
     }
 
     /// Waits until the services that earlier runs of this program left behind have stopped.

@@ -1,12 +1,17 @@
 //! Adds children to a running tree, and waits for their results.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
+use woodward_engine::spec::Restart;
 
 use super::control::requester;
 use super::events::supervision_ended;
-use super::{AnyChild, BuildError, Control, Refused, child};
+use super::job::JobValue;
+use super::last_output::with_output;
+use super::stops::Role;
+use super::{AnyChild, BuildError, Control, Event, Refused, Reply, child};
 use crate::record::format::leaf;
 use crate::record::state::Cause;
 use crate::runtime::InstanceError;
@@ -37,17 +42,23 @@ pub enum ChildError {
     Failed {
         /// The full path of the child.
         path: String,
-        /// The error of a task, or how the process of a service exited.
+        /// The error of a task, or how the process of a service exited and its last output.
         why: String,
         /// The exit code, if a process exited with one.
         code: Option<i32>,
+        #[doc(hidden)]
+        value: JobValue,
     },
     /// The child was stopped by a request, with a sibling that crashed, or with its supervisor.
-    #[error("{path} was stopped before it completed")]
+    #[error("{path} was stopped before it completed{}", .why.as_ref().map(|why| format!(": {why}")).unwrap_or_default())]
     #[non_exhaustive]
     Stopped {
         /// The full path of the child.
         path: String,
+        /// What is known beyond that, such as the error that a job has returned during its stop.
+        why: Option<String>,
+        #[doc(hidden)]
+        value: JobValue,
     },
     /// The child is no longer supervised, so its result is unknown.
     #[error("cannot determine the result of {path}: it is no longer supervised")]
@@ -55,6 +66,8 @@ pub enum ChildError {
     Lost {
         /// The full path of the child.
         path: String,
+        #[doc(hidden)]
+        value: JobValue,
     },
 }
 
@@ -100,21 +113,29 @@ impl ChildHandle {
     /// # Ok(()) }
     /// ```
     pub async fn wait(&self) -> Result<(), ChildError> {
-        tokio::select! {
-            _ = self.child.end() => {}
-            () = supervision_ended(&self.supervised) => {}
-        }
+        self.ended().await;
         let run = if self.child.has_ended() { self.child.end().await } else { None };
         self.tasks.disposed(Some(&self.path)).await;
 
         let path = self.path.clone();
-        match run.map(|run| run.result) {
-            Some(RunResult::Completed) => Ok(()),
-            Some(RunResult::Failed(cause)) => {
-                Err(ChildError::Failed { path, why: cause.to_string(), code: exit_code(&cause) })
+        let value = JobValue::default();
+        let Some(run) = run else { return Err(ChildError::Lost { path, value }) };
+
+        match run.result {
+            RunResult::Completed => Ok(()),
+            RunResult::Failed(cause) => {
+                let why = with_output(&cause, &run.last_lines);
+                Err(ChildError::Failed { path, why, code: exit_code(&cause), value })
             }
-            Some(RunResult::Stopped) => Err(ChildError::Stopped { path }),
-            None => Err(ChildError::Lost { path }),
+            RunResult::Stopped => Err(ChildError::Stopped { path, why: None, value }),
+        }
+    }
+
+    /// Waits until the child has a result or is no longer supervised.
+    async fn ended(&self) {
+        tokio::select! {
+            _ = self.child.end() => {}
+            () = supervision_ended(&self.supervised) => {}
         }
     }
 }
@@ -128,18 +149,10 @@ fn exit_code(cause: &Cause) -> Option<i32> {
 }
 
 impl Control {
-    /// Adds a service, task or supervisor as the last child of the supervisor at the given path, and starts
-    /// it. Returns when the child is ready. To get its result as well, use [`Control::spawn_child`].
-    ///
-    /// The child is not part of the tree's definition. If the supervisor itself is restarted, it comes back
-    /// with the children of its definition. The ID of a removed child can be used again.
+    /// Prefer [`Control::spawn_child`], which does the same and also returns a handle.
     ///
     /// # Errors
-    /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
-    /// if a sibling in its [`after`](super::Child::after) stays down, or if its start fails or times out. The
-    /// child is not added in that case, and nothing counts toward a
-    /// restart limit. A supervisor that starts although one of its children is parked or held is an error
-    /// too, but it stays in the tree.
+    /// Fails in the same cases as [`Control::spawn_child`].
     ///
     /// # Examples
     /// ```
@@ -160,10 +173,19 @@ impl Control {
         self.spawn_child(supervisor, child).await.map(drop)
     }
 
-    /// Like [`Control::start_child`], but returns a handle with which to wait for the child's result.
+    /// Adds a service, task or supervisor as the last child of the supervisor at the given path, and starts
+    /// it. When the child is ready, it returns a handle with which to wait for the child's result.
+    ///
+    /// This is the recommended way to add a child. For a function that runs once, use [`Control::run_job`].
+    ///
+    /// The child is not part of the tree's definition. If the supervisor itself is restarted, it comes back
+    /// with the children of its definition. The ID of a removed child can be used again.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Control::start_child`].
+    /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
+    /// if a sibling in its [`after`](super::Child::after) stays down, or if its start fails or times out. The
+    /// child is not added in that case, and nothing counts toward a restart limit. A supervisor that starts
+    /// although one of its children is parked or held is an error too, but it stays in the tree.
     ///
     /// # Examples
     /// ```
@@ -187,20 +209,34 @@ impl Control {
         supervisor: &str,
         child: impl Into<AnyChild>,
     ) -> Result<ChildHandle, Refused> {
+        self.spawn_as(supervisor, child.into(), Role::Temporary).await
+    }
+
+    /// Adds a child, which gets `role` if it is temporary.
+    pub(super) async fn spawn_as(
+        &self,
+        supervisor: &str,
+        child: AnyChild,
+        role: Role,
+    ) -> Result<ChildHandle, Refused> {
         let supervisor = &self.resolve("add a child to", supervisor)?;
-        let mut branch = child::to_branch(&child.into(), supervisor)
+        let mut branch = child::to_branch(&child, supervisor)
             .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
+        // The branch must be the only owner of the child's functions, which are dropped on their own thread.
+        drop(child);
         let tasks = &self.stops.tasks;
         branch.isolate_functions(tasks);
 
         let (id, after) =
             branch.child.as_ref().map(|it| (it.id.clone(), it.after.clone())).unwrap_or_default();
+        let is_temporary = branch.child.as_ref().is_some_and(|it| it.restart == Restart::Temporary);
+        let role = if is_temporary { role } else { Role::Device };
         let path = format!("{supervisor}/{id}");
         // The functions of an earlier child with this ID may still own its device.
         tasks.disposed(Some(&path)).await;
 
         let added = match self.await_dependencies(supervisor, &after).await {
-            Ok(()) => self.add("start", supervisor, NewChild::Branch(Box::new(branch))).await,
+            Ok(()) => self.add("start", supervisor, NewChild::Branch(Box::new(branch)), role).await,
             Err(why) => {
                 drop(branch);
                 Err(Refused { verb: "start", path: path.clone(), why })
@@ -230,21 +266,16 @@ impl Control {
             goal.affected.children.insert(path.clone(), None);
             let judge = Judge::new(goal, Phase::CarriedOut);
             if let Some(Err(unmet)) = self.verdict(judge, &path, Duration::ZERO).await {
-                return Err(format!("its dependency {}", unmet.describe("")));
+                return Err(format!("its dependency {}", self.describe_unmet(&unmet, "")));
             }
         }
         Ok(())
     }
 
-    /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns the instance's
-    /// path.
-    ///
-    /// Each of the `arguments` is a name and a value. In a service's command, the value replaces
-    /// `${arg.NAME}`. A task reads it with [`Context::argument`](super::Context::argument).
+    /// Prefer [`Control::spawn_instance`], which does the same and returns a handle instead of only the path.
     ///
     /// # Errors
-    /// Fails if the supervisor is not running or has no template, if an argument is missing or unknown, or if
-    /// the start fails.
+    /// Fails in the same cases as [`Control::spawn_instance`].
     ///
     /// # Examples
     /// ```
@@ -268,10 +299,15 @@ impl Control {
         Ok(self.spawn_instance(supervisor, arguments).await?.path)
     }
 
-    /// Like [`Control::start_instance`], but returns a handle with which to wait for the instance's result.
+    /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns a handle with which
+    /// to wait for its result. For any other supervisor, use [`Control::spawn_child`].
+    ///
+    /// Each of the `arguments` is a name and a value. In a service's command, the value replaces
+    /// `${arg.NAME}`. A task reads it with [`Context::argument`](super::Context::argument).
     ///
     /// # Errors
-    /// Fails in the same cases as [`Control::start_instance`].
+    /// Fails if the supervisor is not running or has no template, if an argument is missing or unknown, or if
+    /// the start fails.
     ///
     /// # Examples
     /// ```
@@ -296,7 +332,7 @@ impl Control {
         let arguments: Vec<(String, String)> =
             arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
 
-        let added = self.add(verb, supervisor, NewChild::Instance(arguments)).await;
+        let added = self.add(verb, supervisor, NewChild::Instance(arguments), Role::Device).await;
         added.map_err(|refused| Refused { path: supervisor.clone(), ..refused })
     }
 
@@ -305,9 +341,10 @@ impl Control {
         verb: &'static str,
         supervisor: &str,
         child: NewChild,
+        role: Role,
     ) -> Result<ChildHandle, Refused> {
         let (control, above) = (self.clone(), supervisor.to_owned());
-        let call = boxed(async move { control.add_and_confirm(verb, &above, child).await });
+        let call = boxed(async move { control.add_and_confirm(verb, &above, child, role).await });
         self.carry_out(verb, supervisor, call).await
     }
 
@@ -316,11 +353,44 @@ impl Control {
         verb: &'static str,
         supervisor: &str,
         child: NewChild,
+        role: Role,
     ) -> Result<ChildHandle, Refused> {
-        let mut facts = self.handle.record().follow_facts();
-        let (child, reply) = self.handle.add_child(supervisor, child, requester());
+        let facts = self.handle.record().follow_facts();
+        let id = match &child {
+            NewChild::Branch(branch) if role != Role::Device => branch.child.as_ref().map(|it| it.id.clone()),
+            _ => None,
+        };
+        let add = || self.handle.add_child(supervisor, child, requester());
+        let (child, reply) = match id {
+            Some(id) => self.stops.add_with_role(format!("{supervisor}/{id}"), role, add),
+            None => add(),
+        };
+
         let accepted = child.path().await;
-        let path = accepted.as_deref().unwrap_or(supervisor);
+        let handle = ChildHandle {
+            path: accepted.as_deref().unwrap_or(supervisor).to_owned(),
+            child,
+            supervised: self.supervised.clone(),
+            tasks: self.stops.tasks.clone(),
+        };
+        let confirmed = self.confirm_addition(verb, supervisor, &handle, reply, facts).await;
+
+        // A supervisor that is stopping replies at once, but the job may yet return a value.
+        if confirmed.is_err() && accepted.is_some() && role == Role::Job {
+            handle.ended().await;
+        }
+        confirmed.map(|()| handle)
+    }
+
+    /// Waits until the new child is ready. If the request was not accepted, the handle has the supervisor's path.
+    async fn confirm_addition(
+        &self,
+        verb: &'static str,
+        supervisor: &str,
+        ChildHandle { path, child, .. }: &ChildHandle,
+        reply: impl Future<Output = Result<Reply, InstanceError>>,
+        mut facts: broadcast::Receiver<Arc<Event>>,
+    ) -> Result<(), Refused> {
         let refused = |why: String| Refused { verb, path: path.to_owned(), why };
 
         // The engine does not reply while the child waits for a dependency that stays down.
@@ -333,10 +403,11 @@ impl Control {
                 Err(InstanceError::Closed(closed)) => Err(closed),
                 Err(InstanceError::Arguments { why, .. }) => return Err(refused(why)),
             },
-            Some(Err(unmet)) = self.verdict(judge, path, GRACE_BEFORE_REPLY), if accepted.is_some() => {
+            Some(Err(unmet)) = self.verdict(judge, path, GRACE_BEFORE_REPLY), if path != supervisor => {
+                let why = self.describe_unmet(&unmet, path);
                 // If this fails, the child is already gone.
                 let _ = self.terminate_and_delete(supervisor, leaf(path)).await;
-                return Err(refused(unmet.describe(path)));
+                return Err(refused(why));
             }
         };
         self.reply_to_result(verb, path, reply, &mut facts)?;
@@ -347,15 +418,12 @@ impl Control {
             Some(_) = child.end() => Ok(()),
             verdict = self.confirm_start(verb, path, goal()) => verdict,
         };
-        match self.handle.final_run(&child, path).await {
-            Some(run) => goal().judge_end(path, run).map_err(|early| refused(early.to_string()))?,
-            None => verdict?,
+        match self.handle.final_run(child, path).await {
+            Some(run) => {
+                let lines = run.last_lines.clone();
+                goal().judge_end(path, run).map_err(|early| refused(with_output(early, &lines)))
+            }
+            None => verdict,
         }
-        Ok(ChildHandle {
-            path: path.to_owned(),
-            child,
-            supervised: self.supervised.clone(),
-            tasks: self.stops.tasks.clone(),
-        })
     }
 }

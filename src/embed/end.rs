@@ -2,11 +2,22 @@
 
 use std::error::Error;
 use std::fmt;
+use std::time::Duration;
 
 use woodward_engine::effect::TreeEnd;
 
-use super::{Control, Event, FailedStop, Lost, Outcome, Running, error_chain};
-use crate::record::kinds::EventKind;
+use super::job::JobError;
+use super::last_output::with_output;
+use super::stops::Role;
+use super::{
+    ActorError, ChildError, Control, Event, FailedStop, Lost, Outcome, Refused, Running, error_chain,
+};
+use crate::record::state::Cause;
+use crate::record::typed;
+use crate::runtime::task::causes;
+
+/// How long the callers of `run_job` may take to collect their results once the tree has terminated.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The failure of a tree as a whole. See [`FinishError::tree`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,7 +30,7 @@ pub enum TreeError {
     GaveUp {
         /// The ID of the root supervisor.
         tree: String,
-        /// The path of the child whose failure escalated, and how it failed.
+        /// The path of the child whose failure escalated, how it failed, and the last output of its process.
         cause: String,
         /// How the tree terminated.
         end: TreeEnd,
@@ -55,11 +66,13 @@ impl fmt::Display for FinishError {
 
 impl Running {
     /// Waits until the tree terminates, and succeeds only if every child has stopped cleanly. With
-    /// [`Builder::handle_signals`](super::Builder::handle_signals), this is the usual last line of `main`.
+    /// [`Builder::handle_signals`](super::Builder::handle_signals), this is the recommended last line of `main`.
+    /// If `main` has work of its own, pass that to [`Running::finish_after`] instead.
     ///
     /// # Errors
     /// Fails with the cause if the tree gives up, if its supervision is lost, or if a child has
-    /// [failed to stop](Control::failed_stops).
+    /// [failed to stop](Control::failed_stops). A stop request that arrives while the tree is giving up does
+    /// not change that result.
     ///
     /// # Examples
     /// ```
@@ -83,13 +96,18 @@ impl Running {
     }
 
     /// Runs `work`, and then stops the tree in order, even if `work` has failed. If the tree terminates
-    /// first, `work` is dropped.
+    /// first, `work` is dropped. If `work` is waiting in [`Control::run_job`] then, it still gets that result,
+    /// and runs until its next `.await`.
     ///
     /// Put the part of `main` that uses `?` here. An early return from `main` shuts the runtime down, and
     /// async tasks and actors cannot clean up without it.
     ///
     /// # Errors
     /// Fails if `work` fails, and in the cases of [`Running::finish`].
+    ///
+    /// A stop of the tree, for example at Ctrl-C, interrupts the calls of `work`. It is not a failure if `work`
+    /// then returns the error of such a call, or an error that has it as a source. These errors are a stopped
+    /// job or child, a [`Refused`] and an [`ActorError`].
     ///
     /// # Examples
     /// ```
@@ -103,15 +121,23 @@ impl Running {
     /// ```
     pub async fn finish_after(mut self, work: impl Future<Output = Outcome>) -> Result<(), FinishError> {
         let control = self.control();
+        let ended = async {
+            // `wait` returns the same result again.
+            let _ = self.ended().await;
+            jobs_delivered(&control).await;
+        };
         let work = tokio::select! {
             biased;
-            _ = self.ended() => None,
+            () = ended => None,
             outcome = work => outcome.err(),
         };
 
+        let is_ending = *control.stops.is_ending().borrow();
+        let work = work.filter(|error| !(is_ending && is_interruption(&**error)));
+
         control.shut_down();
         let tree = self.wait().await.err();
-        let failed_stops = control.failed_stops();
+        let failed_stops = control.stops.failures(|role| role == Role::Device);
 
         if tree.is_none() && work.is_none() && failed_stops.is_empty() {
             return Ok(());
@@ -126,7 +152,7 @@ impl Running {
     /// [significant](super::Child::significant) or essential children are done. Dropping the future drops the
     /// [`Running`], which begins a shutdown.
     ///
-    /// A child that fails to stop cleanly is only logged. [`Running::finish`] makes that an error too.
+    /// Prefer [`Running::finish`], which also fails if a child has not stopped cleanly.
     ///
     /// # Errors
     /// Fails with the cause if the tree gives up, or if its supervision is lost.
@@ -154,9 +180,8 @@ impl Running {
     /// Like [`Running::wait`], but also stops the tree in order at SIGTERM or SIGINT, and returns `Ok` then.
     /// A second signal kills whatever is still running.
     ///
-    /// It installs signal handlers, as described for
-    /// [`Builder::handle_signals`](super::Builder::handle_signals). Use that method to cover the start of the
-    /// tree too.
+    /// Prefer [`Running::finish`] with [`Builder::handle_signals`](super::Builder::handle_signals), which also
+    /// covers the start of the tree. This method installs the same signal handlers.
     ///
     /// # Errors
     /// Fails with the cause if the tree gives up, or if its supervision is lost.
@@ -181,13 +206,44 @@ impl Running {
     }
 }
 
+/// Waits until the calls of `run_job` have returned. The timeout is for a call that is no longer polled.
+async fn jobs_delivered(control: &Control) {
+    // The caller's runtime may have no timers.
+    let timeout = async { control.runtime.spawn(async { tokio::time::sleep(DELIVERY_TIMEOUT).await }).await };
+    tokio::select! {
+        biased;
+        () = control.stops.job_calls.closed() => {}
+        _ = timeout => {}
+    }
+}
+
+/// Returns whether the error, or one of its sources, is what a call returns when the tree stops during it.
+fn is_interruption(error: &(dyn Error + 'static)) -> bool {
+    causes(error).any(|error| {
+        matches!(
+            error.downcast_ref(),
+            Some(JobError::Child(ChildError::Stopped { .. }) | JobError::Refused(_))
+        ) || matches!(error.downcast_ref(), Some(ChildError::Stopped { .. }))
+            || error.is::<Refused>()
+            || error.is::<ActorError>()
+    })
+}
+
 fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {
     let events = control.handle.record().facts(&control.root);
-    let last = events.iter().rfind(|event| event.has_kind(EventKind::TreeEnded));
-    let cause = match (end, last.and_then(|event| event.give_up_text())) {
+    let recorded = events.iter().rev().find_map(|event| match event.event() {
+        typed::Event::TreeEnded { failure, .. } => Some(failure),
+        _ => None,
+    });
+
+    let cause = match (end, recorded.flatten().or_else(|| control.stops.gave_up())) {
         (TreeEnd::Stopped | TreeEnd::Shutdown, _) | (TreeEnd::Essential(_), None) => return Ok(()),
-        (_, cause) => cause.unwrap_or("a child failed").to_owned(),
+        (_, cause) => cause,
     };
+    let text = cause.as_ref().and_then(Cause::give_up_text).unwrap_or_else(|| "a child failed".to_owned());
+    let lines = cause.as_ref().and_then(Cause::culprit).map(|(path, _)| control.last_output(path));
+
+    let cause = with_output(text, &lines.unwrap_or_default());
     Err(TreeError::GaveUp { tree: control.root.to_string(), cause, end })
 }
 

@@ -9,8 +9,9 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Level};
 
 use super::Event;
+use super::last_output::with_output;
 use super::stops::{StopFailure, failure_of_exit};
-use crate::record::kinds::Weight;
+use crate::record::kinds::{EventKind, Weight};
 use crate::record::{self, Record};
 
 /// The `tracing` target of events.
@@ -27,6 +28,8 @@ pub(super) type Subscribers = broadcast::Sender<Arc<Event>>;
 ///
 /// A stream never delays supervision. If it falls more than 1024 events behind, it skips the oldest ones and
 /// counts them in [`Events::missed`].
+///
+/// The text of a failed process's exit ends with the last lines of its output.
 #[derive(Debug)]
 pub struct Events {
     facts: broadcast::Receiver<Arc<Event>>,
@@ -80,7 +83,8 @@ impl Events {
                     // A gap in the numbers also reveals events that the forwarder has missed.
                     let last = self.last_seq.replace(event.seq);
                     self.missed += last.map_or(0, |last| event.seq.saturating_sub(last + 1));
-                    return Some(event);
+                    // The forwarder has already completed the events that it passes on.
+                    return Some(if self.supervised.is_some() { add_output(event) } else { event });
                 }
                 Err(RecvError::Lagged(count)) if self.last_seq.is_none() => self.missed += count,
                 Err(RecvError::Lagged(_)) => {}
@@ -108,6 +112,15 @@ impl Events {
     pub fn missed(&self) -> u64 {
         self.missed
     }
+}
+
+/// Appends to the text of an event the output that is stored with it.
+fn add_output(event: Arc<Event>) -> Arc<Event> {
+    let lines = event.last_lines();
+    if lines.is_empty() {
+        return event;
+    }
+    Arc::new(Event { text: with_output(&event.text, &lines), ..Event::clone(&event) })
 }
 
 /// Resolves when the tree is no longer supervised.
@@ -173,6 +186,16 @@ impl Forwarder {
     }
 }
 
+/// Returns whether an event only announces a start or a stop, whose result is a later event.
+fn is_step(event: &Event) -> bool {
+    match event.event_kind() {
+        EventKind::DaemonStarted | EventKind::Starting | EventKind::Started | EventKind::Stopping => true,
+        // The request to the root shows that a signal has arrived.
+        EventKind::Asked => event.path.contains('/'),
+        _ => false,
+    }
+}
+
 /// Logs an event at the level that corresponds to its priority in the journal.
 fn trace(event: &Event) {
     let Event { path, kind, generation, incident, text, .. } = event;
@@ -186,12 +209,12 @@ fn trace(event: &Event) {
                 kind = kind.as_str(),
                 generation,
                 incident,
-                "{path}: {text}"
+                "{text}"
             )
         };
     }
     match record::severity(event) {
-        _ if event.is_report() => log!(Level::DEBUG),
+        _ if event.is_report() || is_step(event) => log!(Level::DEBUG),
         _ if super::end::is_failure(event) => log!(Level::ERROR),
         _ if matches!(failure_of_exit(event), Some(StopFailure::Crashed(_))) => log!(Level::WARN),
         Weight::Error => log!(Level::ERROR),

@@ -47,7 +47,7 @@
 //! let control = running.control();
 //! control.restart("telescope/poller").await?;
 //! let camera = Task::new("camera", |task| async move { Ok(task.stopped().await) });
-//! control.start_child("telescope", camera).await?;
+//! control.spawn_child("telescope", camera).await?;
 //! for row in control.status().rows() {
 //!     println!("{} {:?}", row.path, row.state);
 //! }
@@ -77,8 +77,9 @@
 //! | Supervise an actor | [`Task::actor`], with an [`ActorHandle`] and [`ractor`] |
 //! | Check that a child is ready or healthy | [`check()`] with an async function, or a ready-made [`Probe`] |
 //! | Start the tree | [`Builder`], which returns a [`Running`] tree |
-//! | Restart, add and remove children, and read their [`State`] | [`Control`] |
-//! | Run work once and get its value | [`Job`] |
+//! | Restart and remove children, and read their [`State`] | [`Control`] |
+//! | Add a child | [`Control::spawn_child`] |
+//! | Run work once and get its value | [`Control::run_job`] with a [`Job`] |
 //! | End the tree | [`Running::finish`], whose [`FinishError`] names every failure. It returns after a signal or [`Control::shut_down`]. |
 //!
 //! # Defaults
@@ -104,8 +105,9 @@
 //! | Read the state of each child | [`Control::status`] or [`Control::statuses`] |
 //! | Run `woodward status`, `why` or `logs` from a shell | [`Builder::socket`] |
 //!
-//! A crash is logged as a warning, a tree that gives up as an error, and most other events at the info level.
-//! Each has the fields `path`, `kind`, `generation` and `incident`. The subscriber is the one that is in
+//! A crash is logged as a warning, with the last output of its process, and a tree that gives up as an error. A
+//! start or a stop is one line for each child at the info level, and its steps are at the debug level. Each
+//! event has the fields `path`, `kind`, `generation` and `incident`. The subscriber is the one that is in
 //! effect where [`Builder::start`] is called, or else the global one.
 //!
 //! # When the program exits
@@ -156,6 +158,7 @@ mod events;
 mod file;
 mod fingerprints;
 mod job;
+mod last_output;
 mod linked;
 mod mailbox;
 mod running;
@@ -548,7 +551,8 @@ impl Builder {
     /// Sets the directory for the tree's run state, and creates it if necessary.
     ///
     /// By default, a private directory is created in the system's temporary directory and removed when the
-    /// tree has stopped.
+    /// tree has stopped. If another program runs a tree in the directory, [`Builder::start`] fails within a
+    /// second or so. If that tree is stopping, it waits instead.
     ///
     /// # Examples
     /// ```
@@ -645,8 +649,9 @@ impl Builder {
         self
     }
 
-    /// Sets whether events and service output are printed to standard error when journald is not available.
-    /// The default is `false`.
+    /// Sets whether events and service output are printed to standard error. The default is `false`.
+    ///
+    /// They also go to journald if it is available, and only there if standard error leads to the journal.
     ///
     /// # Examples
     /// ```

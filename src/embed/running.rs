@@ -97,7 +97,7 @@ pub enum StartError {
         /// The reason why it could not be started.
         why: String,
     },
-    /// Another program is using this run state directory.
+    /// Another program is using this run state directory, and its tree is not stopping.
     #[error("cannot use {}: another program is already supervising services from this state directory", .0.display())]
     Taken(PathBuf),
     /// An I/O operation failed.
@@ -237,10 +237,18 @@ fn run_thread(
 
     let keeper = runtime.block_on(async {
         let previous_runs = async {
+            let failed = io_error("start the tree");
             tokio::time::timeout(DROPPED_TIMEOUT, predecessors).await.map_err(|_| {
-                io::Error::new(io::ErrorKind::TimedOut, "a dropped tree with the same ID has not stopped")
+                failed(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "a dropped tree with the same ID has not stopped",
+                ))
             })?;
-            directory.wait_for_previous_runs(&owner).await
+
+            if directory.is_taken(&owner).await {
+                return Err(StartError::Taken(directory.path.clone()));
+            }
+            directory.wait_for_previous_runs(&owner).await.map_err(failed)
         };
         let waited = tokio::select! {
             waited = previous_runs => waited,
@@ -248,7 +256,7 @@ fn run_thread(
         };
         let hosted = match waited {
             Ok(()) => Hosted::start(prepared, &mut directory, &owner, &ending).await,
-            Err(error) => Err(io_error("start the tree")(error)),
+            Err(error) => Err(error),
         };
 
         let (tree, started) = match hosted {
@@ -325,12 +333,16 @@ impl Hosted {
             os::last_stop::forget_all(state);
         }
 
-        let record_places =
-            Places { console: options.console, ..Places::new(state.clone(), options.history) };
+        let record_places = Places {
+            console: options.console,
+            copies_to_console: options.console,
+            ..Places::new(state.clone(), options.history)
+        };
         let record =
             Record::open(record_places, Some(os.clone())).map_err(io_error("open the history and logs"))?;
         let stops = Arc::new(Stops::new(tasks.clone()));
         record.set_observer(stops.clone());
+        directory.release_when(stops.is_ending());
         let forwarded =
             forwarder.start(&record, ending.supervised.subscribe()).map_err(io_error("start a thread"))?;
         let last_old_event = record.facts("").last().map_or(0, |fact| fact.seq);
@@ -539,7 +551,7 @@ impl Running {
     /// # assert!(running.ready().await);
     /// let control = running.control();
     /// tokio::spawn(async move { control.shut_down() });
-    /// running.wait().await?;
+    /// running.finish().await?;
     /// # Ok(()) }
     /// ```
     pub fn control(&self) -> Control {
@@ -588,7 +600,7 @@ impl Running {
     /// Waits until the tree terminates, and returns how. A tree terminates on its own when its root gives up,
     /// or when its significant children have exited. This method can be called repeatedly.
     ///
-    /// A tree that gives up is an `Ok` here. Prefer [`Running::wait`], which makes it an error.
+    /// A tree that gives up is an `Ok` here. Prefer [`Running::finish`], which makes it an error.
     ///
     /// # Errors
     /// Fails if the supervision thread failed or the keeper was killed.
@@ -608,7 +620,11 @@ impl Running {
     #[doc(hidden)]
     pub async fn ended(&mut self) -> Result<TreeEnd, Lost> {
         if self.end.is_none() {
-            self.end = Some((&mut self.ended).await.map_err(|_| Lost));
+            self.end = Some(match (&mut self.ended).await {
+                // A parked root ends only on request, but it has given up before that.
+                Ok(TreeEnd::Stopped) if self.stops.gave_up().is_some() => Ok(TreeEnd::GaveUp),
+                end => end.map_err(|_| Lost),
+            });
         }
         self.end.unwrap_or(Err(Lost))
     }
@@ -616,7 +632,8 @@ impl Running {
     /// Stops all children in order and waits until they are gone. Returns how the tree terminated, which may
     /// have happened before this call.
     ///
-    /// This suits tests. A program should end with [`Running::finish`], which reports every failure.
+    /// A tree that has given up is an `Ok(TreeEnd::GaveUp)` here. Prefer [`Control::shut_down`] and then
+    /// [`Running::finish`], which makes every failure an error.
     ///
     /// # Errors
     /// Fails if the supervision thread failed or the keeper was killed.
@@ -648,7 +665,7 @@ impl Running {
     /// This installs signal handlers, as described for [`Builder::handle_signals`]. Use that method to cover
     /// the start of the tree too.
     ///
-    /// A tree that gives up is an `Ok` here. Prefer [`Running::wait_with_signals`], which makes it an error.
+    /// A tree that gives up is an `Ok` here. Prefer [`Running::finish`], which makes it an error.
     ///
     /// # Errors
     /// Fails if the supervision thread failed or the keeper was killed.

@@ -1,14 +1,18 @@
-//! Keeps track of the children that have failed to stop cleanly.
+//! Keeps track of how a tree stops: whether it has begun to or has given up, and which children have failed to
+//! stop cleanly.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Mutex;
 
+use tokio::sync::watch;
 use woodward_engine::{Exit, Reason};
 
-use super::{Control, Event};
+use super::{Control, Event, last_output};
 use crate::plan::ChildPath;
 use crate::record::Observer;
 use crate::record::kinds::EventKind;
+use crate::record::state::Cause;
+use crate::runtime::dynamic::AddedChild;
 use crate::runtime::task::Tasks;
 use crate::util::sync::Locked;
 
@@ -18,7 +22,7 @@ const MAX_FAILURES: usize = 1000;
 /// A child that did not stop cleanly, so its device may be in any state. It is displayed as, for example,
 /// `site/dome did not stop cleanly: the shutter is jammed`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{path} did not stop cleanly: {cause}{}", describe_dropped(*.dropped_messages))]
+#[error("{path} did not stop cleanly: {cause}{}{}", describe_dropped(*.dropped_messages), last_output::describe(.last_lines))]
 #[non_exhaustive]
 pub struct FailedStop {
     /// The full path of the child.
@@ -27,6 +31,8 @@ pub struct FailedStop {
     pub cause: StopFailure,
     /// The number of messages that were left in an actor's mailbox.
     pub dropped_messages: u64,
+    /// The last output of a process that has crashed.
+    last_lines: Vec<String>,
 }
 
 fn describe_dropped(count: u64) -> String {
@@ -60,7 +66,11 @@ impl Control {
     /// Returns the children whose last run did not stop cleanly, oldest first, up to the latest 1000. A child
     /// leaves the list when it starts again. This also works after the tree has terminated.
     ///
-    /// [`Running::finish`](super::Running::finish) turns the list into an error.
+    /// A [`Job`](super::Job) reports its outcome to its caller, so it is listed only while a thread that it has
+    /// left behind still runs.
+    ///
+    /// [`Running::finish`](super::Running::finish) turns the list into an error. It leaves out the temporary
+    /// children from [`Control::spawn_child`] that were stopped before the tree was, unless a thread still runs.
     ///
     /// # Examples
     /// ```
@@ -80,20 +90,75 @@ impl Control {
     /// # Ok(()) }
     /// ```
     pub fn failed_stops(&self) -> Vec<FailedStop> {
-        self.stops.ledger.locked().failures.values().cloned().collect()
+        self.stops.failures(|role| role != Role::Job)
     }
 }
 
-/// What is known about the stops of a tree's children.
+/// What a child's failed stop means for the tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The child may have left a device in any state, which makes the tree's stop fail.
+    Device,
+    /// A temporary child that was added at run time. Aborting it does not make the tree's later stop fail.
+    Temporary,
+    /// The caller of `run_job` gets the outcome.
+    Job,
+}
+
+/// What is known about the stops of a tree and its children.
 #[derive(Debug)]
 pub(super) struct Stops {
     pub(super) tasks: Tasks,
+    /// Each call of `run_job` holds a receiver until it returns.
+    pub(super) job_calls: watch::Sender<()>,
     ledger: Mutex<Ledger>,
 }
 
 impl Stops {
     pub(super) fn new(tasks: Tasks) -> Stops {
-        Stops { tasks, ledger: Mutex::default() }
+        Stops { tasks, job_calls: watch::Sender::new(()), ledger: Mutex::default() }
+    }
+
+    /// Returns the failed stops of the children whose role `counts`, and of those whose thread still runs.
+    pub(super) fn failures(&self, counts: fn(Role) -> bool) -> Vec<FailedStop> {
+        let lingering = self.tasks.lingering();
+        let ledger = self.ledger.locked();
+
+        let still_runs = |failure: &FailedStop| lingering.iter().any(|path| **path == failure.path);
+        let selected =
+            ledger.failures.values().filter(|(failure, role)| counts(*role) || still_runs(failure));
+        selected.map(|(failure, _)| failure.clone()).collect()
+    }
+
+    /// Follows whether the root is stopping or has stopped, other than for a restart.
+    pub(super) fn is_ending(&self) -> watch::Receiver<bool> {
+        self.ledger.locked().is_ending.subscribe()
+    }
+
+    /// Returns the cause if the root has exceeded its restart limit, and has not been started since.
+    pub(super) fn gave_up(&self) -> Option<Cause> {
+        self.ledger.locked().gave_up.clone()
+    }
+
+    /// Calls `add`, which requests a child at `path`, and notes its role before any event of it is observed.
+    pub(super) fn add_with_role<R>(
+        &self,
+        path: String,
+        role: Role,
+        add: impl FnOnce() -> (AddedChild, R),
+    ) -> (AddedChild, R) {
+        let roles = &mut self.ledger.locked().roles;
+        // Pruning only a full map keeps the work for each child constant.
+        if roles.len() == roles.capacity() {
+            roles.retain(|_, requests| requests.iter().any(|(child, _)| !child.is_over()));
+            roles.reserve(roles.len());
+        }
+
+        let (child, reply) = add();
+        let requests = roles.entry(path).or_default();
+        requests.retain(|(child, _)| !child.is_over());
+        requests.push((child.clone(), role));
+        (child, reply)
     }
 
     /// Notes the messages that an actor has left in its mailbox. Its exit is reported afterwards.
@@ -113,14 +178,24 @@ struct Ledger {
     /// The paths that have been given time to stop. A child with `BrutalKill` is meant to be killed.
     stopping: HashSet<String>,
     /// The failures by the number of their event, and that number for each path.
-    failures: BTreeMap<u64, FailedStop>,
+    failures: BTreeMap<u64, (FailedStop, Role)>,
     numbers: HashMap<String, u64>,
     /// The number of dropped messages of each actor whose exit has not been observed yet.
     dropped: HashMap<String, u64>,
+    /// The requests for children that are not devices. A request may be refused because its path is in use.
+    roles: HashMap<String, Vec<(AddedChild, Role)>>,
+    is_ending: watch::Sender<bool>,
+    /// Whether the next stop of the root is part of a restart.
+    is_restarting: bool,
+    gave_up: Option<Cause>,
 }
 
 impl Ledger {
     fn observe(&mut self, event: &Event) {
+        if !event.path.is_empty() && !event.path.contains('/') {
+            self.observe_root(event);
+        }
+
         match event.event_kind() {
             EventKind::Started => self.clear(&event.path),
             EventKind::Asked => {
@@ -143,17 +218,50 @@ impl Ledger {
         }
     }
 
+    fn observe_root(&mut self, event: &Event) {
+        match event.event_kind() {
+            EventKind::Restart => self.is_restarting = true,
+            EventKind::Stopping => drop(self.is_ending.send_replace(!self.is_restarting)),
+            EventKind::TreeEnded => drop(self.is_ending.send_replace(true)),
+            EventKind::Starting => {
+                (self.is_restarting, self.gave_up) = (false, None);
+                self.is_ending.send_replace(false);
+            }
+            _ => {}
+        }
+
+        let cause = event.standing(event.incident).and_then(|standing| standing.cause);
+        if let Some(Cause::GaveUp { .. }) = cause {
+            self.gave_up = cause;
+        }
+    }
+
+    fn role(&self, path: &str) -> Role {
+        match self.roles.get(path).into_iter().flatten().rfind(|(child, _)| child.is_in_tree()) {
+            Some((_, Role::Temporary)) if *self.is_ending.borrow() => Role::Device,
+            Some((_, role)) => *role,
+            None => Role::Device,
+        }
+    }
+
     fn add(&mut self, event: &Event, cause: StopFailure) {
+        let role = self.role(&event.path);
+        if role == Role::Job && cause != StopFailure::Abandoned {
+            return;
+        }
+
         let dropped_messages = self.dropped.remove(&event.path).unwrap_or(0);
         // The first failure of a stop explains the later ones.
         if self.numbers.contains_key(&event.path) {
             return;
         }
         self.numbers.insert(event.path.clone(), event.seq);
-        self.failures.insert(event.seq, FailedStop { path: event.path.clone(), cause, dropped_messages });
+        let last_lines = last_output::texts(&event.last_lines());
+        let failure = FailedStop { path: event.path.clone(), cause, dropped_messages, last_lines };
+        self.failures.insert(event.seq, (failure, role));
 
         if self.failures.len() > MAX_FAILURES
-            && let Some((_, oldest)) = self.failures.pop_first()
+            && let Some((_, (oldest, _))) = self.failures.pop_first()
         {
             self.numbers.remove(&oldest.path);
         }

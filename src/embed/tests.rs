@@ -259,7 +259,7 @@ async fn a_task_that_misses_its_watchdog_or_health_checks_is_restarted() {
     let running = start(tree).await;
 
     // An event is recorded before the status shows its effect.
-    for (path, why) in [("t/silent", "WATCHDOG=1"), ("t/sick", "no light")] {
+    for (path, why) in [("t/silent", "no call of alive()"), ("t/sick", "no light")] {
         wait(&running, path, |running| row(running, path).restarts > 0).await;
         let facts = running.handle().record().facts(path);
         assert!(facts.iter().any(|fact| fact.text.contains(why)), "{why}: {facts:?}");

@@ -519,7 +519,16 @@ pub enum Probe {
     Corbaloc(String),
 }
 
+/// The prefix that marks a probe command as a check closure of the embedding program, as in `@ping`.
+pub(crate) const CHECK_PREFIX: char = '@';
+
 impl Probe {
+    /// Returns the name of the check closure that the probe calls, without its prefix.
+    pub(crate) fn closure(&self) -> Option<&str> {
+        let Probe::Exec(command) = self else { return None };
+        command.first()?.strip_prefix(CHECK_PREFIX)
+    }
+
     /// Returns whether the probe can be repeated, giving the same result as long as nothing changes.
     pub fn repeats(&self) -> bool {
         match self {

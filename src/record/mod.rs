@@ -112,12 +112,21 @@ pub struct Places {
     /// Whether woodward may write to standard output and error. It is false when woodward is embedded in
     /// another program.
     pub console: bool,
+    /// Whether the console gets everything that the journal gets, even if it is not a terminal.
+    pub copies_to_console: bool,
 }
 
 impl Places {
     /// Returns a configuration with the standard journal socket and the default settings.
     pub fn new(run: PathBuf, history: Option<PathBuf>) -> Places {
-        Places { run, history, journal: PathBuf::from(JOURNAL), settings: Settings::default(), console: true }
+        Places {
+            run,
+            history,
+            journal: PathBuf::from(JOURNAL),
+            settings: Settings::default(),
+            console: true,
+            copies_to_console: false,
+        }
     }
 }
 
@@ -655,6 +664,7 @@ impl Inner {
             opened: clock::wall(),
             first_line: AtomicU64::new(0),
             sinks: self.sinks.for_worker(worker, name),
+            is_discarded: worker.output == Output::Null,
             backpressure: worker.log_waits.then(|| {
                 Box::new(Backpressure::new(
                     streams.last_token,

@@ -17,6 +17,8 @@ use woodward_engine::{Fact, Reason, Reply, Time, What};
 use super::branch::Branch;
 use super::inbox::Input;
 use super::{Closed, Handle, InstanceError, Who};
+use crate::record::Line;
+use crate::record::fact::FactLine;
 use crate::record::state::Cause;
 
 pub(crate) enum NewChild {
@@ -50,6 +52,8 @@ pub(crate) struct FinalRun {
     pub(crate) result: RunResult,
     /// The longest time for which a run of the child was ready, or `None` if none has become ready.
     pub(crate) uptime: Option<Duration>,
+    /// The last output of a process that has failed.
+    pub(crate) last_lines: Vec<Line>,
     ready_since: Option<Time>,
 }
 
@@ -63,8 +67,11 @@ pub(crate) enum RunResult {
 }
 
 impl FinalRun {
-    /// Takes note of a fact about the child. `cause` is the child's cause after that fact.
-    pub(super) fn observe(&mut self, fact: &Fact, cause: Option<&Cause>, now: Time) {
+    /// Takes note of a fact about the child, and of its event. `cause` is the child's cause after that fact.
+    pub(super) fn observe(&mut self, fact: &Fact, event: &FactLine, cause: Option<&Cause>, now: Time) {
+        if let What::Ended { .. } | What::StartFailed { .. } = fact.what {
+            self.last_lines = event.last_lines();
+        }
         if let What::Ended { .. } = fact.what {
             self.uptime = self.uptime.max(self.ready_since.take().map(|since| now.since(since)));
         }
@@ -110,6 +117,16 @@ impl AddedChild {
 
     pub(crate) fn has_ended(&self) -> bool {
         self.0.borrow().end.is_some()
+    }
+
+    /// Returns whether the child has ended, or its request was refused.
+    pub(crate) fn is_over(&self) -> bool {
+        self.has_ended() || self.0.has_changed().is_err()
+    }
+
+    /// Returns whether the supervisor has accepted the child, and it has not ended.
+    pub(crate) fn is_in_tree(&self) -> bool {
+        !self.is_over() && self.0.borrow().path.is_some()
     }
 }
 

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::task::JoinHandle;
 
+pub(crate) use crate::plan::CHECK_PREFIX;
 use crate::plan::ChildPath;
 use crate::util::sync::Locked;
 use crate::util::task::{boxed, spawn};
@@ -41,9 +42,6 @@ pub type Body = Arc<dyn Fn(Context) -> Pin<Box<dyn Future<Output = Outcome> + Se
 /// A check closure. Its error is a short description of the problem.
 pub(crate) type CheckFn =
     Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
-
-/// The prefix that marks a probe command as a check closure, as in `@ping`.
-pub(crate) const CHECK_PREFIX: char = '@';
 
 /// The registry of a program's tasks, by path, and of its checks, by name. Clones share their contents.
 #[derive(Clone, Default)]
@@ -214,7 +212,7 @@ impl Context {
     /// });
     /// # let poller = poller.restart(Restart::Transient).significant();
     /// # let tree = Supervisor::new("site").auto_shutdown(AutoShutdown::AnySignificant).child(poller);
-    /// # Builder::new(tree).start().await?.wait().await?;
+    /// # Builder::new(tree).start().await?.finish().await?;
     /// # Ok(()) }
     /// ```
     pub fn path(&self) -> &str {
@@ -236,7 +234,7 @@ impl Context {
     /// });
     /// # let poller = poller.restart(Restart::Transient).significant();
     /// # let tree = Supervisor::new("site").auto_shutdown(AutoShutdown::AnySignificant).child(poller);
-    /// # Builder::new(tree).start().await?.wait().await?;
+    /// # Builder::new(tree).start().await?.finish().await?;
     /// # Ok(()) }
     /// ```
     pub fn generation(&self) -> u64 {
@@ -244,7 +242,7 @@ impl Context {
     }
 
     /// Returns the value of an argument that was passed to
-    /// [`Control::start_instance`](crate::embed::Control::start_instance), or `None` if there is no argument
+    /// [`Control::spawn_instance`](crate::embed::Control::spawn_instance), or `None` if there is no argument
     /// with this name.
     ///
     /// # Examples
@@ -260,7 +258,7 @@ impl Context {
     /// });
     /// let tree = Supervisor::new("cameras").strategy(Strategy::SimpleOneForOne).child(camera);
     /// let running = Builder::new(tree).start().await?;
-    /// running.start_instance("cameras", &[("port", "7")]).await?;
+    /// running.spawn_instance("cameras", &[("port", "7")]).await?;
     /// # running.stop().await?;
     /// # Ok(()) }
     /// ```
@@ -406,6 +404,13 @@ impl Notifier {
 /// The most errors of a chain that are shown. A `source` method can form a cycle.
 const MAX_CAUSES: usize = 16;
 
+/// Returns an error and its sources.
+pub(crate) fn causes<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source()).take(1 + MAX_CAUSES)
+}
+
 /// Formats an error with its [sources](Error::source), separated by colons, as woodward does for the error of
 /// a task or an actor. A source that the error before it already quotes is left out.
 ///
@@ -422,7 +427,7 @@ const MAX_CAUSES: usize = 16;
 /// ```
 pub fn error_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
-    for source in std::iter::successors(error.source(), |&error| error.source()).take(MAX_CAUSES) {
+    for source in causes(error).skip(1) {
         let cause = source.to_string();
         if !text.contains(&cause) {
             text = format!("{text}: {cause}");

@@ -161,7 +161,8 @@ async fn an_actor_that_fails_panics_or_is_killed_has_crashed_with_its_cause() {
         }
         assert_eq!(next_event(&mut events, "t/mount", "ended").await.text, format!("ended: crash, {cause}"));
         assert!(generation(&handle).await > before, "{cause}");
-        let row = row_when(&running, "t/mount", |row| row.generation > before).await;
+        let row =
+            row_when(&running, "t/mount", |row| row.generation > before && row.state == State::Up).await;
         assert_eq!((row.kind, row.reason.as_deref()), (Kind::Task, Some(cause)));
     }
     assert_eq!(log.take(), ["open", "close", "open", "close", "open", "close", "open"]);

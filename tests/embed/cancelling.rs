@@ -9,9 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-use woodward::embed::{Builder, Control, Job, Service, Shutdown, State, Strategy, Supervisor, Task};
+use tokio::sync::oneshot;
+use woodward::embed::details::{JobError, TreeEnd};
+use woodward::embed::{Builder, Control, Job, Running, Service, Shutdown, State, Strategy, Supervisor, Task};
 
-use crate::harness::{HOUR, finish, idle_task, multi_thread_tests, random, row_when, start};
+use crate::harness::{HOUR, finish, idle_task, multi_thread_tests, next_event, random, row_when, start};
 use crate::wait;
 
 multi_thread_tests![
@@ -103,7 +105,7 @@ async fn settle(control: &Control, live: &Live) -> BTreeMap<String, (bool, bool)
 }
 
 async fn a_cancelled_call_is_done_or_not_begun() {
-    const CALLS: [&str; 12] = [
+    const CALLS: [&str; 13] = [
         "add",
         "add",
         "remove",
@@ -116,6 +118,7 @@ async fn a_cancelled_call_is_done_or_not_begun() {
         "hold",
         "instance",
         "job",
+        "abort",
     ];
     let seeds = std::env::var("WOODWARD_SEQUENCES").map_or(6, |count| count.parse().expect("a number"));
 
@@ -139,6 +142,12 @@ async fn a_cancelled_call_is_done_or_not_begun() {
         let mut before = settle(&running, &live).await;
         for step in 0..50 {
             let name = CALLS[below(CALLS.len())];
+            if name == "abort" {
+                abort_a_job(&running, &mut below).await;
+                assert_eq!(settle(&running, &live).await, before, "seed {seed}, step {step}");
+                continue;
+            }
+
             let id = ["a", "b"][below(2)];
             let path = &format!("t/group/{id}");
             let was: Seen = before.get(path).copied();
@@ -199,9 +208,63 @@ async fn a_cancelled_call_is_done_or_not_begun() {
             before = after;
         }
 
-        finish(running).await;
+        if seed % 2 == 0 {
+            finish(running).await;
+        } else {
+            give_up_and_stop(running, &mut below).await;
+        }
         assert!(live.lock().expect("no panic").is_empty());
     }
+}
+
+/// Stops a job with a call that may be cancelled. The job returns a value, fails or has to be killed.
+async fn abort_a_job(control: &Control, below: &mut impl FnMut(usize) -> usize) {
+    let reaction = below(3);
+    let (begin, begun) = oneshot::channel();
+    let job = Job::new("job", move |task| async move {
+        let _ = begin.send(());
+        task.stopped().await;
+        match reaction {
+            0 => Ok(17),
+            1 => Err("interrupted".into()),
+            _ => std::future::pending().await,
+        }
+    });
+    let shutdown = if reaction == 2 { Shutdown::Time(Duration::from_millis(1)) } else { Shutdown::Infinity };
+
+    let abort = async {
+        begun.await.expect("the job begins");
+        let pause = Duration::from_micros(below(2000) as u64);
+        if below(2) == 0 {
+            cancel(control.stop_child("t/group/job"), 1 + below(5), pause).await;
+        } else {
+            cancel(control.remove_child("t/group/job"), 1 + below(5), pause).await;
+        }
+        // This fails if the cancelled call was carried out.
+        let _ = control.remove_child("t/group/job").await;
+    };
+    let (result, ()) =
+        tokio::join!(control.run_job("group", job.with(|task| task.shutdown(shutdown))), abort);
+
+    let error: JobError = result.expect_err("a stopped job fails");
+    assert_eq!(error.into_value::<i32>().ok(), (reaction == 0).then_some(17));
+    assert_eq!(control.failed_stops(), []);
+}
+
+/// Crashes a child, and stops the tree at some point of the escalation.
+async fn give_up_and_stop(running: Running, below: &mut impl FnMut(usize) -> usize) {
+    let mut events = running.events();
+    let fuse = Task::new("fuse", |_| async { Err("blown".into()) });
+    // The crash may come before the reply.
+    let _ = running.start_child("group", fuse).await;
+    next_event(&mut events, "t/group/fuse", "limit_exceeded").await;
+
+    cancel(running.stop_child("t"), 1 + below(3), Duration::from_micros(below(2000) as u64)).await;
+    if below(3) == 0 {
+        return assert_eq!(running.stop().await, Ok(TreeEnd::GaveUp));
+    }
+    let error = running.finish_after(async { Ok(()) }).await.expect_err("the tree has given up").to_string();
+    assert!(error.starts_with("t gave up: t/group/fuse: blown"), "{error}");
 }
 
 async fn a_removal_that_is_cancelled_during_the_stop_frees_the_id() {

@@ -11,10 +11,10 @@ use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, fork};
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
-use woodward::embed::{Builder, Probe, Service, Shutdown, Supervisor, Task};
+use woodward::embed::{Builder, Probe, Service, Shutdown, StartError, State, Supervisor, Task};
 
 use crate::ending::{Program, log, note, shell};
-use crate::harness::{HOUR, multi_thread_tests};
+use crate::harness::{HOUR, finish, multi_thread_tests, row_when};
 use crate::{Outcome, wait};
 
 multi_thread_tests![
@@ -25,6 +25,7 @@ multi_thread_tests![
     services_do_not_inherit_what_is_addressed_to_the_program,
     the_run_state_survives_cleaners_of_the_temporary_directory,
     a_killed_program_leaves_nothing_in_the_temporary_directory,
+    a_directory_in_use_is_refused_unless_its_tree_is_stopping,
     the_unit_of_the_guide_starts_when_the_tree_is_ready_and_stops_in_order,
 ];
 
@@ -204,6 +205,29 @@ async fn a_killed_program_leaves_nothing_in_the_temporary_directory() {
 
     drop(program);
     wait::until("the keeper to clean up", || count() == 0);
+}
+
+async fn a_directory_in_use_is_refused_unless_its_tree_is_stopping() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let start = |tree| Builder::new(tree).directory(directory.path()).start();
+    let dome = Task::new("dome", |task| async move {
+        task.stopped().await;
+        // This outlasts the time after which a start is refused.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        Ok(())
+    });
+    let first =
+        start(Supervisor::new("t").child(dome.shutdown(Shutdown::Infinity))).await.expect("it starts");
+
+    let refused = start(Supervisor::new("t")).await.map(drop);
+    assert!(matches!(refused, Err(StartError::Taken(_))), "{refused:?}");
+    assert!(first.ready().await);
+
+    first.shut_down();
+    row_when(&first, "t", |row| row.state != State::Up).await;
+    let (stopped, second) = tokio::join!(first.finish(), start(Supervisor::new("t")));
+    stopped.expect("the first tree stops cleanly");
+    finish(second.expect("the second tree waits for the first")).await;
 }
 
 async fn the_unit_of_the_guide_starts_when_the_tree_is_ready_and_stops_in_order() {

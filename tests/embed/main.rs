@@ -1,7 +1,7 @@
 //! Tests of a program that embeds a tree. This file tests what happens to the tree when the program exits.
 //!
 //! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program, whose
-//! service has a background process. With `telescope` or `driver`, it is the telescope example. With
+//! service has a background process. With `telescope`, `driver` or `example`, it is an example. With
 //! `ending WAY`, it is the program of `ending.rs`, and likewise with `guest WAY` and `outliving WAY`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
@@ -12,13 +12,17 @@ mod cancelling;
 mod dynamic;
 mod ending;
 mod everyday;
+#[path = "../../examples/embed.rs"]
+mod example;
 mod guest;
+mod guide;
 mod harness;
 #[path = "../support/inherited.rs"]
 mod inherited;
 mod isolation;
 mod mailbox;
 mod otp;
+mod outcomes;
 mod outliving;
 mod reporting;
 #[path = "../../examples/telescope.rs"]
@@ -62,6 +66,9 @@ fn main() -> Outcome {
     if let ["telescope"] | ["driver", _] = args[1..] {
         return telescope::main().map_err(|error| error as _);
     }
+    if let ["example"] = args[1..] {
+        std::process::exit((example::main() != std::process::ExitCode::SUCCESS).into());
+    }
     // SAFETY: no thread has been started yet.
     unsafe { inherited::reset() };
     let tests: &[harness::Test] = &[
@@ -93,6 +100,8 @@ fn main() -> Outcome {
         .chain(ending::TESTS)
         .chain(isolation::TESTS)
         .chain(cancelling::TESTS)
+        .chain(outcomes::TESTS)
+        .chain(guide::TESTS)
         .chain(guest::TESTS)
         .chain(mailbox::TESTS)
         .chain(everyday::TESTS)

@@ -11,15 +11,17 @@ use tokio::process::Command;
 use tracing::span::{Attributes, Id, Record};
 use woodward::embed::{
     AutoShutdown, Backoff, Builder, Context, Probe, Restart, Service, Shutdown, State, Supervisor, Task,
-    TreeEnd, TreeError,
+    TreeEnd, TreeError, check,
 };
 
-use crate::harness::{idle_task, next_event, row_when, tests};
+use crate::harness::{finish, idle_task, next_event, row_when, start, tests};
 use crate::wait::timeout;
 
 tests![
     a_tree_that_gives_up_is_an_error_and_is_logged,
     a_failed_cleanup_is_logged_as_a_warning,
+    a_start_is_logged_as_one_line_for_each_child,
+    a_task_is_described_in_its_own_words,
     waiting_succeeds_only_if_nothing_failed,
     a_subscription_before_the_start_ends_if_the_start_fails,
     a_slow_consumer_learns_how_many_events_it_missed,
@@ -89,11 +91,9 @@ async fn a_tree_that_gives_up_is_an_error_and_is_logged() {
 
     let log = collector.0.lock().expect("the log is intact").clone();
     for line in [
-        "\nINFO message=t: starting".to_owned(),
-        format!(
-            "\nWARN message=t/s/mount: ended: crash, {cause} path=\"t/s/mount\" kind=\"ended\" generation="
-        ),
-        "\nERROR message=t: tree ended: it gave up".to_owned(),
+        "\nDEBUG message=starting path=\"t\"".to_owned(),
+        format!("\nWARN message=ended: crash, {cause} path=\"t/s/mount\" kind=\"ended\" generation="),
+        "\nERROR message=tree ended: it gave up".to_owned(),
     ] {
         assert!(log.contains(&line), "{line} is not in {log}");
     }
@@ -113,7 +113,49 @@ async fn a_failed_cleanup_is_logged_as_a_warning() {
     assert_eq!(running.wait().await, Ok(()));
 
     let log = collector.0.lock().expect("the log is intact").clone();
-    assert!(log.contains("\nWARN message=t/dome: ended: crash, the shutter is jammed"), "{log}");
+    assert!(log.contains("\nWARN message=ended: crash, the shutter is jammed path=\"t/dome\""), "{log}");
+}
+
+async fn a_start_is_logged_as_one_line_for_each_child() {
+    let collector = Collector::default();
+    let _default = tracing::subscriber::set_default(collector.clone());
+    let checked = idle_task("checked").ready(check(|| async { Ok::<(), String>(()) }), timeout());
+    let notifying = Task::new("notifying", |task| async move {
+        task.ready();
+        task.stopped().await;
+        Ok(())
+    });
+    let inner = Supervisor::new("s").child(checked).child(notifying.notifies(timeout()));
+    finish(start(Supervisor::new("t").child(Service::new("a", ["sleep", "1000"])).child(inner)).await).await;
+
+    let log = collector.0.lock().expect("the log is intact").clone();
+    let shown = log.lines().filter_map(|line| line.strip_prefix("INFO message=")?.split(" kind=").next());
+    let lines: Vec<&str> = shown.take_while(|line| !line.starts_with("asked to stop")).collect();
+    let expected = [
+        r#"ready path="t/a""#,
+        r#"ready: check passed path="t/s/checked""#,
+        r#"ready path="t/s/notifying""#,
+        r#"ready path="t/s""#,
+        r#"ready path="t""#,
+    ];
+    assert_eq!(lines, expected, "{log}");
+}
+
+async fn a_task_is_described_in_its_own_words() {
+    let soon = Duration::from_millis(10);
+    let failing = check(|| async { Err::<(), _>("the motor has stalled") }).every(soon).timeout(timeout());
+    for (task, expected) in [
+        (idle_task("a").watchdog(soon), "its health check failed: no call of alive() within 10ms"),
+        (idle_task("a").health(failing.misses(1)), "its health check failed: the motor has stalled"),
+    ] {
+        let mut builder = Builder::new(Supervisor::new("t").child(task));
+        let mut events = builder.events();
+        let running = builder.start().await.expect("the tree starts");
+
+        let text = next_event(&mut events, "t/a", "sick").await.text;
+        assert!(text.starts_with(expected), "{text}");
+        running.stop().await.expect("the tree stops");
+    }
 }
 
 async fn waiting_succeeds_only_if_nothing_failed() {

@@ -172,7 +172,7 @@ impl<K> Child<K> {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let exposure = Service::new("exposure", ["true"]).restart(Restart::Transient).significant();
     /// let night = Supervisor::new("night").auto_shutdown(AutoShutdown::AnySignificant).child(exposure);
-    /// Builder::new(night).start().await?.wait().await?;
+    /// Builder::new(night).start().await?.finish().await?;
     /// # Ok(()) }
     /// ```
     pub fn significant(mut self) -> Self {
@@ -275,6 +275,9 @@ impl<K: Worker> Child<K> {
     /// Gives the child a restart limit of its own, so that its crashes do not count toward its supervisor's.
     /// After more than `intensity` restarts within `period`, the child is parked, and the rest of the tree
     /// keeps running. See also [`Child::retry_after`].
+    ///
+    /// The limit covers a failed first start only if the supervisor has
+    /// [`initial_start(InitialStart::Retry)`](Child::initial_start). Set that for a device that may be off.
     ///
     /// # Examples
     /// ```

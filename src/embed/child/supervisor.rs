@@ -43,7 +43,7 @@ impl Child<Group> {
     ///
     /// With [`Strategy::SimpleOneForOne`], the supervisor must have exactly one service or task, which serves
     /// as a template. Nothing runs until you call
-    /// [`Control::start_instance`](crate::embed::Control::start_instance).
+    /// [`Control::spawn_instance`](crate::embed::Control::spawn_instance).
     ///
     /// # Examples
     /// ```

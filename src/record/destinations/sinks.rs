@@ -42,7 +42,7 @@ pub(in crate::record) struct Sinks {
     /// Whether woodward may write to the console when the tree file does not ask for it. It is false when
     /// woodward is embedded.
     owns_console: bool,
-    /// Whether the console is a terminal. It then gets the same lines and events as the journal.
+    /// Whether the console gets the same lines and events as the journal, as a terminal does.
     terminal: bool,
     /// The thread that writes the history.
     history: Option<SinkThread<file_writer::Job>>,
@@ -125,7 +125,7 @@ impl Sinks {
         let unwritten = Arc::new(AtomicU64::new(0));
         let console = Console::new(settings.format, unwritten.clone());
         let owns_console = places.console;
-        let terminal = owns_console && console.is_terminal();
+        let terminal = owns_console && (console.is_terminal() || places.copies_to_console && !is_in_unit());
         let console = Arc::new(SinkThread::start("console", queue_capacity, console, room())?);
 
         let looked_at = Some(console.clone()).filter(|_| terminal || (owns_console && journal.is_none()));

@@ -252,7 +252,12 @@ pub fn probe(probe: &Probe) -> String {
         Probe::Tcp(address) => format!("tcp {address}"),
         Probe::Unix(path) => format!("unix {}", path.display()),
         Probe::Http { url, .. } => url.clone(),
-        Probe::Exec(command) => format!("exec {}", container::inside(command).join(" ")),
+        Probe::Exec(command) => match probe.closure() {
+            // A closure that is passed to a child's method is registered under the name of that method.
+            Some("ready" | "health" | "busy") => "check".to_owned(),
+            Some(name) => format!("check {name}"),
+            None => format!("exec {}", container::inside(command).join(" ")),
+        },
         Probe::Log(text) => format!("\"{text}\""),
         Probe::File { path, contains: None } => format!("file {}", path.display()),
         Probe::File { path, contains: Some(text) } => format!("file {} with \"{text}\"", path.display()),
@@ -478,7 +483,11 @@ impl<'a> FactWriter<'a> {
     }
 
     fn ready(&self) -> String {
-        let condition = self.extras.worker.and_then(|worker| worker.ready.as_ref()).map(probe);
+        let condition = self.extras.worker.and_then(|worker| match worker.ready.as_ref()? {
+            Probe::Notify if worker.task => None,
+            ready if ready.closure().is_some() => Some(format!("{} passed", probe(ready))),
+            ready => Some(probe(ready)),
+        });
         let held = Some(self.extras.settle).filter(|time| !time.is_zero());
         let held = held.map(|time| format!("stable for {}", span(time)));
         match (condition, held) {

@@ -22,7 +22,7 @@ impl FactLine {
     /// line.
     pub(crate) fn keep_last_lines(&mut self, stream: &Stream, mask: impl Fn(&str) -> String) {
         // Output that the tree discards must not end up in the history.
-        let sources = stream.sources().filter(|source| !source.sinks.is_empty());
+        let sources = stream.sources().filter(|source| !source.is_discarded);
         let mut lines: Vec<Line> = sources.flat_map(|source| final_lines(source, self.generation)).collect();
         lines.stable_sort_by_key(|line| line.at);
         lines.drain(..lines.len().saturating_sub(COUNT));

@@ -144,6 +144,8 @@ pub(in crate::record) struct Source {
     pub(in crate::record) first_line: AtomicU64,
     /// The destinations, each of which gets every line.
     pub(in crate::record) sinks: Vec<Sink>,
+    /// Whether the tree discards this output. An embedded tree may have no destination, and still keeps it.
+    pub(in crate::record) is_discarded: bool,
     /// The window of a service with `log_overflow = "wait"`.
     pub(in crate::record) backpressure: Option<Box<Backpressure>>,
     pub(in crate::record) program: Option<Arc<Program>>,

@@ -12,6 +12,7 @@ use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Fact, Input, Key, PathId, Reason, ReqId, Time, Verb};
 
 use super::{Dispatcher, ReplyChannel};
+use crate::record::fact::FactLine;
 use crate::runtime::InstanceError;
 use crate::runtime::annotations::Annotations;
 use crate::runtime::branch::Definition;
@@ -47,9 +48,9 @@ struct Followed {
 }
 
 impl DynamicChildren {
-    pub(super) fn observe(&mut self, path: &str, fact: &Fact, annotations: &Annotations, now: Time) {
-        if let Some(followed) = self.followed.get_mut(path) {
-            followed.run.observe(fact, annotations.cause(path), now);
+    pub(super) fn observe(&mut self, event: &FactLine, fact: &Fact, annotations: &Annotations, now: Time) {
+        if let Some(followed) = self.followed.get_mut(&*event.path) {
+            followed.run.observe(fact, event, annotations.cause(&event.path), now);
         }
     }
 

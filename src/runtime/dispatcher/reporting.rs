@@ -183,7 +183,8 @@ impl Dispatcher {
             line.text = hide(secrets, &line.text);
         }
 
-        if let Some(stream) = stream.filter(|_| is_unexpected_exit(fact.what)) {
+        let is_crash = matches!(fact.what, What::Ended { reason: Reason::Crash, .. });
+        if let Some(stream) = stream.filter(|_| is_crash || is_unexpected_exit(fact.what)) {
             line.keep_last_lines(stream, |text| hide(secrets, text));
         }
 
@@ -211,7 +212,7 @@ impl Dispatcher {
             operator: self.requests.requester.as_ref(),
         };
         self.annotations.update(&line.path, fact, &circumstances);
-        self.dynamic.observe(&line.path, fact, &self.annotations, *now);
+        self.dynamic.observe(&line, fact, &self.annotations, *now);
 
         if let What::TreeEnded { .. } = fact.what
             && let Some(cause) = self.annotations.gave_up(&line.path)

@@ -190,6 +190,7 @@ impl HealthMonitor {
 
         let watch = Watch::new(&health, self.watches_started, clock::now())
             .retrying(plan.probing().retry_every)
+            .of_task(plan.task)
             .ready_since(ready);
         self.watches_started = self.watches_started.wrapping_add(1);
         self.schedule.set(generation, None, Some(watch.next_due()));
@@ -530,6 +531,7 @@ fn dependencies_among(
 /// Prefixes the reason for a failed check with the probe, as in `tcp 127.0.0.1:3201: connection refused`.
 pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
     let what = match &health.check {
+        Check::Probe(probe) if probe.closure() == Some("health") => return why.to_owned(),
         Check::Probe(probe) => fact::probe(probe),
         Check::Fresh { .. } | Check::Watchdog(_) => return why.to_owned(),
     };

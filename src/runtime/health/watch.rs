@@ -52,6 +52,8 @@ pub(crate) struct Watch {
     misses: u32,
     /// The keep-alive interval, if the check is a watchdog.
     watchdog: Option<Duration>,
+    /// Whether the child is a task, whose keep-alive is a call.
+    is_task: bool,
     phase: Phase,
     state: State,
     checks_started: u32,
@@ -132,6 +134,7 @@ impl Watch {
             timeout: health.timeout,
             misses: if watchdog.is_some() { 1 } else { health.misses },
             watchdog,
+            is_task: false,
             phase,
             state: State::Waiting(first),
             checks_started: 0,
@@ -193,6 +196,11 @@ impl Watch {
         Watch { retry_every, ..self }
     }
 
+    /// Sets whether the child is a task.
+    pub(crate) fn of_task(self, is_task: bool) -> Watch {
+        Watch { is_task, ..self }
+    }
+
     /// Returns when [`Watch::handle_due`] must be called next.
     pub(crate) fn next_due(&self) -> Time {
         match self.state {
@@ -226,7 +234,8 @@ impl Watch {
             (State::Waiting(_), time) => {
                 let time = time.unwrap_or(self.timeout);
                 self.state = State::Waiting(moment.now + time);
-                let reason = format!("no WATCHDOG=1 within {}", span(time));
+                let keep_alive = if self.is_task { "call of alive()" } else { "WATCHDOG=1" };
+                let reason = format!("no {keep_alive} within {}", span(time));
                 self.count_miss(reason, moment)
             }
             (State::Checking { .. }, _) => {

@@ -92,7 +92,7 @@ pub(super) fn start_readiness_probe(
             }
             Probe::Exec(_) => tokio::select! {
                 () = poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, configured), report) => {}
-                () = extend_while_blocked(&worker), if is_closure(&probe) => {}
+                () = extend_while_blocked(&worker), if probe.closure().is_some() => {}
             },
             Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Corbaloc(_) => {
                 poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, configured), report).await;
@@ -102,10 +102,6 @@ pub(super) fn start_readiness_probe(
         worker.mark_ready();
     });
     Some(task.abort_handle())
-}
-
-fn is_closure(probe: &Probe) -> bool {
-    matches!(probe, Probe::Exec(command) if command.first().is_some_and(|name| name.starts_with(CHECK_PREFIX)))
 }
 
 /// Keeps a start from timing out while its readiness closure cannot run. Never returns.
@@ -124,7 +120,7 @@ pub(in crate::runtime) async fn probe_health(
     timeout: Duration,
 ) -> Result<(), NotReady> {
     let mut answer = pin!(probe_once(worker, probe));
-    if !is_closure(probe.kind) {
+    if probe.kind.closure().is_none() {
         return answer.await;
     }
 
@@ -153,7 +149,7 @@ async fn probe_once(worker: &Arc<WorkerState>, probe: ConfiguredProbe<'_>) -> Re
         return readiness::published_port(address, wrapper, port).await;
     }
     match probe.kind {
-        Probe::Exec(command) if is_closure(probe.kind) => {
+        Probe::Exec(command) if probe.kind.closure().is_some() => {
             worker.context.tasks.run_check(&worker.child.path, &command[0]).await.map_err(NotReady::new)
         }
         Probe::Exec(command) => run_probe(worker, command).await,

@@ -1,0 +1,105 @@
+//! The first program of the embedding guide, in the situations that the guide describes.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+use crate::ending::Program;
+use crate::harness::tests;
+use crate::wait;
+
+tests![
+    the_guide_shows_the_first_program,
+    the_first_program_survives_a_camera_that_is_off_and_a_frozen_driver,
+    the_first_program_prints_to_its_console_beside_a_journal,
+];
+
+async fn the_guide_shows_the_first_program() {
+    let guide = include_str!("../../docs/guides/embedding.md");
+    let first = guide.split("```").find_map(|part| part.strip_prefix("rust\n"));
+    assert_eq!(first, Some(include_str!("../../examples/embed.rs")));
+}
+
+/// The running example. Its standard output and error go to one file.
+struct Controller {
+    program: Program,
+    directory: TempDir,
+}
+
+impl Controller {
+    /// Starts the example with its camera off. `launcher` is a command that executes its last arguments.
+    fn start(launcher: &[&str]) -> Controller {
+        let directory = tempfile::tempdir().expect("a directory");
+        let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
+        std::os::unix::fs::symlink(examples, directory.path().join("examples")).expect("a link");
+        File::create(directory.path().join("camera.off")).expect("a file");
+
+        let output = File::create(directory.path().join("output")).expect("a file");
+        let mut command = Command::new(launcher[0]);
+        command.args(&launcher[1..]).arg(std::env::current_exe().expect("this program")).arg("example");
+        command.current_dir(&directory).stdout(output.try_clone().expect("a descriptor")).stderr(output);
+        Controller { program: Program(command.spawn().expect("a program")), directory }
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(self.directory.path().join("output")).expect("the output")
+    }
+
+    /// Waits until `text` appears after the first `from` bytes of the output, and returns where it ends.
+    fn wait_for(&self, from: usize, text: &str) -> usize {
+        let deadline = wait::Deadline::long();
+        loop {
+            if let Some(at) = self.output()[from..].find(text) {
+                return from + at + text.len();
+            }
+            deadline.pause(|| format!("{text:?} after byte {from} of {}", self.output()));
+        }
+    }
+
+    fn interrupt(&mut self) {
+        kill(Pid::from_raw(self.program.0.id().cast_signed()), Signal::SIGINT).expect("it runs");
+        assert_eq!(self.program.exit_code(), Some(0), "{}", self.output());
+    }
+}
+
+async fn the_first_program_survives_a_camera_that_is_off_and_a_frozen_driver() {
+    let mut controller = Controller::start(&["env"]);
+    controller.wait_for(0, "cannot open the camera: no such device");
+    let parked = controller.wait_for(0, "parked, next retry");
+
+    fs::remove_file(controller.directory.path().join("camera.off")).expect("it exists");
+    let working = controller.wait_for(parked, "saved frame");
+
+    let output = controller.output();
+    let pid = output.rsplit("started, pid ").next().and_then(|rest| rest.split(',').next()?.parse().ok());
+    kill(Pid::from_raw(pid.expect("the driver's PID")), Signal::SIGSTOP).expect("the driver runs");
+    let unhealthy = controller.wait_for(working, "its health check failed");
+    let replaced = controller.wait_for(unhealthy, "started, pid");
+
+    // The next exposure begins when a frame has been saved.
+    controller.wait_for(replaced, "saved frame");
+    controller.interrupt();
+    assert!(!controller.output().contains("was stopped before it completed"), "{}", controller.output());
+}
+
+async fn the_first_program_prints_to_its_console_beside_a_journal() {
+    let script = "mount -t tmpfs tmpfs /run && mkdir -p /run/systemd/journal && \
+                  ln -s \"$0\" /run/systemd/journal/socket && exec \"$@\"";
+    let directory = tempfile::tempdir().expect("a directory");
+    let socket = directory.path().join("journal");
+    let journal = std::os::unix::net::UnixDatagram::bind(&socket).expect("a socket");
+    journal.set_read_timeout(Some(wait::timeout())).expect("a timeout");
+
+    let socket = socket.to_str().expect("UTF-8");
+    let mut controller = Controller::start(&["unshare", "--mount", "sh", "-c", script, socket]);
+    journal.recv(&mut [0; 4096]).expect("the journal gets records");
+    drop(journal);
+
+    controller.wait_for(0, "cannot open the camera: no such device");
+    controller.wait_for(0, "parked, next retry");
+    controller.interrupt();
+}
