@@ -74,7 +74,7 @@ pub(crate) mod real {
         CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, RootCertStore,
         SignatureScheme,
     };
-    use x509_cert::der::Decode;
+    use x509_cert::der::{AnyRef, Decode, Encode, Tag, Tagged};
 
     use super::{Files, Path, TlsError};
     use crate::settings;
@@ -86,13 +86,53 @@ pub(crate) mod real {
         connector: TlsConnector,
         /// The configured certificates, each with its expiry in milliseconds since 1970.
         expiries: Vec<(String, u64)>,
+        cas: Arc<[Link]>,
     }
 
-    /// Returns when a certificate expires, in milliseconds since 1970. `rustls` checks that date, but does not
-    /// expose it.
-    fn not_after(certificate: &[u8]) -> Option<u64> {
-        let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
-        certificate.tbs_certificate().validity().not_after.to_unix_duration().as_millis().try_into().ok()
+    /// A certificate as a link of a chain. `rustls` checks these fields, but does not expose them.
+    struct Link {
+        issuer: Vec<u8>,
+        subject: Vec<u8>,
+        /// When it expires, in milliseconds since 1970.
+        not_after: u64,
+    }
+
+    impl Link {
+        /// Reads only the fields that it needs, because a full parser rejects certificates that TLS accepts.
+        fn of(certificate: &CertificateDer<'_>) -> Option<Link> {
+            let whole = Vec::<AnyRef<'_>>::from_der(certificate).ok()?;
+            let fields: Vec<AnyRef<'_>> = whole.first()?.decode_as().ok()?;
+            // The first sequence is the signature algorithm (RFC 5280, section 4.1).
+            let mut sequences = fields.iter().filter(|field| field.tag() == Tag::Sequence).skip(1);
+            let (issuer, validity, subject) = (sequences.next()?, sequences.next()?, sequences.next()?);
+
+            let times: Vec<AnyRef<'_>> = validity.decode_as().ok()?;
+            let end = x509_cert::time::Time::from_der(&times.get(1)?.to_der().ok()?).ok()?;
+            Some(Link {
+                issuer: issuer.value().to_vec(),
+                subject: subject.value().to_vec(),
+                not_after: end.to_unix_duration().as_millis().try_into().ok()?,
+            })
+        }
+    }
+
+    /// Returns when the chain of a server's certificate expires. Only its issuers count, each with its newest
+    /// certificate, because servers and bundles keep certificates that have been replaced.
+    fn chain_expiry<'c>(leaf: &'c Link, sent: &'c [Link], cas: &'c [Link]) -> u64 {
+        let issuer = |of: &Link, among: &'c [Link]| {
+            among.iter().filter(|link| link.subject == of.issuer).max_by_key(|link| link.not_after)
+        };
+
+        let (mut link, mut expiry) = (leaf, leaf.not_after);
+        for _ in 0..=sent.len() {
+            if let Some(ca) = issuer(link, cas) {
+                return expiry.min(ca.not_after);
+            }
+            let Some(next) = issuer(link, sent) else { break };
+            (link, expiry) = (next, expiry.min(next.not_after));
+        }
+
+        expiry
     }
 
     impl std::fmt::Debug for Tls {
@@ -122,7 +162,8 @@ pub(crate) mod real {
 
             // A bundle may still contain the CA that its newest one has replaced.
             let mut expiries = Vec::new();
-            let newest = configured_cas.iter().filter_map(|ca| not_after(ca)).max();
+            let cas: Arc<[Link]> = configured_cas.iter().filter_map(Link::of).collect();
+            let newest = cas.iter().map(|ca| ca.not_after).max();
             expiries.extend(
                 files.ca.as_ref().map(|ca| format!("the CA certificate {}", ca.display())).zip(newest),
             );
@@ -139,9 +180,10 @@ pub(crate) mod real {
             let config = match (&files.certificate, &files.key) {
                 (Some(certificate), Some(key)) => {
                     let shown = certificates(certificate)?;
-                    let first = shown.iter().filter_map(|one| not_after(one)).min();
-                    expiries
-                        .extend(first.map(|at| (format!("the certificate {}", certificate.display()), at)));
+                    let first = shown.iter().filter_map(Link::of).map(|link| link.not_after).min();
+                    let first =
+                        first.ok_or_else(|| unusable(certificate, "it is not an X.509 certificate"))?;
+                    expiries.push((format!("the certificate {}", certificate.display()), first));
 
                     let secret = provider.key_provider.load_private_key(private_key(key)?);
                     let pair = CertifiedKey::new(shown, secret.map_err(|error| unusable(key, error))?);
@@ -159,7 +201,7 @@ pub(crate) mod real {
                 (None, None) => config.with_no_client_auth(),
                 _ => return Err(TlsError::Half),
             };
-            Ok(Tls { connector: Arc::new(config).into(), expiries })
+            Ok(Tls { connector: Arc::new(config).into(), expiries, cas })
         }
 
         /// Describes the configured certificates, each with its expiry in milliseconds since 1970.
@@ -167,7 +209,7 @@ pub(crate) mod real {
             self.expiries.clone()
         }
 
-        /// Returns when a server's certificate expires or has expired, in milliseconds since 1970.
+        /// Returns when a server's certificate chain expires or has expired, in milliseconds since 1970.
         pub(crate) async fn server_expiry(&self, host: &str, stream: TcpStream) -> Option<u64> {
             let mut stream = match self.clone().without_resumption().connect(host, stream).await {
                 Ok(stream) => stream,
@@ -181,7 +223,12 @@ pub(crate) mod real {
                 }
             };
 
-            let expiry = not_after(stream.get_ref().1.peer_certificates()?.first()?);
+            // The handshake has succeeded, so it did not need a certificate that has expired.
+            let now = UnixTime::now().as_secs() * 1000;
+            let links = stream.get_ref().1.peer_certificates()?.iter().filter_map(Link::of);
+            let links: Vec<Link> = links.filter(|link| link.not_after >= now).collect();
+            let expiry = links.split_first().map(|(leaf, sent)| chain_expiry(leaf, sent, &self.cas));
+
             // An orderly end only spares the server a warning.
             let _ = stream.shutdown().await;
             expiry
@@ -196,7 +243,11 @@ pub(crate) mod real {
                 .map_err(|error| unusable(Path::new("ring"), error))?
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(verifier));
-            Ok(Tls { connector: Arc::new(config.with_no_client_auth()).into(), expiries: Vec::new() })
+            Ok(Tls {
+                connector: Arc::new(config.with_no_client_auth()).into(),
+                expiries: Vec::new(),
+                cas: Arc::default(),
+            })
         }
 
         /// Returns a client that verifies the certificate on every connection. A resumed session would hide a

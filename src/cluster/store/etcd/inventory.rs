@@ -111,7 +111,7 @@ impl Etcd {
 
         let of_members = readings
             .iter()
-            .filter_map(|it| Some((format!("the certificate of {}", it.address), it.certificate?)));
+            .filter_map(|it| Some((format!("the certificate chain of {}", it.address), it.certificate?)));
         let own = shared.common.credentials.tls().map(|tls| tls.expiries()).unwrap_or_default();
 
         Some(Inventory {
