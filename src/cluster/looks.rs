@@ -107,18 +107,16 @@ impl AgentChecks {
             sleep(FIRST_CHECK).await;
             let nodes = self.live_peers();
             let agents = self.agents();
+            if self.latest_results().iter().any(|look| look.fault.is_some()) {
+                round.next = round.next.min(clock::now() + RETRY_DELAY);
+            }
             if !round.is_due(clock::now(), &nodes, &agents) {
                 continue;
             }
-            let mut looks = Vec::new();
             for node in &nodes {
-                looks.extend(self.check_node(node).await);
+                self.check_node(node).await;
             }
-            let bad = looks.iter().any(|look| look.fault.is_some());
-            self.record_changes(&looks);
-            self.last.store(Arc::new(looks));
-            let next = clock::now() + if bad { RETRY_DELAY } else { CHECK_INTERVAL };
-            round = Round { nodes, agents, next };
+            round = Round { nodes, agents, next: clock::now() + CHECK_INTERVAL };
         }
     }
 
@@ -149,7 +147,7 @@ impl AgentChecks {
         nodes
     }
 
-    /// Checks all agents for `node` concurrently.
+    /// Checks all agents for `node` concurrently, and keeps the results if the node is a live peer.
     pub(super) async fn check_node(&self, node: &str) -> Vec<Look> {
         let agents = self.agents();
         let view = self.view.load_full();
@@ -180,6 +178,15 @@ impl AgentChecks {
         let mut looks = Vec::new();
         for look in asked {
             looks.extend(look.await);
+        }
+
+        if self.live_peers().iter().any(|peer| **peer == *node) {
+            self.record_changes(&looks);
+            let mut all: Vec<Look> =
+                self.last.load().iter().filter(|look| look.node != node).cloned().collect();
+            all.extend(looks.iter().cloned());
+            all.stable_sort_by(|one, other| one.node.cmp(&other.node));
+            self.last.store(Arc::new(all));
         }
         looks
     }

@@ -288,15 +288,21 @@ fn an_outage_is_planned_only_while_the_provider_reports_an_operators_stop() {
 }
 
 #[test]
-fn a_requested_shutdown_stays_planned_after_the_offer_has_expired() {
-    let etcd = Etcd::with_members(1);
-    let central = host(&etcd, "gas01", CENTRAL);
-    let antenna = host(&etcd, "dv01", ANTENNA);
-    new_containers(&antenna, 0);
+fn a_shutdown_stays_planned_after_the_offer_has_expired() {
+    for is_by_signal in [false, true] {
+        let etcd = Etcd::with_members(1);
+        let central = host(&etcd, "gas01", CENTRAL);
+        let antenna = host(&etcd, "dv01", ANTENNA);
+        new_containers(&antenna, 0);
 
-    central.client_ok(&["shutdown"]);
-    wait_for_text(&antenna, "waits_for", "no host provides it");
-    assert_eq!(antenna.row("dv/manager")["condition"], "stopped");
+        if is_by_signal {
+            kill(central.keeper_pid(), libc::SIGTERM);
+        } else {
+            central.client_ok(&["shutdown"]);
+        }
+        wait_for_text(&antenna, "waits_for", "no host provides it");
+        assert_eq!(antenna.row("dv/manager")["condition"], "stopped");
+    }
 }
 
 #[test]

@@ -214,8 +214,12 @@ fn diagnostic_json_without_position(severity: Severity, text: &str) -> Value {
 }
 
 /// Returns a note if one crashing service could stop a tree of several services. That is the default
-/// behavior, but it is seldom wanted.
+/// behavior, but it is seldom wanted. A failover group must give up in order to move to another node.
 fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
+    if plan.failover.is_some() || plan.pacemaker.is_some() {
+        return None;
+    }
+
     let accounts = failing::accounts(&plan.tree);
     let services = plan.workers.len();
     let ends = |(above, paths): &(String, Vec<String>)| {

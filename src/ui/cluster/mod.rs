@@ -125,6 +125,7 @@ fn no_lease_reason(sheet: &Sheet) -> Option<&'static str> {
         Away::NoStore | Away::Joins if !faults.is_empty() && faults.len() * 2 >= sheet.store.len() => {
             "no quorum"
         }
+        Away::NoStore if faults.is_empty() => "connecting to etcd",
         Away::NoStore => "etcd does not respond",
         Away::StoreOlder => "etcd has lost data",
         Away::StoreReplaced => "etcd was replaced",

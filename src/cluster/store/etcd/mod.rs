@@ -46,7 +46,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use woodward_engine::cluster::{Answer, Key, Name, Transaction};
+use woodward_engine::cluster::{Answer, Condition, Key, Name, Transaction};
 
 use self::credentials::Credentials;
 pub(crate) use self::gateway::is_separate;
@@ -463,6 +463,11 @@ impl Shared {
             return Answer::Refused;
         };
 
+        // The engine repeats its own transactions, which all depend on a term. An operator's request is sent
+        // only once, so it waits for a member that is slow.
+        let is_repeated =
+            transaction.conditions.iter().any(|Condition::At(key, _)| matches!(key, Key::Epoch(_)));
+
         let until = Instant::now() + self.request_timeout();
         for (at, member) in self.members_by_preference() {
             let answer = tokio::select! {
@@ -470,7 +475,7 @@ impl Shared {
                 answer = member.request::<TxnResponse>(Pool::General, gateway::TXN, body.clone(), until) => answer,
                 // The member's host may have just lost power, and a takeover must not wait for the full
                 // timeout.
-                () = member.wait_until_unresponsive((self.beat() / 2).max(MIN_SILENCE)) => return Answer::Unknown,
+                () = member.wait_until_unresponsive((self.beat() / 2).max(MIN_SILENCE)), if is_repeated => return Answer::Unknown,
             };
             match answer {
                 Ok(answer) => {
