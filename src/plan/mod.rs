@@ -268,6 +268,19 @@ impl WorkerPlan {
         std::iter::once(&self.output).chain(self.error_output.as_ref().map(|errors| &errors.output))
     }
 
+    /// Returns the places where the service keeps data: its `directories`, its working directory, and the
+    /// directories of its log files.
+    pub(crate) fn data_directories(&self) -> impl Iterator<Item = &std::path::Path> {
+        let logs = self.outputs().filter_map(|output| match output {
+            Output::File { file, .. } if !file.starts_with("/dev") && !file.starts_with("/proc") => {
+                file.parent()
+            }
+            _ => None,
+        });
+
+        self.directories.iter().chain(&self.working_directory).map(PathBuf::as_path).chain(logs)
+    }
+
     /// If standard error has its own destination, returns a copy of the plan whose output keys describe that
     /// destination.
     pub(crate) fn with_error_output(&self) -> Option<WorkerPlan> {

@@ -31,6 +31,8 @@ pub(super) struct RuntimeDetails {
     pub(super) provider_stopped: bool,
     /// Why the last attempt of the readiness probe failed.
     pub(super) probe_failure: Option<String>,
+    /// The bare mount point that holds its start back.
+    pub(super) awaited_mount: Option<std::path::PathBuf>,
 }
 
 impl RuntimeDetails {
@@ -84,7 +86,11 @@ impl Annotations {
             running.status =
                 Some(watched.map_or("external".to_owned(), |what| hide(&path, &format!("external: {what}"))));
         }
+        let mount = running.awaited_mount.take().map(|point| hide(&path, &point.to_string_lossy()));
         let waits_for = match row.state {
+            view::State::Starting if mount.is_some() => {
+                mount.as_ref().map(|point| format!("mount point {point} (not mounted)"))
+            }
             view::State::Starting => condition()
                 .map(|condition| hide(&path, &with_last_result(condition, running.probe_failure.as_deref()))),
             view::State::Waiting => row.waits_for.map(|id| engine.path(id)),
@@ -139,6 +145,7 @@ impl Annotations {
 
         let obstacle = match (state, external.map(|external| &external.device)) {
             (State::Waiting, _) => waits_for.clone().map(|path| Cause::WaitingFor { path }),
+            (State::Starting, None) => mount.clone().map(|device| Cause::DeviceMissing { device }),
             (State::Starting, Some(Some(device))) => {
                 running.probe_failure.map(|_| Cause::DeviceMissing { device: hide(&path, device) })
             }
@@ -162,7 +169,10 @@ impl Annotations {
             since: rfc3339(moment.to_wall(row.since)),
             reason,
             held,
-            next: row.next.filter(|_| state != State::Stopped).map(|at| rfc3339(moment.to_wall(at))),
+            next: row
+                .next
+                .filter(|_| state != State::Stopped && mount.is_none())
+                .map(|at| rfc3339(moment.to_wall(at))),
             exit: row.exit.map(exit),
             strategy: budget.and_then(|budget| budget.strategy).map(|s| strategy(s).to_owned()),
             order: budget.filter(|budget| budget.by_dependencies).map(|_| "dependencies".to_owned()),

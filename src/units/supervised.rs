@@ -46,8 +46,8 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
     let mut unit = Unit::new(format!("{}.service", names::stem(&options.prefix, &path)), path.clone());
     add_description(&mut unit, plan, options);
     if options.scope == Scope::System {
-        let rule = "the services may need the network";
-        unit.set(Section::Unit, "After", "network.target", "", rule);
+        let rule = "the services may need the network and its file systems";
+        unit.set(Section::Unit, "After", "network.target remote-fs.target", "", rule);
     }
 
     let rule = "a killed keeper is always restarted, and its services keep running in the meantime";

@@ -54,6 +54,7 @@ const KEYS_WITH_SPECIFIERS: &[&str] = &[
     "ReadOnlyPaths",
     "ReadWritePaths",
     "Requires",
+    "RequiresMountsFor",
     "Requisite",
     "RuntimeDirectory",
     "Service",

@@ -2,6 +2,7 @@
 
 pub(crate) mod atomic_file;
 pub(crate) mod diagnostic;
+pub(crate) mod fstab;
 pub(crate) mod hash;
 pub(crate) mod input;
 pub(crate) mod mounts;

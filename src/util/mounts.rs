@@ -55,7 +55,7 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
 }
 
 /// Decodes a path, in which spaces, tabs, newlines and backslashes are octal escapes such as `\040`.
-fn unescape(mut field: &[u8]) -> PathBuf {
+pub(super) fn unescape(mut field: &[u8]) -> PathBuf {
     let mut bytes = Vec::with_capacity(field.len());
     while let Some((&first, rest)) = field.split_first() {
         let digits = rest.get(..3).filter(|_| first == b'\\');

@@ -16,6 +16,7 @@ use crate::plan::accounts::{self, User};
 use crate::plan::programs::{self, DEFAULT_PATH, Executor, Missing, Stat};
 use crate::plan::{Bound, Identity, Resource, Stdin};
 use crate::safe_path::{self, Directory, NewDirectories};
+use crate::util::fstab::BareMounts;
 use crate::util::input;
 use crate::util::values::encoding;
 
@@ -193,20 +194,22 @@ fn find_group(text: &str) -> Result<u32, SpawnError> {
     }
 }
 
-/// Creates the missing directories, owned by the user of `identity`.
+/// Creates the missing directories, owned by the user of `identity`. Below a bare mount point nothing is
+/// created, but the mount point itself is, because a hook may be about to mount it.
 pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<(), SpawnError> {
     for directory in directories.iter().filter(|d| !d.is_dir()) {
         let step = |source| SpawnError::Step { step: format!("directory {}", directory.display()), source };
         // Resolve the user first. Existing directories are never changed, so one that was created for an
         // unknown user would stay owned by root.
         let ids = resolve_ids(identity)?;
+        let bare = BareMounts::read();
+        let target = bare.above(directory).map_or(directory, |point| &point.path);
         let set_up = |made: &File, is_last: bool| match &ids {
-            Some(ids) if is_last => fchown(made, Some(ids.uid), Some(ids.gid)),
+            Some(ids) if is_last && target == directory => fchown(made, Some(ids.uid), Some(ids.gid)),
             Some(_) => make_public(made),
             None => Ok(()),
         };
-        safe_path::directory(directory, Some(NewDirectories { device: None, set_up: &set_up }))
-            .map_err(step)?;
+        safe_path::directory(target, Some(NewDirectories { device: None, set_up: &set_up })).map_err(step)?;
     }
     Ok(())
 }

@@ -315,6 +315,10 @@ impl RotatingFile {
             return Ok(open);
         };
 
+        if let Some(point) = crate::util::fstab::BareMounts::read().above(&self.path) {
+            return Err(io::Error::other(format!("{} is not mounted", point.path.display())));
+        }
+
         let entry = access.resolve(&self.path, self.device_id)?;
         let open = match entry.open_to_append(Accept::Streams) {
             Ok(file) => {

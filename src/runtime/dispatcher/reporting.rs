@@ -306,6 +306,7 @@ impl Dispatcher {
                     provider_stopped: live
                         .and_then(LiveGeneration::notified)
                         .is_some_and(|it| it.provider_stopped),
+                    awaited_mount: live.and_then(|live| live.worker.awaited_mount()),
                     probe_failure: live.and_then(|live| live.worker.readiness_failure()),
                     health: live.and_then(LiveGeneration::health_record).cloned(),
                     dropped: children

@@ -247,7 +247,7 @@ impl Dispatcher {
                 }
             }
             WorkerEvent::Extended(by) => self.feed_engine(Event::Extended { generation, by }),
-            WorkerEvent::Pulling => {
+            WorkerEvent::StartDelayed => {
                 if let Some(within) = self.engine.ready_timeout(generation) {
                     let by = within + crate::plan::container::PULL_NOTICE_INTERVAL;
                     self.feed_engine(Event::Extended { generation, by });

@@ -3,6 +3,8 @@
 //! A service's record is written before its first process starts and shrinks as its hooks finish. A record
 //! that remains when no process of the group is left means that the lease expired first, or that the keeper
 //! died. The cluster then runs the hooks.
+//!
+//! A hook that has failed leaves a second file, until its service starts again or its group is down.
 
 use std::fs;
 use std::io;
@@ -14,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use crate::plan::ChildPath;
 use crate::util::atomic_file;
 use crate::util::values::fnv1a;
+
+const FAILURE_EXTENSION: &str = "failed";
 
 /// The hooks that one service has not run yet.
 #[derive(Debug, Serialize, Deserialize)]
@@ -32,22 +36,46 @@ pub(crate) struct PendingHooks {
 impl PendingHooks {
     /// Writes the record, or removes it if no command is left.
     pub fn save(&self, run: &Path) {
-        if let Err(error) = self.write(&file(run, &self.path)) {
+        let contents = (!self.commands.is_empty()).then(|| serde_json::to_vec(self).unwrap_or_default());
+        if let Err(error) = write(&file(run, &self.path), contents) {
             tracing::warn!(path = %self.path, %error, "cannot record the pending after_stop hooks");
         }
     }
+}
 
-    fn write(&self, file: &Path) -> io::Result<()> {
-        if self.commands.is_empty() {
-            return match fs::remove_file(file) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                result => result,
-            };
-        }
-        fs::create_dir_all(file.parent().unwrap_or(file))?;
-        // The environment may contain secrets.
-        atomic_file::replace_unsynced(file, serde_json::to_vec(self)?, atomic_file::PRIVATE)
+/// Records why an `after_stop` hook of the service at `path` has failed, or clears that record.
+pub(in crate::runtime) fn record_failure(run: &Path, path: &str, why: Option<&str>) {
+    let contents = why.map(|why| format!("{path}: {why}").into_bytes());
+    if let Err(error) = write(&file(run, path).with_extension(FAILURE_EXTENSION), contents) {
+        tracing::warn!(%path, %error, "cannot record the result of an after_stop hook");
     }
+}
+
+/// Clears the recorded failures of a group, and returns one of them.
+#[cfg(feature = "full")]
+pub(crate) fn take_failure(run: &Path, group: &str) -> Option<String> {
+    let files = fs::read_dir(directory(run, group)).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut failure = None;
+    for file in files.filter(|file| file.extension().is_some_and(|it| it == FAILURE_EXTENSION)) {
+        failure = failure.or(fs::read_to_string(&file).ok());
+        // A record that stays is only reported again.
+        let _ = fs::remove_file(file);
+    }
+
+    failure
+}
+
+/// Replaces a record, or removes it if there are no `contents`.
+fn write(file: &Path, contents: Option<Vec<u8>>) -> io::Result<()> {
+    let Some(contents) = contents else {
+        return match fs::remove_file(file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        };
+    };
+    fs::create_dir_all(file.parent().unwrap_or(file))?;
+    // The environment may contain secrets.
+    atomic_file::replace_unsynced(file, contents, atomic_file::PRIVATE)
 }
 
 #[cfg(feature = "full")]

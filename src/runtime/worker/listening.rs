@@ -140,6 +140,10 @@ impl WorkerState {
             return None;
         }
         drop(progress);
+        // A hook, which runs at the first connection, may be what mounts the file system.
+        if self.child.plan.before_start.is_empty() && self.must_wait_for_mount() {
+            return None;
+        }
 
         let sockets: Vec<_> = match self.sockets().transpose()? {
             Ok((sockets, _)) => sockets.into_iter().map(|(_, socket)| socket).collect(),

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `Opening` | nothing; it attaches the output to this generation |
 //! | `Listening` | the first connection, for a lazy service only (see [`listening`]) |
-//! | `BeforeStartHook(n)` | each `before_start` hook in turn |
+//! | `BeforeStartHook(n)` | each `before_start` hook in turn, and the mounts above its directories |
 //! | `Launching` | the keeper to execute the main process |
 //! | `AwaitingReady` | the readiness condition |
 //! | `AfterReadyHook(n)` | each `after_ready` hook in turn |
@@ -96,7 +96,7 @@ pub(super) enum WorkerEvent {
     Leftovers(String),
     /// The processes that the main process left in an orderly stop have been sent the stop signal.
     LeftoversSignalled,
-    /// The readiness probe failed for a different reason than before.
+    /// The start waits for something else than before, such as a probe that failed for another reason.
     ProbeFailed,
     /// The text of sd_notify's `STATUS=`. An empty text clears it.
     Status(String),
@@ -104,8 +104,8 @@ pub(super) enum WorkerEvent {
     Phase(Option<&'static str>),
     /// The service asked for more time with `EXTEND_TIMEOUT_USEC=`.
     Extended(Duration),
-    /// The image of a container is still being pulled, so the readiness timeout starts again.
-    Pulling,
+    /// The start still waits for the image of a container or for a mount, so its timeout starts again.
+    StartDelayed,
     /// The answer of the `busy` probe or why it gave none, and when that probe began.
     BusyProbed { answer: Result<bool, String>, probed_at: Time },
     /// The result of `busy.drain` or `busy.resume`.

@@ -42,8 +42,8 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
         unit.set(Section::Unit, "Wants", targets, "", rule);
     }
     if place.parent.is_none() && options.scope == Scope::System {
-        let rule = "its services may need the network, from their start until they have stopped";
-        unit.set(Section::Unit, "After", "network.target", "", rule);
+        let rule = "its services may need the network and its file systems until they have stopped";
+        unit.set(Section::Unit, "After", "network.target remote-fs.target", "", rule);
     }
 
     unit.set(Section::Service, "Type", "exec", "", "active as soon as its process exists");

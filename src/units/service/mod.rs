@@ -63,6 +63,7 @@ pub fn lines(
 ) {
     let mut writer = Writer { unit, plan, child, options, deviations };
     writer.add_description();
+    writer.add_mounts();
     writer.add_commands();
     writer.add_stop();
     writer.add_identity();
@@ -106,6 +107,30 @@ impl Writer<'_> {
     fn stem(&self) -> &str {
         let name = self.unit.name.as_str();
         name.strip_suffix(".service").unwrap_or(name).trim_end_matches('@')
+    }
+
+    fn add_mounts(&mut self) {
+        // systemd would mount a `noauto` file system too, and the hook that is meant to do so would then fail.
+        let mut on_demand = crate::util::fstab::mount_points();
+        on_demand.retain(|point| point.is_noauto);
+
+        let mut paths: Vec<String> = Vec::new();
+        for directory in self.plan.data_directories().map(crate::plan::files::normalize) {
+            // systemd adds this dependency for the working directory by itself.
+            let is_needed = directory.is_absolute()
+                && self.plan.working_directory.as_ref() != Some(&directory)
+                && !on_demand.iter().any(|point| directory.starts_with(&point.path));
+            let path = directory.display().to_string();
+            if is_needed && !paths.contains(&path) {
+                paths.push(path);
+            }
+        }
+
+        if self.options.scope == Scope::System && !paths.is_empty() {
+            let value = escape::words(paths.iter().map(String::as_str));
+            let rule = "Keeps the service from writing below a mount point that is not mounted.";
+            self.unit.set(Section::Unit, "RequiresMountsFor", value, "directories", rule);
+        }
     }
 
     fn add_credentials(&mut self) {

@@ -304,8 +304,13 @@ impl WorkerState {
         let mut additions = additions;
         additions.extend(self.identity_variables());
         additions.extend(self.context.groups.variables(&self.child.path));
+
+        let mut program = self.up_to_date(commands::helper(&self.child.path, &self.child.plan, command));
+        if matches!(self.step(), Step::BeforeStartHook(_) | Step::AfterStopHook(_)) {
+            super::mounts::leave_bare_directory(&mut program);
+        }
         Launch {
-            program: self.up_to_date(commands::helper(&self.child.path, &self.child.plan, command)),
+            program,
             generation: self.generation.0,
             role: Role::Helper(number),
             additions,
@@ -356,7 +361,7 @@ impl WorkerState {
                 is_pulling = is_container && text.starts_with(PULLING);
                 worker.report(WorkerEvent::Status(text));
             }
-            Notice::Extend(_) if is_pulling => worker.report(WorkerEvent::Pulling),
+            Notice::Extend(_) if is_pulling => worker.report(WorkerEvent::StartDelayed),
             Notice::Failure(text) if is_container && text == OUT_OF_MEMORY => {
                 worker.lock().rare().has_container_oom_kill = true;
             }

@@ -8,6 +8,7 @@
 //! * `launch` starts the processes of a generation and handles their events.
 //! * `adoption` continues a generation of an earlier daemon.
 //! * `credentials` installs and removes its credentials.
+//! * `mounts` holds its start back until its file systems are mounted.
 //! * `step_files` reads the environment files that a one-shot has written.
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `last_stop` saves how to stop a service if the program that embeds the tree dies.
@@ -23,6 +24,7 @@ mod external;
 mod last_stop;
 mod launch;
 mod listener;
+mod mounts;
 mod step_files;
 mod steps;
 mod task;
@@ -186,6 +188,7 @@ struct Rare {
     terminal: Option<OpenTerminal>,
     credentials: credentials::Credentials,
     reading_step_files: Option<crate::util::input::hang::Task>,
+    mount_wait: Option<mounts::MountWait>,
     previous_run: task::PreviousRun,
     /// The stamp of the readiness file from before the start.
     file_stamp: Option<FileStamp>,

@@ -14,7 +14,7 @@ use crate::plan::outline::{after_stop_timeout, has_after_stop};
 use crate::plan::{KillMode, Probe};
 use crate::record::format;
 use crate::runtime::command;
-use crate::runtime::groups::pending_hooks::PendingHooks;
+use crate::runtime::groups::pending_hooks::{self, PendingHooks};
 use crate::runtime::inbox::Input;
 use crate::runtime::worker::{StartError, WorkerEvent, commands, probing};
 
@@ -71,6 +71,10 @@ impl WorkerState {
         }
 
         if n == 0 && matches!(helper, Helper::Idle) {
+            let may_hook_mount = !self.child.plan.before_start.is_empty() && self.awaited_mount().is_none();
+            if !may_hook_mount && self.must_wait_for_mount() {
+                return None;
+            }
             if let Err(error) = self.await_previous_run()? {
                 return Some(self.end_with(Outcome::Failed(Box::new(error))));
             }
@@ -88,8 +92,10 @@ impl WorkerState {
 
         let hook = self.child.plan.before_start.get(n);
         match (helper, hook) {
+            (Helper::Idle, None) if n > 0 && self.must_wait_for_mount() => Some(Step::BeforeStartHook(0)),
             (Helper::Idle, None) if !self.has_start_capacity() => None,
             (Helper::Idle, None) => {
+                self.record_cleanup_failure(None);
                 self.launch_main(self.sockets().transpose()?);
                 Some(Step::Launching)
             }
@@ -100,6 +106,10 @@ impl WorkerState {
             (Helper::Finished(end), _) if self.is_result_lost(&end) => Some(Step::BeforeStartHook(n)),
             (Helper::Finished(end), hook) => match hook_result("before_start", hook, end) {
                 Ok(()) => Some(Step::BeforeStartHook(n + 1)),
+                Err(why) if self.lacks_automatic_mount() && self.must_wait_for_mount() => {
+                    self.report(WorkerEvent::Note("hook_failed", why.text));
+                    Some(Step::BeforeStartHook(0))
+                }
                 Err(why) => Some(self.end_with(Outcome::Failed(why.into()))),
             },
         }
@@ -322,6 +332,7 @@ impl WorkerState {
         self.cancel_readiness_probe();
         let mut progress = self.lock();
         progress.slow_sockets = None;
+        progress.rare.iter_mut().for_each(|rare| rare.mount_wait = None);
         progress.outcome.get_or_insert(outcome);
         Step::AwaitingCleanup
     }
@@ -411,14 +422,11 @@ impl WorkerState {
                     "after_stop {}: skipped, because time ran out and too many other processes were being started",
                     command[0]
                 );
-                self.report(WorkerEvent::Note("hook_failed", text));
+                self.report_failed_cleanup(text);
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), Some(command)) if is_late => {
-                self.report(WorkerEvent::Note(
-                    "hook_failed",
-                    format!("after_stop {}: killed because it timed out", command[0]),
-                ));
+                self.report_failed_cleanup(format!("after_stop {}: killed because it timed out", command[0]));
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), _) => None,
@@ -434,7 +442,7 @@ impl WorkerState {
             }
             (Helper::Finished(end), hook) => {
                 if let Err(why) = hook_result("after_stop", hook, end) {
-                    self.report(WorkerEvent::Note("hook_failed", why.text));
+                    self.report_failed_cleanup(why.text);
                 }
                 Some(Step::AfterStopHook(n + 1))
             }
@@ -446,6 +454,27 @@ impl WorkerState {
             None => {}
         }
         next
+    }
+
+    fn report_failed_cleanup(&self, why: String) {
+        // A hook that undoes `before_start` is likely to fail if the start did not get past that step. A
+        // one-shot that has finished by itself keeps nothing that the next node needs.
+        let progress = self.lock();
+        let counts = !matches!(progress.main, MainProcess::NotLaunched)
+            && (progress.goal > Goal::Run || !self.child.plan.oneshot);
+        drop(progress);
+
+        if counts {
+            self.record_cleanup_failure(Some(&why));
+        }
+        self.report(WorkerEvent::Note("hook_failed", why));
+    }
+
+    /// Records or clears the failure of an `after_stop` hook, if the service is in a failover group.
+    fn record_cleanup_failure(&self, why: Option<&str>) {
+        if let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
+            pending_hooks::record_failure(run, &self.child.path, why);
+        }
     }
 
     /// Records that the `after_stop` hooks from index `first` on have yet to run, if the service depends on a
