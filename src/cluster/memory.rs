@@ -1,8 +1,9 @@
-//! What this node has seen in etcd, kept in the state directory. It serves three purposes:
+//! What this node has seen in etcd, kept in the state directory. It serves four purposes:
 //!
 //! * A restore of etcd is noticed even if every node has lost power, so that fencing tokens never go back.
 //! * The operators' orders that are newer than the backup are written again when the restore is confirmed.
 //! * Deploys are ordered without trusting the clocks of the nodes.
+//! * A standby knows whether its release of a group has run here, or has failed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,13 +13,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 use woodward_engine::cluster::register::{Owner, Why};
-use woodward_engine::cluster::{Cluster, Key, Name, Register, Value};
+use woodward_engine::cluster::{Cluster, Key, Name, Register, Value, View};
 
 use super::messages;
 use super::runner::RunnerContext;
 use super::store::codec::{self, Prefix};
 use super::store::etcd::Etcd;
+use super::survival::is_active_here;
+use super::survival::self_check::TrackRecord;
 use crate::os::clock;
+use crate::runtime::changes::release::Deployment;
 use crate::runtime::durable::{Data, Durable};
 use crate::util::sort::CollectMap;
 
@@ -51,6 +55,19 @@ struct Contents {
     orders: Vec<Order>,
     /// For each group, the time of each deploy by this node's clock, and the time that is published for it.
     deploys: BTreeMap<String, Vec<(u64, u64)>>,
+    runs: BTreeMap<String, Run>,
+}
+
+/// How the current release of a group has fared on this node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Run {
+    identity: String,
+    /// When it was last seen running, in milliseconds since 1970.
+    at: Option<u64>,
+    has_given_up: bool,
+    /// The revision of the last record that the group gave up here, which may be about an earlier release.
+    avoid: u64,
 }
 
 /// What became of the remembered orders in a restore, as their descriptions.
@@ -170,6 +187,34 @@ impl Memory {
         self.store();
 
         published
+    }
+
+    /// Follows the release of a group on this node, and returns what to publish about it.
+    pub(super) fn track(&mut self, group: &Name, deployment: Deployment, view: &View) -> TrackRecord {
+        let Deployment { identity, is_under_way, has_failed } = deployment;
+        let run = self.contents.runs.entry(group.to_string()).or_default();
+        let before = (run.at.is_some(), run.has_given_up);
+
+        let avoid = view.register.revision_of(&Key::Avoid(group.clone(), self.me.clone()));
+        run.has_given_up |= avoid > run.avoid;
+        run.avoid = run.avoid.max(avoid);
+        if run.identity != identity {
+            *run = Run { identity, avoid: run.avoid, ..Run::default() };
+        }
+        if is_active_here(view, group) && !is_under_way && !has_failed {
+            (run.at, run.has_given_up) = (Some(clock::wall()), false);
+        }
+
+        // Each change rewrites the membership record, so the owner publishes no time.
+        let is_owner = view.register.owner(group).is_some_and(|(_, it)| it.node.as_ref() == Some(&self.me));
+        let has_failed = has_failed || run.has_given_up;
+        let record =
+            TrackRecord { is_deploying: is_under_way, has_failed, ran: run.at.filter(|_| !is_owner) };
+
+        if (run.at.is_some(), run.has_given_up) != before {
+            self.store();
+        }
+        record
     }
 
     fn store(&mut self) {

@@ -33,7 +33,7 @@ pub fn why(why: &Why) -> String {
         Why::Drained(order) => format!("its node is being drained by {}", person(order)),
         Why::Left => "its node was shut down cleanly".to_owned(),
         Why::Failback => "failback to a preferred node".to_owned(),
-        Why::Rollback(words) => with_detail("it did not come up on the node that it was moved to", words),
+        Why::Rollback(words) => with_detail("its move has failed", words),
         Why::Follows(other) => format!("moved because of its `with` or `apart` rule for {other}"),
         Why::Stopped(words) => super::older::stop_clause(words),
         Why::Broken(words) => with_detail("no node is able to run it", words),

@@ -37,7 +37,7 @@ use crate::os::{Os, TreeGroup};
 use crate::plan::failover::Failover;
 use crate::runtime::Handle;
 use crate::runtime::durable::Data;
-use crate::runtime::groups::{Happening, News, Token};
+use crate::runtime::groups::{Happening, News, Token, pending_hooks};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
@@ -140,7 +140,10 @@ impl GroupRunner {
             Some(epoch) => {
                 self.supervise(Activation { epoch, activated: epoch.0, step: Step::Starting }).await
             }
-            None => self.run_late_hooks().await,
+            None => {
+                self.run_late_hooks().await;
+                self.forget_failed_cleanup();
+            }
         }
         loop {
             let start = match self.pending_start.take() {
@@ -293,7 +296,9 @@ impl GroupRunner {
         let Some(TreeOutcome { step, how }) = self.wait_for_end(tree).await else { return };
         self.tear_down(epoch).await;
         self.run_late_hooks().await;
-        if step != Step::LeaseEnded {
+        if step == Step::LeaseEnded {
+            self.forget_failed_cleanup();
+        } else {
             self.report_down(epoch, how);
         }
     }
@@ -403,6 +408,11 @@ impl GroupRunner {
                 },
             }
         }
+    }
+
+    /// Without a lease, the other nodes treat this node as lost, whatever its hooks have done.
+    fn forget_failed_cleanup(&self) {
+        pending_hooks::take_failure(&self.context.run, &self.group);
     }
 
     fn adopt_epoch(&self, tree: &mut Activation, epoch: Epoch) {

@@ -28,6 +28,7 @@ mod release;
 mod restores;
 mod saved;
 mod scale;
+mod shared_disks;
 mod shutdown;
 mod site;
 mod storage;

@@ -38,7 +38,7 @@ fn line(bed: &Bed, command: &[&str]) -> String {
     String::from_utf8_lossy(&bed.client(command).stdout).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn wait_for_verdict(bed: &Bed, verdict: &str, reason: &str) {
+pub(super) fn wait_for_verdict(bed: &Bed, verdict: &str, reason: &str) {
     bed.wait(reason, |bed| {
         let status: Value =
             serde_json::from_str(&line(bed, &["cluster", "status", "--json"])).unwrap_or_default();
@@ -47,7 +47,7 @@ fn wait_for_verdict(bed: &Bed, verdict: &str, reason: &str) {
     });
 }
 
-fn wait_for_text(bed: &Bed, command: &[&str], text: &str) {
+pub(super) fn wait_for_text(bed: &Bed, command: &[&str], text: &str) {
     bed.wait(text, |bed| line(bed, command).contains(text));
 }
 
@@ -56,8 +56,16 @@ fn the_verdict_follows_the_programs_of_the_standby_and_the_members_of_etcd() {
     let mut etcd = Etcd::with_members(3);
     let [owner, standby] = pair(&etcd);
     let preview = ["cluster", "what-if", "kill", "m0"];
-    wait_for_text(&owner, &["status"], "g would survive the loss of m0: m1 would take over");
-    wait_for_text(&standby, &["cluster", "status"], "it would survive the loss of m0");
+    wait_for_text(
+        &owner,
+        &["status"],
+        "no obstacle was found: m1 would take over, but is not known to have run",
+    );
+    wait_for_text(
+        &standby,
+        &["cluster", "status"],
+        "it was checked for the loss of m0, and no obstacle was found",
+    );
     wait_for_text(
         &owner,
         &["metrics"],
@@ -137,6 +145,30 @@ fn certificates(directory: &Path) {
         done";
     let made = Command::new("sh").args(["-ec", script]).current_dir(directory).output().expect("sh runs");
     assert!(made.status.success(), "{made:?}");
+}
+
+#[test]
+fn an_intermediate_certificate_of_etcd_is_reported_before_it_expires() {
+    fn chain(directory: &Path) {
+        let script = "key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+            openssl req -x509 $key -days 100 -keyout ca.key -out ca.pem -subj /CN=ca
+            issue() {
+                echo $4 >uses
+                openssl req $key -keyout $1.key -subj /CN=$1 |
+                    openssl x509 -req -CA $2.pem -CAkey $2.key -set_serial $5 -days $3 -extfile uses -out $1.pem
+            }
+            issue middle ca 2 basicConstraints=critical,CA:TRUE 0x$(printf '7f%.0s' $(seq 24))
+            issue server middle 100 subjectAltName=IP:127.0.0.1 1
+            cat middle.pem >>server.pem; cp server.pem client.pem; cp server.key client.key";
+        let made = Command::new("sh").args(["-ec", script]).current_dir(directory).output().expect("sh runs");
+        assert!(made.status.success(), "{made:?}");
+    }
+
+    // A serial number of more than 20 bytes occurs in private CAs, and a strict parser rejects it.
+    let etcd =
+        Etcd::prepared(1, "https", &["--cert-file={dir}/server.pem", "--key-file={dir}/server.key"], chain);
+    let bed = node("m0", &etcd, &format!("etcd_ca = {:?}\n", etcd.file("ca.pem")));
+    assert_eq!(message(&bed, "the certificate chain of")["kind"], "failover_unavailable");
 }
 
 #[test]

@@ -6,6 +6,8 @@ use woodward_engine::cluster::{Fact, Group, Name, Register, View};
 
 use super::{GENERAL, after, is_alive, texts};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
+use crate::cluster::survival::obstacle::Obstacle;
+use crate::cluster::survival::{last_owner, release_obstacle};
 use crate::record::condition::{Condition, ProblemKind};
 use crate::record::fact::FactLine;
 use crate::record::typed::Event;
@@ -22,6 +24,8 @@ pub(in crate::cluster) struct ReleaseChange {
     to: Name,
     why: Why,
     comparison: Comparison,
+    /// Whether the new node should get the release of the previous one.
+    needs_update: bool,
 }
 
 impl ReleaseChange {
@@ -30,8 +34,13 @@ impl ReleaseChange {
             return None;
         };
         let comparison = register.compare_release(&group, &to, &from);
+        // The previous node may not have published yet that its release has failed.
+        let has_failed = matches!(why, Why::GaveUp(_) | Why::Late | Why::Rollback(_));
+        let obstacle = release_obstacle(register, &group, &to, &from)?;
+        let needs_update =
+            !has_failed && matches!(obstacle, Obstacle::OtherRelease { outdated, .. } if outdated == to);
 
-        (comparison != Comparison::Same).then_some(ReleaseChange { group, from, to, why, comparison })
+        Some(ReleaseChange { group, from, to, why, comparison, needs_update })
     }
 
     fn release(&self) -> &'static str {
@@ -59,7 +68,7 @@ impl ReleaseChange {
         let ReleaseChange { group, from, to, why, .. } = self;
         let mut alert = failover.unwrap_or_else(|| texts::failover(group, Some(from), to, why));
         alert.headline = Some(format!("{}, which has {}", alert.summary(), self.release()));
-        if let Some(advice) = alert.advice.as_mut().filter(|_| self.comparison != Comparison::Newer) {
+        if let Some(advice) = alert.advice.as_mut().filter(|_| self.needs_update) {
             let source = sources.iter().find(|source| source.id == **group);
             advice.text =
                 format!("{} {}", texts::how_to_update(&update_command(source, false, to)), advice.text);
@@ -73,8 +82,7 @@ impl ReleaseChange {
 pub(super) fn survey(view: &View, group: &Group, source: Option<&Source>, survey: &mut Survey) {
     let name = &group.name;
     let key = key_of(&ProblemKind::NodeOutdated, name);
-    let assignment = view.register.owner(name).filter(|_| view.register.revision > 0);
-    let Some(owner) = assignment.and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref())) else {
+    let Some(owner) = last_owner(&view.register, name).filter(|_| view.register.revision > 0) else {
         survey.conditions.insert(key, Condition::Unknown);
         return;
     };
@@ -86,14 +94,23 @@ pub(super) fn survey(view: &View, group: &Group, source: Option<&Source>, survey
     // A node that is down can be updated only when it is back.
     let standbys: Vec<&str> =
         differing.iter().filter(|node| is_alive(view, node)).map(|node| &***node).collect();
-    let mut finding = match differing.iter().find(|node| compare(node) == Comparison::Newer) {
+    let obstacles: Vec<Obstacle> =
+        differing.iter().filter_map(|node| release_obstacle(&view.register, name, node, owner)).collect();
+    if obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Deploying(node) if is_alive(view, node)))
+    {
+        return;
+    }
+
+    let failed = obstacles.iter().find_map(texts::failed_release);
+    let mut finding = match (failed, differing.iter().find(|node| compare(node) == Comparison::Newer)) {
+        (Some(failed), _) => after(NEXT_NODE, failed),
         // A rollout reaches the owner last, and may have to wait there.
-        Some(newer) => {
+        (None, Some(newer)) => {
             let command = update_command(source, **newer == view.me, owner);
             after(GENERAL, texts::outdated_owner(name, owner, newer, command))
         }
-        None if standbys.is_empty() => return,
-        None => {
+        (None, None) if standbys.is_empty() => return,
+        (None, None) => {
             let standbys = standbys.join(",");
             let command = update_command(source, compare(&view.me) == Comparison::Same, &standbys);
             after(NEXT_NODE, texts::outdated_standbys(name, &standbys, owner, command))

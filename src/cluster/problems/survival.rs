@@ -33,7 +33,8 @@ const CERTIFICATE: &str = "certificate";
 fn classify(obstacle: &Obstacle) -> Option<(String, u64)> {
     let of = |cause: &str, subject: &str, time| Some((format!("{cause} {subject}"), time));
     match obstacle {
-        Obstacle::Alone | Obstacle::Outdated(_) | Obstacle::CutOff(_) => None,
+        Obstacle::Alone | Obstacle::CutOff(_) => None,
+        Obstacle::OtherRelease { .. } | Obstacle::Deploying(_) | Obstacle::FailedRelease { .. } => None,
         Obstacle::NoQuorum { cause: Some(cause), .. } => classify(cause),
 
         Obstacle::Suspended { .. } => of("suspended", "", FORGOTTEN),
@@ -87,6 +88,8 @@ pub(super) fn survey(evidence: Evidence<'_>) -> Survey {
 
     let mut survey = Survey::default();
     for (subject, (obstacle, time, groups)) in causes {
+        // A host without a node cannot announce its reboot.
+        let time = if subject == MEMBERS && evidence.are_only_other_hosts_down() { REBOOT } else { time };
         let mut finding = after(time, texts::no_failover(&obstacle, &groups));
         if let Some(details) = &mut finding.cluster {
             details.subject = subject;

@@ -314,20 +314,31 @@ pub(super) fn outdated_owner(group: &str, owner: &str, newer: &str, command: Str
     outdated(group, owner, format!("Its node {owner} has an older release than {newer}."), command)
 }
 
+/// Describes an obstacle if it is a release that has failed.
+pub(super) fn failed_release(obstacle: &Obstacle) -> Option<Finding> {
+    let Obstacle::FailedRelease { node, other, group } = obstacle else { return None };
+    let headline = format!("the release of {group} on {node} has failed");
+    let cause = format!("It differs from the earlier release on {other}.");
+    let advice = Advice { command: format!("woodward why {group} -H {node}"), text: obstacle.advice() };
+
+    Some(different_releases(group, headline, cause, advice))
+}
+
 fn outdated(group: &str, nodes: &str, cause: String, command: String) -> Finding {
+    let advice = Advice { text: how_to_update(&command), command };
+    different_releases(group, format!("{group} is outdated on {nodes}"), cause, advice)
+}
+
+fn different_releases(group: &str, headline: String, cause: String, advice: Advice) -> Finding {
     let text = Text {
         kind: ProblemKind::NodeOutdated,
         severity: Warning,
         group,
-        headline: format!("{group} is outdated on {nodes}"),
+        headline,
         cause,
-        advice: how_to_update(&command),
+        advice: String::new(),
     };
+    let finding = text.until(EventKind::ProblemClosed, format!("all nodes have the same release of {group}"));
 
-    let mut finding =
-        text.until(EventKind::ProblemClosed, format!("all nodes have the same release of {group}"));
-    if let Some(advice) = &mut finding.advice {
-        advice.command = command;
-    }
-    finding
+    Finding { advice: Some(advice), ..finding }
 }

@@ -1,13 +1,12 @@
 //! Checks whether this host has the programs, users and directories that the services of a group need.
 //!
-//! A group may mount or create some of them itself. A path is therefore not checked if it is in
-//! `directories`, or if an earlier hook or one-shot names it or a directory above it.
+//! A path below a `noauto` mount point is not checked once a hook or a one-shot has had the chance to mount it.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
+use super::usage::{Host, Usage};
 use crate::plan::container::{Root, is_internal_hook};
-use crate::plan::files::SEPARATORS;
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Check, Probe, WorkerPlan, accounts, command_line};
 use crate::util::input::hang;
@@ -67,30 +66,50 @@ impl Need {
     }
 }
 
-/// Collects what the services of a group need, in start order.
-#[derive(Default)]
-struct Needs {
-    all: Vec<Need>,
-    /// The paths that the steps so far may have created.
-    provided: BTreeSet<PathBuf>,
+/// Checks what the services of a group need, in start order.
+struct Needs<'a> {
+    host: &'a Host,
+    /// What the group uses on the active node.
+    usage: &'a Usage,
+    checked: HashSet<Need>,
+    /// The `directories` so far, which a start creates.
+    created: Vec<&'a Path>,
+    /// Whether a hook or a one-shot has run by now.
+    may_have_mounted: bool,
+    lacks: Vec<String>,
 }
 
-impl Needs {
+impl<'a> Needs<'a> {
+    fn report(&mut self, clause: Option<String>) {
+        let new = clause.filter(|clause| self.lacks.len() < MAX_NAMED && !self.lacks.contains(clause));
+        self.lacks.extend(new);
+    }
+
+    /// Returns whether a path can be checked, and reports the mount point above it if that should be mounted.
+    fn is_visible(&mut self, path: &Path) -> bool {
+        let Some(point) = self.host.bare.above(path) else { return true };
+        if !(point.is_noauto && self.may_have_mounted) {
+            self.report(Some(format!("{} is not mounted", point.path.display())));
+        }
+        false
+    }
+
     fn add(&mut self, need: Need) {
+        if !self.checked.insert(need.clone()) {
+            return;
+        }
+
         // The arguments of a template are not known yet.
         let is_open = |text: &str| text.contains("${");
         let is_exempt = match (&need, need.path()) {
             (Need::User(name) | Need::Group(name), _) => is_open(name) || name.parse::<u32>().is_ok(),
             (Need::Program { name, .. }, None) => is_open(name),
-            (_, Some(path)) => {
-                is_open(&path.to_string_lossy())
-                    || path.ancestors().any(|above| self.provided.contains(above))
-            }
+            (_, Some(path)) => is_open(&path.to_string_lossy()) || !self.is_visible(&path),
             _ => false,
         };
 
         if !is_exempt {
-            self.all.push(need);
+            self.report(need.check());
         }
     }
 
@@ -115,18 +134,32 @@ impl Needs {
         {
             self.add(Need::File(script));
         }
+
+        if let Some(guarded) = guarded_by(command) {
+            self.add_command(worker, guarded);
+        }
     }
 
-    /// Notes the paths among the arguments of a command that prepares later ones.
-    fn note_step(&mut self, worker: &WorkerPlan, command: &[String]) {
-        let words = command.iter().skip(1).flat_map(|argument| argument.split(SEPARATORS));
-        let base = worker.working_directory.as_deref().unwrap_or(Path::new(""));
-        let paths = words.filter(|word| !word.is_empty()).map(|word| base.join(word));
+    fn add_directories(&mut self, worker: &'a WorkerPlan) {
+        self.created.extend(worker.directories.iter().map(PathBuf::as_path));
+        for directory in worker.data_directories() {
+            let clause = if self.is_visible(directory) {
+                self.usage.check_directory(worker, directory, self.host)
+            } else {
+                self.usage.check_user(worker)
+            };
+            self.report(clause);
+        }
 
-        self.provided.extend(paths.filter(|path| path.is_absolute() && path.parent().is_some()));
+        if let Some(directory) = &worker.working_directory
+            && !self.checked.contains(&Need::Directory(directory.clone()))
+            && !self.created.iter().rev().any(|created| created.starts_with(directory))
+        {
+            self.add(Need::Directory(directory.clone()));
+        }
     }
 
-    fn add_worker(&mut self, worker: &WorkerPlan) {
+    fn add_worker(&mut self, worker: &'a WorkerPlan) {
         let identity = &worker.identity;
         identity.user.iter().for_each(|user| self.add(Need::User(user.clone())));
         let groups = identity.group.iter().chain(&identity.supplementary_groups);
@@ -134,14 +167,12 @@ impl Needs {
 
         for hook in &worker.before_start {
             self.add_command(worker, hook);
-            self.note_step(worker, hook);
+            self.may_have_mounted = true;
         }
+        self.may_have_mounted |= worker.is_step();
 
-        let is_made =
-            |directory: &&PathBuf| worker.directories.iter().any(|made| made.starts_with(directory));
-        if let Some(directory) = worker.working_directory.as_ref().filter(|directory| !is_made(directory)) {
-            self.add(Need::Directory(directory.clone()));
-        }
+        self.add_directories(worker);
+        self.report(self.usage.check_network(worker, self.host));
         let named = worker.files.iter().filter(|named| named.digest.is_some()).map(|named| &named.path);
         let credentials = worker.credentials.iter().map(|(_, file)| file);
         named.chain(credentials).for_each(|file| self.add(Need::File(file.clone())));
@@ -167,14 +198,19 @@ impl Needs {
             }
         }
 
-        if worker.oneshot && worker.schedule.is_none() && worker.container.is_none() {
-            self.note_step(worker, &worker.command);
-        }
         for hook in &worker.after_ready {
             self.add_command(worker, hook);
-            self.note_step(worker, hook);
+            self.may_have_mounted = true;
         }
     }
+}
+
+/// Returns the command that `woodward guard` would run.
+fn guarded_by(command: &[String]) -> Option<&[String]> {
+    let [program, verb, arguments @ ..] = command else { return None };
+    let is_guard = Path::new(program).ends_with("woodward") && verb == "guard";
+
+    arguments.splitn(2, |argument| argument == "--").nth(1).filter(|_| is_guard)
 }
 
 /// Returns the script that a command gives to a well-known interpreter.
@@ -189,19 +225,28 @@ fn script_of(command: &[String]) -> Option<&String> {
     (is_interpreter && !script.starts_with(['-', '+'])).then_some(script)
 }
 
-/// Describes what this host lacks for these services. The text is empty if it lacks nothing.
-pub(super) fn lacks(workers: &[WorkerPlan]) -> String {
-    let mut needs = Needs::default();
+/// Returns a clause for each of the first things that this host lacks for these services.
+pub(super) fn lacks(workers: &[WorkerPlan], host: &Host, usage: &Usage) -> Vec<String> {
+    let mut needs = Needs {
+        host,
+        usage,
+        checked: HashSet::new(),
+        created: Vec::new(),
+        may_have_mounted: false,
+        lacks: Vec::new(),
+    };
     workers.iter().filter(|worker| !worker.task && worker.unit.is_none()).for_each(|it| needs.add_worker(it));
 
-    let mut checked = HashSet::new();
-    let missing = needs.all.iter().filter(|need| checked.insert(*need)).filter_map(Need::check);
-    missing.take(MAX_NAMED).collect::<Vec<_>>().join(", and ")
+    needs.lacks
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn lacks(workers: &[WorkerPlan]) -> String {
+        super::lacks(workers, &Host::read(Default::default()), &Usage::default()).join(", and ")
+    }
 
     fn worker(command: &str) -> WorkerPlan {
         WorkerPlan { command: command.split(' ').map(str::to_owned).collect(), ..WorkerPlan::default() }
@@ -223,11 +268,12 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_an_earlier_step_names_is_not_checked() {
-        let mount = WorkerPlan { oneshot: true, ..worker("true /dev/drbd0 /no/data") };
-        let server = worker("/no/data/bin/server");
+    fn neither_an_argument_of_an_earlier_step_nor_a_guard_hides_a_program() {
+        let test = WorkerPlan { oneshot: true, ..worker("true -q /no/data") };
+        let server = worker("/no/data/server");
+        assert_eq!(lacks(&[test, server]), "the program /no/data/server is missing");
 
-        assert_eq!(lacks(&[mount.clone(), server.clone()]), "");
-        assert_eq!(lacks(&[server, mount]), "the program /no/data/bin/server is missing");
+        let guarded = lacks(&[worker("/no/woodward guard lock /x -- /no/server -- a")]);
+        assert!(guarded.ends_with("the program /no/server is missing"), "{guarded}");
     }
 }

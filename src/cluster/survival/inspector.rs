@@ -4,16 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
-use woodward_engine::cluster::Name;
+use woodward_engine::cluster::{Name, View};
 
-use super::self_check::SelfCheck;
-use super::{EtcdState, host};
+use super::self_check::{GroupCheck, Published, SelfCheck, digest};
+use super::usage::{Host, OwnSockets, Usage};
+use super::{EtcdState, host, is_active_here, last_owner};
 use crate::cluster::looks::{Look, can_fence};
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::etcd::inventory::Inventory;
-use crate::os::clock;
+use crate::os::net::{NetError, address};
+use crate::os::{Os, clock};
 use crate::record::format::rfc3339;
 use crate::runtime::Handle;
 use crate::util::sort::CollectMap;
@@ -21,6 +24,8 @@ use crate::util::sync::Locked;
 use crate::util::task::spawn_blocking;
 
 const HOST_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between two checks while the cluster state keeps changing.
+const MIN_HOST_INTERVAL: Duration = Duration::from_millis(200);
 const ETCD_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval until etcd has responded for the first time.
 const FIRST_ETCD_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,12 +43,13 @@ struct Shared {
     /// `None` with any other store.
     etcd: Option<Etcd>,
     results: Mutex<Results>,
-    replanned: Notify,
+    outdated: Notify,
+    changed: Notify,
 }
 
 #[derive(Default)]
 struct Results {
-    lacks: BTreeMap<Name, String>,
+    groups: BTreeMap<Name, GroupCheck>,
     /// Counts the changes of the trees, so that a check of the previous trees is discarded.
     plan_number: u64,
     inventory: Option<Arc<Inventory>>,
@@ -53,32 +59,52 @@ struct Results {
 
 impl Inspector {
     pub(in crate::cluster) fn new(etcd: Option<Etcd>) -> Inspector {
-        Inspector(Arc::new(Shared { etcd, results: Mutex::default(), replanned: Notify::new() }))
+        Inspector(Arc::new(Shared {
+            etcd,
+            results: Mutex::default(),
+            outdated: Notify::new(),
+            changed: Notify::new(),
+        }))
     }
 
     /// Checks this host, forever.
-    pub(in crate::cluster) async fn check_host(self, dispatcher: Handle) {
+    pub(in crate::cluster) async fn check_host(self, dispatcher: Handle, os: Os, view: Arc<ArcSwap<View>>) {
+        let mut sockets = BTreeMap::new();
         loop {
-            let plan_number = self.0.results.locked().plan_number;
-            let dispatcher = dispatcher.clone();
+            let (plan_number, before) = {
+                let results = self.0.results.locked();
+                (results.plan_number, results.groups.clone())
+            };
+            let (dispatcher, os, view) = (dispatcher.clone(), os.clone(), view.load_full());
             let checked = spawn_blocking(move || {
-                let headers = dispatcher.plan_headers();
-                let groups = crate::cluster::failovers(&headers).map(|failover| &failover.group.name);
-                let check =
-                    |group: &Name| Some((group.clone(), host::lacks(&dispatcher.plan_of(group)?.workers)));
-                groups.filter_map(check).collect_map()
+                let groups = check_groups(&dispatcher, &os, &view, &before, &mut sockets);
+                (groups, sockets)
             });
 
-            let lacks = checked.await.unwrap_or_default();
-            if let Some(mut results) =
-                Some(self.0.results.locked()).filter(|it| it.plan_number == plan_number)
+            let groups;
+            (groups, sockets) = checked.await.unwrap_or_default();
             {
-                results.lacks = lacks;
+                let mut results = self.0.results.locked();
+                if results.plan_number == plan_number && results.groups != groups {
+                    results.groups = groups;
+                    self.0.changed.notify_one();
+                }
             }
 
+            sleep(MIN_HOST_INTERVAL).await;
             // Either outcome makes the next check due.
-            let _ = timeout(HOST_INTERVAL, self.0.replanned.notified()).await;
+            let _ = timeout(HOST_INTERVAL, self.0.outdated.notified()).await;
         }
+    }
+
+    /// Has this host checked again, because a group has moved or a node has published something.
+    pub(in crate::cluster) fn check_again(&self) {
+        self.0.outdated.notify_one();
+    }
+
+    /// Waits until a check of this host has a new result.
+    pub(in crate::cluster) async fn changed(&self) {
+        self.0.changed.notified().await;
     }
 
     /// Queries etcd, forever.
@@ -98,8 +124,8 @@ impl Inspector {
     pub(in crate::cluster) fn note_new_plans(&self) {
         let mut results = self.0.results.locked();
         results.plan_number += 1;
-        results.lacks.clear();
-        self.0.replanned.notify_one();
+        results.groups.values_mut().for_each(|group| group.lacks = None);
+        self.check_again();
     }
 
     pub(in crate::cluster) fn etcd_state(&self, is_cut_off: bool) -> EtcdState {
@@ -127,12 +153,60 @@ impl Inspector {
         };
 
         SelfCheck {
-            lacks: results.lacks.clone(),
+            groups: results.groups.clone(),
             fence_faults: looks.iter().filter_map(fence_fault).collect_map(),
             members,
             certificate: inventory.and_then(|it| expiry_warning(it.certificate.as_ref()?, clock::wall())),
         }
     }
+}
+
+/// Checks this host for each group. It blocks on the file system and on the name service.
+fn check_groups(
+    dispatcher: &Handle,
+    os: &Os,
+    view: &View,
+    before: &BTreeMap<Name, GroupCheck>,
+    sockets: &mut BTreeMap<Name, OwnSockets>,
+) -> BTreeMap<Name, GroupCheck> {
+    let headers = dispatcher.plan_headers();
+    let host =
+        Host::read(headers.iter().map(|plan| (plan.tree.id.to_string(), plan.failover.is_some())).collect());
+
+    let mut groups = BTreeMap::new();
+    for failover in crate::cluster::failovers(&headers) {
+        let name = &failover.group.name;
+        let Some(plan) = dispatcher.plan_of(name) else { continue };
+        let owner = last_owner(&view.register, name);
+
+        // A group that is down has unmounted its disks, so what it has used still applies.
+        let usage = match os.tree_group(name).filter(|_| is_active_here(view, name)) {
+            Some(cgroup) => {
+                let usage =
+                    Usage::of(&plan.workers, &host, &cgroup, sockets.entry(name.clone()).or_default());
+                (usage != Usage::default()).then(|| serde_json::to_string(&usage).unwrap_or_default())
+            }
+            None => before.get(name).filter(|_| owner == Some(&view.me)).and_then(|it| it.usage.clone()),
+        };
+
+        let other = owner.filter(|owner| **owner != view.me);
+        let theirs = other.and_then(|owner| Published::of(&view.register, owner).usage(name));
+        let parsed = theirs.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        let mut lacks = host::lacks(&plan.workers, &host, &parsed);
+        lacks.extend(failover.addresses.iter().find_map(|it| match address::check(it) {
+            Err(NetError::Taken { on, .. }) if other.is_some() => {
+                Some(format!("{} is already on {on}", it.ip))
+            }
+            _ => None,
+        }));
+
+        groups.insert(
+            name.clone(),
+            GroupCheck { lacks: Some(lacks.join(", and ")), basis: digest(theirs), usage },
+        );
+    }
+
+    groups
 }
 
 fn expiry_warning((certificate, expiry): &(String, u64), now: u64) -> Option<String> {

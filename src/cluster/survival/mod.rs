@@ -9,6 +9,7 @@
 //! | [`obstacle`] | the reasons against a survival, and their wording |
 //! | [`self_check`] | what a node publishes about itself |
 //! | [`host`] | whether this host has what a group's services need |
+//! | [`usage`] | what a group uses on the active node, and how a standby differs |
 //! | [`inspector`] | the tasks that repeat the checks |
 
 mod host;
@@ -17,15 +18,18 @@ pub(crate) mod obstacle;
 pub(super) mod self_check;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use woodward_engine::cluster::register::Phase;
 use woodward_engine::cluster::release::Comparison;
-use woodward_engine::cluster::{Fencing, Foreseen, Group, Name, Sight, View};
+use woodward_engine::cluster::{Fencing, Foreseen, Group, Name, Register, Sight, View};
 
 use super::store::etcd::inventory::{Contact, Inventory, Voter};
+use crate::record::format::rfc3339;
 use obstacle::Obstacle;
 use self_check::Published;
 
@@ -61,17 +65,27 @@ pub(crate) struct Survival {
     pub advice: Option<String>,
     /// Whether only decisions of operators are in the way.
     pub planned: bool,
+    /// When the node that would take over last ran its release of the group, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_ran: Option<String>,
 }
 
 impl Survival {
     /// Returns the verdict as a clause whose subject is the group, which runs on `host`.
     pub(crate) fn describe(&self, host: &str) -> String {
-        let verb = match self.verdict {
-            Answer::Yes => "would",
-            Answer::No => "would not",
-            Answer::Unknown => "is not known to",
+        let reason = &self.reason;
+        let proof = match &self.last_ran {
+            Some(time) => format!("and last ran this release at {}", time.replace(".000", "")),
+            None => "but is not known to have run this release".to_owned(),
         };
-        format!("{verb} survive the loss of {host}: {}", self.reason)
+
+        match self.verdict {
+            Answer::Yes => {
+                format!("was checked for the loss of {host}, and no obstacle was found: {reason}, {proof}")
+            }
+            Answer::No => format!("would not survive the loss of {host}: {reason}"),
+            Answer::Unknown => format!("is not known to survive the loss of {host}: {reason}"),
+        }
     }
 }
 
@@ -81,6 +95,8 @@ pub(crate) struct Assessment {
     pub group: Name,
     /// The node that would take over.
     standby: Option<Name>,
+    /// When that node last ran its release, in milliseconds since 1970.
+    last_ran: Option<u64>,
     pub(super) obstacles: Vec<Obstacle>,
 }
 
@@ -107,8 +123,50 @@ impl Assessment {
             reason,
             advice: decisive.first().map(|obstacle| obstacle.advice()),
             planned: !decisive.is_empty() && decisive.iter().all(|obstacle| obstacle.is_planned()),
+            last_ran: self.last_ran.map(|at| rfc3339(at / 1000 * 1000)),
         }
     }
+}
+
+/// Returns the node that runs a group, or that ran it last.
+pub(super) fn last_owner<'r>(register: &'r Register, group: &Name) -> Option<&'r Name> {
+    register.owner(group).and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref()))
+}
+
+/// Returns whether a group is up on this node.
+pub(super) fn is_active_here(view: &View, group: &Name) -> bool {
+    let Some((epoch, owner)) = view.register.owner(group) else { return false };
+
+    view.term.is_some()
+        && owner.node.as_ref() == Some(&view.me)
+        && view
+            .register
+            .state(group)
+            .is_some_and(|state| state.epoch == epoch && state.phase == Phase::Active)
+}
+
+/// Returns why a standby has another release of a group than its owner, if it has. A release that has failed
+/// or is still being deployed never makes the other node outdated.
+pub(super) fn release_obstacle(
+    register: &Register,
+    group: &Name,
+    standby: &Name,
+    owner: &Name,
+) -> Option<Obstacle> {
+    let (newer, older) = match register.compare_release(group, standby, owner) {
+        Comparison::Same => return None,
+        Comparison::Newer => (standby, owner),
+        _ => (owner, standby),
+    };
+    let record = |node: &Name| Published::of(register, node).track_record(group);
+
+    Some(match [newer, older].into_iter().find(|node| record(node).is_deploying) {
+        Some(node) => Obstacle::Deploying(node.clone()),
+        None if record(newer).has_failed => {
+            Obstacle::FailedRelease { node: newer.clone(), other: older.clone(), group: group.clone() }
+        }
+        None => Obstacle::OtherRelease { standby: standby.clone(), outdated: older.clone() },
+    })
 }
 
 /// Everything that a verdict rests on.
@@ -139,7 +197,10 @@ impl Evidence<'_> {
             let standby =
                 preview.iter().find(|one| one.group == group.name).and_then(|one| one.to.clone().ok());
             let obstacles = self.obstacles(group, host, standby.as_ref());
-            assessments.push(Assessment { group: group.name.clone(), standby, obstacles });
+            let last_ran = standby
+                .as_ref()
+                .and_then(|node| Published::of(&view.register, node).track_record(&group.name).ran);
+            assessments.push(Assessment { group: group.name.clone(), standby, last_ran, obstacles });
         }
 
         assessments
@@ -180,8 +241,12 @@ impl Evidence<'_> {
         let published = Published::of(&self.view.register, standby);
         let mut found = Vec::from_iter(self.quorum_loss(dead));
 
+        let register = &self.view.register;
+        let is_behind = last_owner(register, group)
+            .is_some_and(|owner| published.is_behind(group, Published::of(register, owner)));
         match published.lacks(group) {
             _ if !published.exists() => found.push(Obstacle::OlderWoodward(node())),
+            Some("") if is_behind => found.push(Obstacle::Unchecked(node())),
             None => found.push(Obstacle::Unchecked(node())),
             Some("") => {}
             Some(what) => {
@@ -225,10 +290,7 @@ impl Evidence<'_> {
     /// Returns what speaks against a standby that would start the group.
     fn standby_risks(&self, group: &Group, host: &Name, standby: &Name) -> Vec<Obstacle> {
         let register = &self.view.register;
-        let mut found = Vec::new();
-        if register.compare_release(&group.name, standby, host) != Comparison::Same {
-            found.push(Obstacle::Outdated(standby.clone()));
-        }
+        let mut found = Vec::from_iter(release_obstacle(register, &group.name, standby, host));
 
         let patience = register.member(standby).map(|member| member.timing.beat * 4);
         if let (Sight::Fresh { at }, Some(patience)) = (self.sight(standby), patience)
@@ -321,6 +383,12 @@ impl Evidence<'_> {
         let down = self.voters().iter().filter(|voter| !self.is_up(voter));
 
         down.map(|voter| (voter.name.clone(), absence(voter))).collect()
+    }
+
+    /// Returns whether the members that do not work all run on hosts without a node.
+    pub(super) fn are_only_other_hosts_down(&self) -> bool {
+        let mut down = self.voters().iter().filter(|voter| !self.is_up(voter));
+        down.all(|voter| self.view.seen.iter().all(|(node, _)| !self.is_hosted(voter, node)))
     }
 
     /// Returns the obstacle if etcd would have no quorum without the hosts of the `dead` nodes.

@@ -27,7 +27,19 @@ pub(crate) enum Obstacle {
         why: String,
         has_given_up: bool,
     },
-    Outdated(Name),
+    /// The releases differ, and `outdated` is the standby or the owner.
+    OtherRelease {
+        standby: Name,
+        outdated: Name,
+    },
+    /// The releases differ while a deploy is under way on this node.
+    Deploying(Name),
+    /// The release on `node` is the newer one, and has failed there.
+    FailedRelease {
+        node: Name,
+        other: Name,
+        group: Name,
+    },
     Lacks {
         node: Name,
         group: Name,
@@ -100,7 +112,11 @@ impl Obstacle {
             Obstacle::Left(node) => format!("{node} is not in the cluster"),
             Obstacle::Dead(node) => format!("{node} is dead"),
             Obstacle::Ineligible { node, group, why, .. } => format!("{node} cannot take {group} ({why})"),
-            Obstacle::Outdated(node) => format!("{node} has another release"),
+            Obstacle::OtherRelease { standby, .. } => format!("{standby} has another release"),
+            Obstacle::Deploying(node) => format!("the releases differ while a deploy is under way on {node}"),
+            Obstacle::FailedRelease { node, other, .. } => {
+                format!("the release on {node} has failed, and {other} has another release")
+            }
             Obstacle::Lacks { node, group, what } => format!("{node} cannot start {group}: {what}"),
             Obstacle::NoLink { node, device } => format!("{node} has no link on {device}"),
             Obstacle::CannotFence { node, victim, why } => format!("{node} cannot fence {victim}: {why}"),
@@ -149,8 +165,14 @@ impl Obstacle {
             Obstacle::Ineligible { node, group, .. } => {
                 format!("Give {node} the tree file of {group}, or add another standby to `nodes`.")
             }
-            Obstacle::Outdated(node) => format!("Run `woodward apply FILE -H {node}` with the current release."),
-            Obstacle::Lacks { node, .. } => format!("Install or create what is missing on {node}."),
+            Obstacle::OtherRelease { outdated, .. } => {
+                format!("Run `woodward apply FILE -H {outdated}` with the current release.")
+            }
+            Obstacle::Deploying(_) => "Wait for the deploy to finish.".to_owned(),
+            Obstacle::FailedRelease { node, group, .. } => format!(
+                "Run `woodward why {group}` on {node}. If the release is at fault, run `woodward rollback {group} -H {node}`."
+            ),
+            Obstacle::Lacks { node, .. } => format!("Mount, install or create what is missing on {node}, or free what is in use."),
             Obstacle::NoLink { node, device } => format!("Check the cable and the switch port of {device} on {node}."),
             Obstacle::CannotFence { node, victim, .. } => {
                 format!("Run `woodward cluster fence --test {victim}` on {node}, and fix the agent.")

@@ -7,19 +7,62 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use woodward_engine::cluster::{Name, Register};
 
+use crate::util::values::fnv1a;
+
 /// The entry that every node with these checks has from its start.
 const MARKER: &str = "check/";
+/// The engine's placement reads this entry too.
 const LACKS: &str = "check/lacks/";
+const BASIS: &str = "check/basis/";
+const USAGE: &str = "check/usage/";
+const DEPLOYING: &str = "check/deploying/";
+const FAILED: &str = "check/failed/";
+const RAN: &str = "check/ran/";
 const FENCE: &str = "check/fence/";
 const HOSTED: &str = "check/etcd/hosted";
 const REACHED: &str = "check/etcd/reached";
 const CERTIFICATE: &str = "check/certificate";
 
+/// The results of this node's checks for one group.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(in crate::cluster) struct GroupCheck {
+    /// What this host lacks, once the current tree has been checked. The text is empty if it lacks nothing.
+    pub lacks: Option<String>,
+    /// The [`digest`] of the active node's usage that this host was compared with.
+    pub basis: String,
+    /// What the group uses on this node, if it runs here or ran here last.
+    pub usage: Option<String>,
+}
+
+pub(super) fn digest(usage: Option<&str>) -> String {
+    usage.map(|usage| format!("{:x}", fnv1a(usage.bytes()))).unwrap_or_default()
+}
+
+/// How this node's release of a group has fared on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(in crate::cluster) struct TrackRecord {
+    pub is_deploying: bool,
+    /// Whether its deploy has failed, or the group has given up on it and has not run since.
+    pub has_failed: bool,
+    /// When it last ran, in milliseconds since 1970.
+    pub ran: Option<u64>,
+}
+
+impl TrackRecord {
+    pub(in crate::cluster) fn entries(self, group: &str) -> impl Iterator<Item = (Name, Name)> {
+        let all = [
+            (DEPLOYING, self.is_deploying.then(String::new)),
+            (FAILED, self.has_failed.then(String::new)),
+            (RAN, self.ran.map(|at| at.to_string())),
+        ];
+        all.into_iter().filter_map(move |(name, text)| Some((format!("{name}{group}").into(), text?.into())))
+    }
+}
+
 /// The results of this node's checks.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cluster) struct SelfCheck {
-    /// For each group that has been checked, what this host lacks. The text is empty if it lacks nothing.
-    pub lacks: BTreeMap<Name, String>,
+    pub groups: BTreeMap<Name, GroupCheck>,
     /// The nodes that this node could not fence, each with the reason.
     pub fence_faults: BTreeMap<Name, String>,
     /// The IDs of the etcd members on this host, and of those that this node can use.
@@ -33,7 +76,11 @@ impl SelfCheck {
         let mut entries = vec![(MARKER.into(), Name::default())];
         let mut add = |name: &str, text: &str| entries.push((name.into(), text.into()));
 
-        self.lacks.iter().for_each(|(group, what)| add(&format!("{LACKS}{group}"), what));
+        for (group, check) in &self.groups {
+            check.lacks.iter().for_each(|what| add(&format!("{LACKS}{group}"), what));
+            check.usage.iter().for_each(|usage| add(&format!("{USAGE}{group}"), usage));
+            add(&format!("{BASIS}{group}"), &check.basis);
+        }
         self.fence_faults.iter().for_each(|(node, why)| add(&format!("{FENCE}{node}"), why));
         for (name, ids) in [HOSTED, REACHED].into_iter().zip(self.members.iter().flatten()) {
             add(name, &ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(" "));
@@ -68,6 +115,23 @@ impl<'r> Published<'r> {
 
     pub(super) fn lacks(self, group: &str) -> Option<&'r str> {
         self.find(LACKS, group)
+    }
+
+    pub(super) fn usage(self, group: &str) -> Option<&'r str> {
+        self.find(USAGE, group)
+    }
+
+    /// Returns whether the node has yet to compare itself with what a group uses on its `owner`.
+    pub(super) fn is_behind(self, group: &str, owner: Published<'_>) -> bool {
+        self.find(BASIS, group).is_some_and(|basis| basis != digest(owner.usage(group)))
+    }
+
+    pub(in crate::cluster) fn track_record(self, group: &str) -> TrackRecord {
+        TrackRecord {
+            is_deploying: self.find(DEPLOYING, group).is_some(),
+            has_failed: self.find(FAILED, group).is_some(),
+            ran: self.find(RAN, group).and_then(|at| at.parse().ok()),
+        }
     }
 
     pub(super) fn fence_fault(self, node: &str) -> Option<&'r str> {

@@ -6,9 +6,10 @@ use std::time::Duration;
 use woodward_engine::Time;
 use woodward_engine::cluster::group::Failback;
 use woodward_engine::cluster::register::{Member, Order, Owner, Why};
-use woodward_engine::cluster::{Fact, Key, Register, Term, Timing, Value};
+use woodward_engine::cluster::release::Release;
+use woodward_engine::cluster::{Fact, Key, Term, Timing, Value};
 
-use super::self_check::SelfCheck;
+use super::self_check::{GroupCheck, SelfCheck, TrackRecord};
 use super::*;
 use crate::alert::monitor::finding::Finding;
 use crate::cluster::problems::ClusterProblems;
@@ -24,7 +25,13 @@ struct Site {
 /// Returns the checks of a node that lacks nothing, and hosts this etcd member.
 fn fit(hosted: u64) -> SelfCheck {
     let members = Some([BTreeSet::from([hosted]), BTreeSet::from([1, 2, 3])]);
-    SelfCheck { lacks: BTreeMap::from([("g".into(), String::new())]), members, ..SelfCheck::default() }
+    SelfCheck { groups: lacking("", None), members, ..SelfCheck::default() }
+}
+
+fn lacking(what: &str, usage: Option<&str>) -> BTreeMap<Name, GroupCheck> {
+    let check =
+        GroupCheck { lacks: Some(what.to_owned()), usage: usage.map(str::to_owned), basis: String::new() };
+    BTreeMap::from([("g".into(), check)])
 }
 
 impl Site {
@@ -140,7 +147,7 @@ fn alerts(problems: &ClusterProblems) -> String {
 fn each_obstacle_decides_the_verdict_and_has_one_alert() {
     let site = Site::new;
     let order = || Value::Order(Order::default());
-    let lacks = BTreeMap::from([("g".into(), "the program p is missing".to_owned())]);
+    let groups = lacking("the program p is missing", None);
     let fence_faults = BTreeMap::from([("a".into(), "no route".to_owned())]);
     let usage = Usage { member: "m".to_owned(), size: 900, quota: 1024 };
     let only_first = Some([BTreeSet::new(), BTreeSet::from([1])]);
@@ -152,7 +159,7 @@ fn each_obstacle_decides_the_verdict_and_has_one_alert() {
         (
             site().without_member(3),
             "No: the etcd member m3 is unreachable, so etcd would lose its quorum, with 1 of 3 members left",
-            "failover_unavailable 60",
+            "failover_unavailable 900",
         ),
         (
             site().inventory(|etcd| etcd.voters.truncate(2)),
@@ -165,7 +172,7 @@ fn each_obstacle_decides_the_verdict_and_has_one_alert() {
             "failover_unavailable 60",
         ),
         (
-            site().standby(SelfCheck { lacks, ..fit(2) }),
+            site().standby(SelfCheck { groups, ..fit(2) }),
             "No: b cannot start g: the program p is missing",
             "failover_unavailable 15",
         ),
@@ -186,6 +193,11 @@ fn each_obstacle_decides_the_verdict_and_has_one_alert() {
         ),
         (
             site().standby(SelfCheck::default()),
+            "Unknown: b has not finished its checks",
+            "failover_unavailable 900",
+        ),
+        (
+            site().publishing("a", SelfCheck { groups: lacking("", Some("{}")), ..fit(1) }.entries()),
             "Unknown: b has not finished its checks",
             "failover_unavailable 900",
         ),
@@ -211,6 +223,38 @@ fn each_obstacle_decides_the_verdict_and_has_one_alert() {
         ),
     ] {
         assert_eq!((site.verdict().as_str(), site.alerts().as_str()), (verdict, alerts));
+    }
+}
+
+#[test]
+fn a_release_that_has_failed_or_is_being_deployed_is_not_to_be_spread() {
+    let versions = |hosted: u64, number: u64, record: TrackRecord| {
+        let mut release = Release::default();
+        (release.files, release.deployed) = (number, number);
+        fit(hosted).entries().into_iter().chain([release.entry("g")]).chain(record.entries("g")).collect()
+    };
+    let fine = TrackRecord::default();
+    let failed = TrackRecord { has_failed: true, ..fine };
+    let deploying = TrackRecord { is_deploying: true, ..fine };
+
+    for (a, b, advice, alerts) in [
+        ((2, fine), (1, fine), "apply FILE -H b", "node_outdated 15"),
+        ((2, fine), (1, failed), "apply FILE -H b", "node_outdated 15"),
+        ((1, fine), (2, fine), "apply FILE -H a", "node_outdated 60"),
+        ((2, failed), (1, fine), "rollback g -H a", "node_outdated 15"),
+        ((1, fine), (2, failed), "rollback g -H b", "node_outdated 15"),
+        ((2, deploying), (1, fine), "Wait for the deploy", ""),
+    ] {
+        let site = Site::new().publishing("a", versions(1, a.0, a.1)).publishing("b", versions(2, b.0, b.1));
+        let survival = Evidence { view: &site.view, etcd: &site.etcd }.assess()[0].survival();
+        assert!(survival.advice.as_ref().unwrap().contains(advice), "{survival:?}");
+        assert_eq!(site.alerts(), alerts);
+
+        let mut problems = ClusterProblems::new("a".into());
+        site.show_to(&mut problems);
+        for fault in problems.survey().faults {
+            assert!(fault.advice.as_ref().unwrap().text.contains(advice), "{fault:?}");
+        }
     }
 }
 

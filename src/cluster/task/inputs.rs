@@ -11,12 +11,26 @@ use crate::cluster::shutdown::stop_times;
 use crate::cluster::store::Snapshot;
 use crate::os::clock;
 use crate::os::lease::{LeaseEvent, Refusal};
-use crate::runtime::groups::{Happening, News};
+use crate::runtime::groups::{Happening, News, pending_hooks};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
 use crate::util::task::boxed;
 
 impl Task {
+    /// Handles the result of a job or a runner.
+    pub(super) fn handle_outcome(&mut self, event: Event) {
+        if let Event::Down { group, .. } = &event
+            && let Some(why) = pending_hooks::take_failure(&self.runner_context.run, group)
+        {
+            let plans = self.dispatcher.plan_headers();
+            let plan = plans.iter().find(|plan| *plan.tree.id == **group);
+            let secrets = plan.map_or(&[][..], |plan| &plan.secrets[..]);
+            self.cluster.note_failed_cleanup(group, crate::util::secrets::hide(secrets, &why));
+        }
+
+        self.handle_event(event);
+    }
+
     pub(super) fn handle_snapshot(&mut self, Snapshot { revision, entries }: Snapshot) {
         self.read_in_progress = false;
         self.handle_watch(Event::Read { revision, entries });
@@ -28,9 +42,13 @@ impl Task {
             Event::Changed { changes, .. } => changes.iter().any(|(key, _)| matches!(key, Key::State(_))),
             _ => true,
         };
+        let is_heartbeat = matches!(&event, Event::Changed { changes, .. } if changes.iter().all(|(key, _)| matches!(key, Key::Beat(_))));
         self.handle_event(event);
         if changes_state {
             self.note_troubled_groups();
+        }
+        if !is_heartbeat {
+            self.inspector.check_again();
         }
 
         // The engine may have asked for another read at once, and the watch then starts from that one.
@@ -103,7 +121,7 @@ impl Task {
             }
             Happening::Replanned => {
                 self.inspector.note_new_plans();
-                self.self_check.lacks.clear();
+                self.self_check.groups.values_mut().for_each(|group| group.lacks = None);
                 let config = self.current_config();
                 self.add_runners(&config);
                 self.cluster.configure(clock::lasting(), config);

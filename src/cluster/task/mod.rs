@@ -58,7 +58,7 @@ use crate::os::{Os, clock};
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
-use crate::runtime::changes::release::Releases;
+use crate::runtime::changes::release::{Deployment, Releases};
 use crate::runtime::directory;
 use crate::runtime::groups::News;
 use crate::util::task::boxed;
@@ -142,7 +142,12 @@ impl Task {
         looks: AgentChecks,
     ) {
         self.jobs.spawn(boxed(looks.clone().run()));
-        self.jobs.spawn(boxed(self.inspector.clone().check_host(self.dispatcher.clone())));
+        let inspector = self.inspector.clone();
+        self.jobs.spawn(boxed(inspector.clone().check_host(
+            self.dispatcher.clone(),
+            self.os.clone(),
+            self.view.clone(),
+        )));
         self.jobs.spawn(boxed(self.inspector.clone().check_etcd()));
         self.publish_releases();
         self.cluster.set_stop_times(stop_times(&self.dispatcher.plans()));
@@ -159,7 +164,7 @@ impl Task {
             tokio::select! {
                 biased;
                 Some(event) = self.lease_events.recv() => self.handle_lease_event(event),
-                Some(event) = self.event_receiver.recv() => self.handle_event(event),
+                Some(event) = self.event_receiver.recv() => self.handle_outcome(event),
                 Some(snapshot) = self.snapshot_receiver.recv() => self.handle_snapshot(snapshot),
                 event = self.watch.next() => self.handle_watch(event),
                 Some(news) = self.news.recv() => self.handle_tree_news(news),
@@ -172,6 +177,10 @@ impl Task {
                     self.handle_event(Event::Tick);
                 }
                 () = sleep_until(self.cluster.next_deadline()) => self.handle_event(Event::Tick),
+                () = inspector.changed() => {
+                    self.self_check = self.inspector.self_check(&looks.latest_results());
+                    self.publish_releases();
+                }
                 _ = address_check.tick() => {
                     self.record_network_events(self.network.restore());
                     self.self_check = self.inspector.self_check(&looks.latest_results());
@@ -239,6 +248,12 @@ impl Task {
             };
             release.deployed = self.memory.order_deploy(&group.name, release.deployed, &view.register);
             config.versions.push(release.entry(&group.name));
+
+            if let Some(deployment) = Deployment::of(&self.dispatcher, &group.name) {
+                config
+                    .versions
+                    .extend(self.memory.track(&group.name, deployment, &view).entries(&group.name));
+            }
         }
         config.versions.extend(self.self_check.entries());
 

@@ -82,7 +82,9 @@ impl Cluster {
         }
         let placement = self.placement();
         let eligible = group.nodes[..own].iter().filter(|node| placement.obstacles(group, node).is_empty());
-        let better = eligible.min_by_key(|node| self.changes_release(&group.name, node))?;
+        let better = eligible.min_by_key(|node| {
+            self.changes_release(&group.name, node) || self.register.has_known_obstacle(&group.name, node)
+        })?;
         // A group follows the colocated groups that start before it, and does not move ahead of them.
         let mut leaders = self.config.groups[..i].iter().filter(|other| are_colocated(group, other));
         leaders
@@ -100,6 +102,9 @@ impl Cluster {
         };
         if let Some(group) = self.group_with_other_release(i, to) {
             return FailbackCheck::Blocked(format!("{to} has a different release of {group}"), None);
+        }
+        if self.register.has_known_obstacle(&self.config.groups[i].name, to) {
+            return FailbackCheck::Blocked(format!("the checks on {to} have found an obstacle"), None);
         }
 
         let Some(steady) = self.peers.get(to).map(|seen| seen.steady + earned.steady) else {

@@ -49,6 +49,10 @@ pub(super) struct LocalGroup {
     pub preparation: Option<Preparation>,
     /// The trial after a move or a drain.
     pub trial: Option<Trial>,
+    /// Why an `after_stop` hook has failed here, until the group is up again or has been on another node.
+    pub failed_cleanup: Option<String>,
+    /// The revision of a drain that a failed cleanup has undone.
+    pub failed_drain: Option<u64>,
     /// The epoch of a probe that the owner has requested from this node, and its result once it has finished.
     pub probing: Option<(Epoch, Option<Result<(), String>>)>,
     /// The duration of the group's last start on this node, in milliseconds.
@@ -84,11 +88,13 @@ pub(super) struct Handover {
     pub to: Option<Name>,
     /// The reason, if the group failed here. This node is then avoided for a while.
     pub failed: Option<String>,
+    /// Whether the group starts here again, because its cleanup has failed.
+    pub stays: bool,
 }
 
 impl Handover {
     pub fn because(why: Why) -> Handover {
-        Handover { why, to: None, failed: None }
+        Handover { why, to: None, failed: None, stays: false }
     }
 
     /// Rebuilds a handover that the previous daemon had begun.
@@ -187,7 +193,11 @@ impl Cluster {
                 continue;
             }
 
+            let owner = self.register.owner(&self.config.groups[i].name);
+            let was_here = owner.is_some_and(|(_, owner)| owner.from.as_ref() == Some(&self.config.me));
+
             let part = &mut self.local_groups[i];
+            part.failed_cleanup.take_if(|_| !was_here);
             part.set_state(GroupState::Starting { epoch, since: self.now });
             part.waits = None;
             (part.ask, part.asked, part.leaves_link_at) = (None, None, None);
@@ -256,6 +266,7 @@ impl Cluster {
         }
         let took = now.since(since).as_millis() as u64;
         self.local_groups[i].start_took = Some(took);
+        self.local_groups[i].failed_cleanup = None;
         self.local_groups[i].set_state(GroupState::Active { epoch, quiet: now });
         effects.push(Effect::Fact(Fact::Active { group: group.clone(), epoch, took }));
         self.dirty = true;
@@ -296,6 +307,7 @@ impl Cluster {
             (_, Down::Stopped) => (None, Handover::because(stopped_by_an_operator())),
         };
         let took = took.map(|since| self.now.since(since).as_millis() as u64);
+        let then = self.handover_after_cleanup(i, then);
 
         let part = &mut self.local_groups[i];
         part.stop_took = took.or(part.stop_took);
@@ -314,9 +326,10 @@ impl Cluster {
         let owner = self.register.owner(&self.config.groups[i].name).map(|(_, owner)| owner);
         match owner {
             Some(owner) if owner.why == Why::Failback || self.is_on_trial(i) => {
-                Handover { why: Why::Rollback(reason.clone()), to: owner.from.clone(), failed: Some(reason) }
+                let then = Handover::because(Why::Rollback(reason.clone()));
+                Handover { to: owner.from.clone(), failed: Some(reason), ..then }
             }
-            _ => Handover { why: Why::GaveUp(reason.clone()), to: None, failed: Some(reason) },
+            _ => Handover { failed: Some(reason.clone()), ..Handover::because(Why::GaveUp(reason)) },
         }
     }
 

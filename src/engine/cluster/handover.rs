@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     /// Returns another node that could take the group.
-    fn alternative_node(&self, i: usize, placement: &Placement) -> Option<Name> {
+    pub(super) fn alternative_node(&self, i: usize, placement: &Placement) -> Option<Name> {
         let wanted = PlacementOptions { except: Some(&self.config.me), ..PlacementOptions::default() };
         match placement.place(&self.config.groups[i], wanted) {
             PlacementResult::On(node) => Some(node),

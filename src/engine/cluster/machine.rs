@@ -21,6 +21,7 @@
 //! | the state of each group on this node | `groups` |
 //! | why a group leaves this node | `handover` |
 //! | the `before_move` command | `prepare` |
+//! | a failed `after_stop` hook | `cleanup` |
 //! | returning a group after a failed move | `trial` |
 //! | finishing a stop when hosts shut down with the store | `shutdown` |
 //! | returning to a preferred node | `failback` |
@@ -209,6 +210,7 @@ impl Cluster {
             self.update_standbys();
             self.start_assigned_groups(effects);
             self.stop_departing_groups(effects);
+            self.submit_to_fencing(effects);
             self.follow_shutdown(effects);
             self.run_probes(effects);
             self.fence_dead_nodes(effects);

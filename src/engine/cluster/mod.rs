@@ -37,6 +37,7 @@
 //! | previews of node failures | [`foresee`] |
 //! | input events, effects, and events for the history | [`event`], [`effect`], [`fact`] |
 
+mod cleanup;
 pub mod config;
 pub mod effect;
 pub mod event;

@@ -130,6 +130,7 @@ impl Cluster {
     ) {
         let group = &self.config.groups[i].name;
         let (to, why) = self.requested_stop(group).map_or((to, why), |stopped| (None, stopped));
+        let why = self.stop_with_cleanup(i, why);
         if self.register.wish(group).is_some() {
             // The request is deleted below, so it must not have been replaced or withdrawn in the meantime.
             let key = Key::Move(group.clone());
@@ -183,11 +184,12 @@ impl Cluster {
             let stops = self.requested_stop(&self.config.groups[i].name).is_some();
             match &self.local_groups[i].here {
                 GroupState::Released { .. } if self.is_retained(&self.config.groups[i].name) => {}
+                GroupState::Released { .. } if self.needs_fencing(i) => {}
                 GroupState::Released { epoch, then } if self.owned_epoch(i) == Some(*epoch) => {
                     let by_person = matches!(then.why, Why::Moved(_) | Why::Stopped(_) | Why::Left);
                     let goes_back =
                         matches!(then.why, Why::Rollback(_)) && self.way_back(i, placement).is_some();
-                    if by_person || goes_back || stops || !maintenance {
+                    if by_person || goes_back || then.stays || stops || !maintenance {
                         self.reassign_released(i, *epoch, then, placement, draft);
                     }
                 }
@@ -232,6 +234,10 @@ impl Cluster {
 
         if let Some(state) = self.state_if_changed(i, epoch, Phase::Stopping) {
             draft.put(Key::State(group.name.clone()), Value::State(state));
+        }
+
+        if then.stays && self.leaving.is_none() {
+            return self.assign(i, Some(me), then.why.clone(), placement, draft);
         }
 
         let way_back = self.way_back(i, placement).filter(|_| matches!(then.why, Why::Rollback(_)));
@@ -452,7 +458,8 @@ impl Cluster {
 
             let never = self.register.owner(&group.name).is_none();
             let patient = self.now < watched && never;
-            match placement.place(group, PlacementOptions { patient, ..PlacementOptions::default() }) {
+            let prefer = self.unclean_node(&group.name);
+            match placement.place(group, PlacementOptions { patient, prefer, except: None }) {
                 PlacementResult::On(node) => {
                     let moment = since + STAGGER * self.assignment_rank(group, &node, placement);
                     if moment > self.now {

@@ -9,9 +9,10 @@
 //! * The node runs no group that must be kept `apart` from this one.
 //! * The interfaces of the group's addresses have a link, unless that is true of no eligible node.
 //!
-//! Nodes with an outdated release come last. Among the others, the node that colocates the group with most of
-//! its `with` groups wins. Ties go to the node that comes first in the group's list. Placement is consulted
-//! only when a group needs a node, so it never moves a running group by itself.
+//! Nodes that are known to lack something come last, after those with an outdated release. Among the others,
+//! the node that colocates the group with most of its `with` groups wins. Ties go to the node that comes first
+//! in the group's list. Placement is consulted only when a group needs a node, so it never moves a running
+//! group by itself.
 
 use super::register::Order;
 use super::{Group, Name, Register, Value};
@@ -101,8 +102,9 @@ pub(super) struct PlacementOptions<'a> {
     pub patient: bool,
 }
 
-/// Orders the nodes for a group: not requested, outdated, separated groups, and position. The lowest wins.
-type Rank = (bool, bool, usize, usize);
+/// Orders the nodes for a group: not requested, lacking, outdated, separated groups, and position. The lowest
+/// wins.
+type Rank = (bool, bool, bool, usize, usize);
 
 /// The result of placing a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -226,8 +228,11 @@ impl<'a> Placement<'a> {
             }
 
             let is_outdated = self.register.is_outdated(&group.name, node);
-            let rank =
-                (wanted.prefer != Some(node), is_outdated, self.separated_group_count(group, node), index);
+            // The first start does not depend on which node has finished its checks.
+            let is_lacking = self.register.owner(&group.name).is_some()
+                && self.register.has_known_obstacle(&group.name, node);
+            let separated = self.separated_group_count(group, node);
+            let rank = (wanted.prefer != Some(node), is_lacking, is_outdated, separated, index);
             let better = |best: &Option<(_, _)>| best.as_ref().is_none_or(|(found, _)| rank < *found);
             let may_come = match obstacles.as_slice() {
                 [Obstacle::Away(presence)] => wanted.patient || *presence == Presence::Doubtful,

@@ -83,7 +83,7 @@ pub struct Member {
     /// respect them without having both trees.
     pub apart: Vec<(Name, Name)>,
     /// A fingerprint of each tree file by name, and of the settings under an empty name. Entries whose
-    /// names contain a slash belong to [`super::release`] and [`super::failsafe`].
+    /// names contain a slash belong to [`super::release`], [`super::failsafe`] and the node's checks.
     pub versions: Vec<(Name, Name)>,
     /// The groups that have an address on an interface without a link, each with that interface. `None` for
     /// a node of a release that does not watch its links.
@@ -135,7 +135,8 @@ pub enum Why {
     Left,
     /// The group returned to a preferred node.
     Failback,
-    /// A failback, a move or a drain failed for this reason, so the group returned to its previous node.
+    /// A failback, a move or a drain failed for this reason, so the group returned to its previous node
+    /// or never left it.
     Rollback(String),
     /// The group followed this colocated group.
     Follows(Name),

@@ -6,13 +6,14 @@
 //! In the daemon, `runtime/changes/release.rs` computes the fingerprint, and `cluster/problems/release.rs`
 //! reports differences.
 
-use super::groups::GroupState;
 use super::machine::Cluster;
 use super::{Name, Register, Value};
 use std::collections::BTreeMap;
 
 /// The start of the name of a group's entry. No tree has a slash in its name.
 const ENTRY: &str = "release/";
+/// The same for the entry in which the daemon publishes what its host lacks for a group.
+const LACKS: &str = "check/lacks/";
 
 /// What a node would run as a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -113,6 +114,12 @@ impl Register {
         releases.map(|release| release.deployed).max().unwrap_or(0)
     }
 
+    /// Returns whether `node` has found that it lacks something which a group needs.
+    pub(super) fn has_known_obstacle(&self, group: &str, node: &Name) -> bool {
+        let mut entries = self.member(node).into_iter().flat_map(|member| &member.versions);
+        entries.any(|(name, what)| name.strip_prefix(LACKS) == Some(group) && !what.is_empty())
+    }
+
     /// Returns whether `node` has neither the release of the group's last owner nor a newer one.
     pub(super) fn is_outdated(&self, group: &Name, node: &Name) -> bool {
         let last = self.owner(group).and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref()));
@@ -131,18 +138,21 @@ impl Cluster {
     }
 
     /// Replaces [`super::Config::versions`]. A deploy counts as a restart, so that no failback interrupts it.
+    /// It also ends the record that the previous release has given up on this node.
     pub fn set_versions(&mut self, versions: Vec<(Name, Name)>) {
         if versions == self.config.versions {
             return;
         }
 
-        let groups = self.config.groups.iter().zip(&self.local_groups);
-        let deployed: Vec<Name> = groups
-            .filter(|(_, local)| matches!(local.here, GroupState::Active { .. }))
-            .map(|(group, _)| group.name.clone())
-            .filter(|group| compare(group, &self.config.versions, &versions) != Comparison::Same)
-            .collect();
-        deployed.iter().for_each(|group| self.handle_service_restart(group));
+        for i in 0..self.local_groups.len() {
+            let group = self.config.groups[i].name.clone();
+            if compare(&group, &self.config.versions, &versions) != Comparison::Same {
+                self.handle_service_restart(&group);
+                if let Some(at) = &mut self.local_groups[i].forgive {
+                    *at = self.now;
+                }
+            }
+        }
 
         self.config.versions = versions;
         self.dirty = true;

@@ -73,7 +73,7 @@ impl Cluster {
         let drained_at = self.register.revision_of(&Key::Drained(self.config.me.clone()));
         self.register.owner(&self.config.groups[i].name).is_some_and(|(epoch, owner)| {
             matches!(owner.why, Why::Rollback(_))
-                && owner.by != self.config.me
+                && (owner.by != self.config.me || self.local_groups[i].failed_drain == Some(drained_at))
                 && (1..epoch.0).contains(&drained_at)
         })
     }

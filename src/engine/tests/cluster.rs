@@ -1,6 +1,8 @@
 //! Tests each rule of the cluster protocol in a small simulated world, where the store responds at once and
 //! keepers and trees are scripted.
 
+#[path = "cluster/rules/cleanup.rs"]
+mod cleanup;
 #[path = "cluster/rules/deadline.rs"]
 mod deadline;
 #[path = "cluster/rules/failback.rs"]

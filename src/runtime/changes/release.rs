@@ -51,6 +51,37 @@ impl Releases {
     }
 }
 
+/// The configuration of a tree that is in effect on this node, and the outcome of its deploy.
+pub(crate) struct Deployment {
+    /// It differs for other files or variables.
+    pub identity: String,
+    pub is_under_way: bool,
+    pub has_failed: bool,
+}
+
+impl Deployment {
+    pub(crate) fn of(handle: &Handle, tree: &str) -> Option<Deployment> {
+        let stored = handle.revisions.stored();
+        let ledger = stored.ledgers.get(tree)?;
+        let current = ledger.current()?;
+
+        let is_deploy = |revision: &Revision| {
+            !matches!(revision.configuration.cause, Cause::Run | Cause::Found)
+                && revision.origin.by != BY_THE_CLUSTER
+        };
+        let has_fault =
+            current.crash_loop.is_some() || current.fault.as_ref().is_some_and(|it| it.is_revertible());
+        Some(Deployment {
+            identity: current.configuration.identity.clone(),
+            is_under_way: ledger
+                .revisions
+                .iter()
+                .any(|revision| is_deploy(revision) && revision.is_under_way()),
+            has_failed: is_deploy(current) && has_fault && !current.has_served(),
+        })
+    }
+}
+
 /// Returns a digest of the files and variables of `tree` that all nodes of a failover group should share.
 pub(super) fn shared_digest(applied: &Applied, tree: &str) -> Option<String> {
     let snapshot = applied.snapshot(tree)?;

@@ -11,7 +11,7 @@ import { problemText } from "./widgets.js";
 /** @typedef {{ name: string, state: string, silent: number | null, drained: OperatorNote | null, term: number | null,
  *   joined: number | null, fenced_by: string | null, groups: string[], trees: string[] }} Member */
 /** @typedef {{ group: string, node: string | null, epoch: number, since: number, why: string, phase: string | null,
- *   condition?: string, condition_reason?: string, survival?: { verdict: string, reason: string, advice: string | null, planned: boolean },
+ *   condition?: string, condition_reason?: string, survival?: { verdict: string, reason: string, advice: string | null, planned: boolean, last_ran?: string },
  *   wish: { to: string | null, by: OperatorNote } | null, waits: string | null,
  *   candidates: { node: string, why_not: string[], avoided: { why: string, left: number } | null }[] }} Group */
 /** @typedef {{ cluster: string, node: string, at: number, term: { number: number, left: number } | null,
@@ -26,8 +26,11 @@ const REFRESH_INTERVAL = 2000;
 function survivalLine({ survival, node }) {
   if (!survival) return "";
 
-  const verb = { yes: "would", no: "would not" }[survival.verdict] ?? "is not known to";
-  const text = `It ${verb} survive the loss of ${node}: ${survival.reason}. ${survival.advice ?? ""}`;
+  const verb = survival.verdict === "no" ? "would not" : "is not known to";
+  const proof = survival.last_ran ? `and last ran this release at ${dateTime(Date.parse(survival.last_ran))}` : "but is not known to have run this release";
+  const text = survival.verdict === "yes"
+    ? `It was checked for the loss of ${node}, and no obstacle was found: ${survival.reason}, ${proof}.`
+    : `It ${verb} survive the loss of ${node}: ${survival.reason}. ${survival.advice ?? ""}`;
   return el("p", { class: survival.verdict === "no" && !survival.planned ? "problem" : "" }, text);
 }
 

@@ -316,9 +316,9 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     Ok(if down.is_empty() { code } else { Code::Failed })
 }
 
-/// Returns whether a group has been on another node since `before`, and is back.
+/// Returns whether a group has been stopped since `before`, and is on the same node again.
 fn has_returned(before: &Part, part: &Part) -> bool {
-    part.epoch > before.epoch && part.node == before.node && part.from.is_some() && part.from != part.node
+    part.epoch > before.epoch && part.node == before.node && part.from.is_some()
 }
 
 fn check_not_returned(action: &str, before: &Part, part: &Part) -> Result<(), Failure> {

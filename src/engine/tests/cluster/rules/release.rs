@@ -122,3 +122,31 @@ fn unsaved_variables_count_and_an_earlier_woodward_is_compared_by_its_tree_files
         assert_eq!(found, expected, "{owner:?} {standby:?}");
     }
 }
+
+#[test]
+fn another_release_may_run_at_once_where_the_previous_one_has_given_up() {
+    let mut world = World::new("h1", &[group("db", "h1")]);
+    world.trees.insert((name("h1"), name("db")), Tree::GivesUp(100));
+    deploy(&mut world, "h1", 2);
+    world.run(10_000);
+
+    world.trees.clear();
+    world.run(10_000);
+    assert_eq!(world.runs_on("db"), None);
+    deploy(&mut world, "h1", 1);
+    world.run(1000);
+    assert_eq!(world.runs_on("db"), Some("h1"));
+}
+
+#[test]
+fn a_node_with_a_known_obstacle_is_the_last_choice_for_a_takeover_and_gets_no_failback() {
+    let mut world = World::new("h1 h2 h3", &[with_auto_failback(group("db", "h1 h2 h3"), false)]);
+    world.run(5000);
+    publish(&mut world, "h2", vec![(name("check/lacks/db"), name("/srv is not mounted"))]);
+
+    for (dead, next) in [("h1", "h3"), ("h3", "h2")] {
+        world.kill(dead);
+        world.run(20_000);
+        assert_eq!(world.runs_on("db"), Some(next));
+    }
+}

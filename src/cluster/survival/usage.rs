@@ -1,0 +1,298 @@
+//! What a group uses on the node that runs it, and how a standby differs from that.
+//!
+//! A tree file does not show whether a directory has a disk of its own, or whether a probed port belongs to the
+//! service. The active node sees both, and publishes them. Nothing is guessed from command lines.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs;
+use std::io::{BufRead, BufReader, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::os::{TreeGroup, clock};
+use crate::plan::{Check, ChildPath, WorkerPlan, accounts, external, sockets};
+use crate::runtime::readiness::probed_address;
+use crate::util::fstab::{self, BareMounts};
+use crate::util::input::hang;
+use crate::util::mounts::{self, Mount};
+
+/// The most directories and ports that are published for a group.
+const MAX_ENTRIES: usize = 100;
+
+/// What a running group uses on its node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::cluster) struct Usage {
+    /// The directories that are on a mount of their own, each with whether that mount is writable.
+    directories: BTreeMap<String, bool>,
+    /// The IDs of the users whose services have such directories.
+    users: BTreeMap<String, u32>,
+    /// The services that listen on the port of their probe or socket, each with that port.
+    ports: BTreeMap<String, u16>,
+    /// Identifies the network namespace of the ports, which several nodes may share.
+    network: String,
+    /// The providers that this node runs outside of any failover group.
+    providers: BTreeSet<String>,
+}
+
+/// What this host has at one moment.
+pub(super) struct Host {
+    pub(super) bare: BareMounts,
+    mounts: Vec<Mount>,
+    /// The listening TCP sockets, each with its inode.
+    listeners: Vec<(SocketAddr, u64)>,
+    network: String,
+    /// The trees of this node, each with whether it is a failover group.
+    trees: HashMap<String, bool>,
+}
+
+impl Host {
+    pub(super) fn read(trees: HashMap<String, bool>) -> Host {
+        let namespace = fs::read_link("/proc/self/ns/net").unwrap_or_default();
+        let tables =
+            [fs::File::open("/proc/net/tcp"), fs::File::open("/proc/net/tcp6")].into_iter().flatten();
+        // The listening sockets come first, and the connections after them may be many.
+        let listeners = tables.flat_map(|table| {
+            BufReader::new(table).lines().skip(1).map_while(|line| parse_listener(&line.ok()?))
+        });
+
+        Host {
+            bare: BareMounts::read(),
+            mounts: mounts::read().unwrap_or_default(),
+            listeners: listeners.collect(),
+            network: format!("{} {}", clock::boot().unwrap_or_default(), namespace.display()),
+            trees,
+        }
+    }
+
+    /// Returns the mount of a directory, unless it is one that every host has.
+    fn own_mount(&self, directory: &Path) -> Option<&Mount> {
+        let point = mounts::mount_point(&self.mounts, &fstab::resolve(directory));
+        let is_common =
+            ["/", "/run", "/run/lock", "/tmp", "/dev", "/dev/shm"].iter().any(|it| point == Path::new(it))
+                || point.starts_with("/run/user");
+
+        self.mounts.iter().rfind(|mount| mount.point == point && !is_common)
+    }
+
+    /// Returns the inodes of the sockets that keep a service from listening on an address.
+    fn listeners_on(&self, wanted: SocketAddr) -> impl Iterator<Item = u64> {
+        let overlaps = move |address: &SocketAddr| {
+            let (one, other) = (address.ip(), wanted.ip());
+            address.port() == wanted.port()
+                && (one == other || one.is_unspecified() || other.is_unspecified())
+        };
+        self.listeners.iter().filter(move |(address, _)| overlaps(address)).map(|(_, inode)| *inode)
+    }
+}
+
+/// Parses a line of `/proc/net/tcp` or `tcp6`, if its socket is listening.
+fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let &[_, local, _, "0A", _, _, _, _, _, inode, ..] = fields.as_slice() else { return None };
+    let (ip, port) = local.split_once(':')?;
+
+    let mut octets = Vec::new();
+    for at in (0..ip.len()).step_by(8) {
+        octets.extend(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let ip = match <[u8; 16]>::try_from(octets.as_slice()) {
+        Ok(long) => IpAddr::from(long).to_canonical(),
+        Err(_) => Ipv4Addr::from(<[u8; 4]>::try_from(octets).ok()?).into(),
+    };
+
+    Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode.parse().ok()?))
+}
+
+fn is_writable(mount: &Mount) -> bool {
+    mount.options.split(',').chain(mount.super_options.split(',')).all(|option| option != "ro")
+}
+
+/// Returns the TCP address of a service's first socket, or else of its probe.
+fn address_of(worker: &WorkerPlan) -> Option<SocketAddr> {
+    let socket = worker.listen.iter().find_map(|listen| match &listen.address {
+        sockets::Address::Stream(address) => Some(address.clone()),
+        _ => None,
+    });
+    let health = worker.health.as_ref().and_then(|health| match &health.check {
+        Check::Probe(probe) => Some(probe),
+        _ => None,
+    });
+
+    sockets::Address::parse(&socket.or_else(|| worker.ready.iter().chain(health).find_map(probed_address))?)
+        .ok()
+}
+
+/// Remembers which listening sockets belong to a group, because finding that out reads all its descriptors.
+#[derive(Clone, Default)]
+pub(super) struct OwnSockets(HashMap<u64, bool>);
+
+impl OwnSockets {
+    fn contains(&mut self, inode: u64, cgroup: &TreeGroup, host: &Host) -> bool {
+        if !self.0.contains_key(&inode) {
+            let tables =
+                cgroup.processes().into_iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")));
+            let files = tables.flatten().flatten().filter_map(|entry| entry.path().read_link().ok());
+            let open: BTreeSet<PathBuf> = files.collect();
+
+            let is_open = |inode: u64| open.contains(Path::new(&format!("socket:[{inode}]")));
+            self.0 = host.listeners.iter().map(|(_, inode)| (*inode, is_open(*inode))).collect();
+        }
+
+        self.0.get(&inode) == Some(&true)
+    }
+}
+
+fn uid(user: &str) -> Option<u32> {
+    Some(accounts::user(user).ok()??.uid)
+}
+
+impl Usage {
+    /// Finds out what the services of a group use on this host, where they run in `cgroup`.
+    pub(super) fn of(
+        workers: &[WorkerPlan],
+        host: &Host,
+        cgroup: &TreeGroup,
+        sockets: &mut OwnSockets,
+    ) -> Usage {
+        let mut usage = Usage::default();
+        for worker in workers {
+            for directory in worker.data_directories() {
+                let mount = host.own_mount(directory).filter(|_| hang::stat(directory).is_ok());
+                let Some(mount) = mount.filter(|_| usage.directories.len() < MAX_ENTRIES) else { continue };
+                usage.directories.insert(directory.display().to_string(), is_writable(mount));
+                usage.users.extend(worker.identity.user.as_ref().and_then(|it| Some((it.clone(), uid(it)?))));
+            }
+
+            if let Some(address) = address_of(worker).filter(|_| usage.ports.len() < MAX_ENTRIES)
+                && host.listeners_on(address).any(|inode| sockets.contains(inode, cgroup, host))
+            {
+                usage.ports.insert(worker.path.clone(), address.port());
+                usage.network.clone_from(&host.network);
+            }
+
+            let is_local = |path: &String| host.trees.get(ChildPath::new(path).tree()) == Some(&false);
+            usage.providers.extend(external::provider(worker).filter(is_local));
+        }
+
+        usage
+    }
+
+    /// Returns a clause if a service's directory has a mount of its own on the active node, and cannot be used
+    /// on this host.
+    pub(super) fn check_directory(
+        &self,
+        worker: &WorkerPlan,
+        directory: &Path,
+        host: &Host,
+    ) -> Option<String> {
+        let name = directory.display().to_string();
+        let is_writable_there = *self.directories.get(&name)?;
+        let owner = match hang::stat(directory) {
+            Ok(found) => found.st_uid,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return None,
+            Err(error) if hang::is_unanswered(&error) => {
+                return Some(format!("the file system of {name} does not respond"));
+            }
+            Err(_) => {
+                return Some(format!(
+                    "the directory {name} is missing, and is on a mount on the active node"
+                ));
+            }
+        };
+
+        let is_written = worker.working_directory.as_deref() != Some(directory)
+            || worker.directories.iter().any(|listed| listed == directory);
+        if is_written && is_writable_there && host.own_mount(directory).is_some_and(|it| !is_writable(it)) {
+            return Some(format!("the file system of {name} is read-only"));
+        }
+
+        // A local disk may well belong to a user with another ID.
+        self.check_user(worker)
+            .filter(|_| is_written && worker.identity.user.as_deref().and_then(uid) != Some(owner))
+    }
+
+    /// Returns a clause if the user of a service with data on a mount has another ID on this host.
+    pub(super) fn check_user(&self, worker: &WorkerPlan) -> Option<String> {
+        let user = worker.identity.user.as_ref()?;
+        let (there, here) = (*self.users.get(user)?, uid(user)?);
+
+        (there != here).then(|| format!("the user {user} has the ID {here}, but {there} on the active node"))
+    }
+
+    /// Returns a clause if a service could not listen on its port here, or would lose its provider.
+    pub(super) fn check_network(&self, worker: &WorkerPlan, host: &Host) -> Option<String> {
+        if let Some(provider) = external::provider(worker) {
+            let is_lost = self.providers.contains(&provider)
+                && !host.trees.contains_key(ChildPath::new(&provider).tree());
+            return is_lost
+                .then(|| format!("the provider {provider} runs on the active node, and does not fail over"));
+        }
+
+        let (port, address) = (*self.ports.get(&worker.path)?, address_of(worker)?);
+        let is_the_service = self.network == host.network && port == address.port();
+        let is_taken = !is_the_service && host.listeners_on(address).next().is_some();
+
+        is_taken.then(|| format!("the port {} of {} is in use", address.port(), worker.path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::plan::Probe;
+
+    #[test]
+    fn a_port_is_an_obstacle_only_if_the_service_listens_on_it_in_another_network() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let worker = WorkerPlan {
+            path: "g/a".into(),
+            ready: Some(Probe::Tcp(address.to_string())),
+            ..WorkerPlan::default()
+        };
+        let host = Host::read(HashMap::new());
+        let ports = BTreeMap::from([("g/a".to_owned(), address.port())]);
+        let elsewhere = Usage { ports, ..Usage::default() };
+
+        let expected = format!("the port {} of g/a is in use", address.port());
+        assert_eq!(elsewhere.check_network(&worker, &host), Some(expected));
+        assert_eq!(Usage::default().check_network(&worker, &host), None);
+        assert_eq!(Usage { network: host.network.clone(), ..elsewhere }.check_network(&worker, &host), None);
+    }
+
+    #[test]
+    fn a_read_only_share_another_user_id_and_a_lost_provider_are_obstacles() {
+        let dir = tempfile::tempdir().unwrap();
+        let share = dir.path().canonicalize().unwrap();
+        let host = |options: &str| Host {
+            mounts: mounts::parse(
+                format!("9 1 0:5 / {} {options} - nfs a:/x rw", share.display()).as_bytes(),
+            ),
+            ..Host::read(HashMap::new())
+        };
+        let mut worker = WorkerPlan { directories: vec![share.clone()], ..WorkerPlan::default() };
+        let usage = Usage {
+            directories: BTreeMap::from([(share.display().to_string(), true)]),
+            users: BTreeMap::from([("nobody".to_owned(), 7)]),
+            providers: BTreeSet::from(["p/db".to_owned()]),
+            ..Usage::default()
+        };
+
+        assert_eq!(usage.check_directory(&worker, &share, &host("rw")), None);
+        assert!(usage.check_directory(&worker, &share, &host("ro")).unwrap().ends_with("is read-only"));
+        worker.identity.user = Some("nobody".to_owned());
+        assert!(
+            usage.check_directory(&worker, &share, &host("rw")).unwrap().contains("but 7 on the active node")
+        );
+
+        worker.command =
+            external::External { provider: Some("p/db".into()), ..Default::default() }.to_command();
+        assert!(usage.check_network(&worker, &host("rw")).unwrap().contains("p/db runs on the active node"));
+        assert_eq!(usage.check_network(&worker, &Host::read(HashMap::from([("p".into(), false)]))), None);
+    }
+}

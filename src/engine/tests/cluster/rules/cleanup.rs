@@ -1,0 +1,96 @@
+//! Tests of groups whose `after_stop` hook fails.
+
+use crate::play::*;
+use woodward_engine::cluster::register::Why;
+use woodward_engine::cluster::{Down, Event, Fencing, Group, Request};
+
+const FAILURE: &str = "after_stop umount: exit 32";
+
+/// Returns a world in which h1 runs `db`, and will fail to clean up after its next stop.
+fn world(fencing: Fencing) -> World {
+    let mut world = World::new("h1 h2", &[Group { fencing, ..group("db", "h1 h2") }]);
+    world.run(5000);
+    world.node("h1").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+    world
+}
+
+fn give_up(world: &mut World) {
+    let epoch = world.node("h1").running[&name("db")];
+    world.send_event("h1", Event::Down { group: name("db"), epoch, how: Down::GaveUp("it crashes".into()) });
+}
+
+#[test]
+fn a_move_or_a_drain_leaves_the_group_where_it_was_until_it_is_repeated() {
+    let moved = Request::Move { group: name("db"), to: None, order: by_ana() };
+    for request in [moved, Request::Drain { node: name("h1"), order: by_ana() }] {
+        let mut world = world(Fencing::Required);
+        world.request("h2", request.clone()).expect("it is stored");
+        world.run(60_000);
+        assert_eq!(world.owner("db"), (Some("h1"), Some(Why::Rollback(FAILURE.into()))));
+        assert_eq!((world.runs_on("db"), world.assignments("db")), (Some("h1"), 2));
+
+        world.request("h2", request).expect("it is stored");
+        world.run(1000);
+        assert_eq!(world.runs_on("db"), Some("h2"));
+    }
+}
+
+#[test]
+fn a_failover_or_a_shutdown_waits_for_fencing() {
+    for shuts_down in [false, true] {
+        let mut world = world(Fencing::Required);
+        if shuts_down {
+            world
+                .send_event("h1", Event::Request { id: woodward_engine::ReqId(99), request: Request::Leave });
+        } else {
+            give_up(&mut world);
+        }
+
+        world.run(1000);
+        assert_eq!((world.runs_on("db"), world.nodes[&name("h1")].left), (None, shuts_down));
+        world.run(4000);
+        assert_eq!(world.runs_on("db"), Some("h2"));
+        assert!(matches!(world.owner("db").1, Some(Why::Dead { fenced: Some(true), .. })));
+    }
+}
+
+#[test]
+fn a_group_that_cannot_start_again_after_a_failed_move_is_not_handed_over_without_fencing() {
+    let mut world = world(Fencing::Required);
+    world.trees.insert((name("h1"), name("db")), Tree::GivesUp(100));
+    world.fence = Err("no answer".into());
+    world
+        .request("h2", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it is stored");
+
+    world.run(60_000);
+    assert_eq!(world.owner("db").0, Some("h1"));
+}
+
+#[test]
+fn a_group_without_fencing_fails_over_and_names_the_hook() {
+    let mut world = world(Fencing::None);
+    give_up(&mut world);
+
+    world.run(1000);
+    assert_eq!(world.owner("db"), (Some("h2"), Some(Why::GaveUp(format!("it crashes, and then {FAILURE}")))));
+}
+
+#[test]
+fn a_stopped_group_starts_again_where_its_cleanup_has_failed() {
+    let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
+    world.run(5000);
+    world
+        .request("h1", Request::Move { group: name("db"), to: None, order: by_ana() })
+        .expect("it is stored");
+    world.run(1000);
+
+    world.node("h2").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+    world.request("h1", Request::Stop { group: name("db"), order: by_ana() }).expect("it is stored");
+    world.run(1000);
+    assert!(matches!(world.owner("db"), (None, Some(Why::Stopped(why))) if why.ends_with(FAILURE)));
+
+    world.request("h1", Request::Start { group: name("db") }).expect("it is stored");
+    world.run(1000);
+    assert_eq!(world.runs_on("db"), Some("h2"));
+}
