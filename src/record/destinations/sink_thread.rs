@@ -13,7 +13,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
@@ -36,6 +36,10 @@ pub(in crate::record) trait JobHandler: Send + 'static {
     }
     /// Called when the queue is empty.
     fn on_idle(&mut self) {}
+    /// Returns after how long without a job [`JobHandler::on_idle`] is needed again, if it is.
+    fn idle_interval(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// The sending end of a sink thread's queue. The thread exits when this is dropped.
@@ -144,8 +148,15 @@ fn run<W: JobHandler>(
                 if may_pause {
                     thread::park_timeout(POLL_INTERVAL);
                 }
-                let Ok(message) = jobs.recv() else { return };
-                message
+                let next = match work.idle_interval() {
+                    Some(interval) => jobs.recv_timeout(interval),
+                    None => jobs.recv().map_err(RecvTimeoutError::from),
+                };
+                match next {
+                    Ok(message) => message,
+                    Err(RecvTimeoutError::Timeout) => continue,
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
             }
         };
 

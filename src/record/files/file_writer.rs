@@ -12,6 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use super::log_file::{LogFile, LogFileHandle};
@@ -21,6 +22,9 @@ use crate::record::destinations::sink_thread::JobHandler;
 use crate::record::output::stream::Batch;
 use crate::record::recent::{InheritedEvent, history_marker};
 use crate::record::{EventCallback, history};
+
+/// How often a file that cannot be written is tried again. Its next line may be days away.
+const RETRY_EVERY: Duration = Duration::from_secs(5);
 
 /// A job for a file writer thread.
 #[derive(Debug)]
@@ -62,13 +66,25 @@ pub(in crate::record) struct FileWriter {
     dirty: bool,
     /// The number of events that the queue has refused since it was last empty.
     refused: Arc<AtomicU64>,
+    /// The log files that cannot be written, each with the path of the service that noticed.
+    failing: Vec<(Arc<LogFileHandle>, String)>,
+    /// When a write last failed or was retried.
+    last_attempt: Instant,
     callback: EventCallback,
 }
 
 impl FileWriter {
     /// Creates a writer for log files.
     pub(in crate::record) fn new(callback: EventCallback) -> FileWriter {
-        FileWriter { history: None, marker: None, dirty: false, refused: Arc::default(), callback }
+        FileWriter {
+            history: None,
+            marker: None,
+            dirty: false,
+            refused: Arc::default(),
+            failing: Vec::new(),
+            last_attempt: Instant::now(),
+            callback,
+        }
     }
 
     /// Creates the writer for the history, with a backlog of at most `max_backlog` bytes.
@@ -83,13 +99,12 @@ impl FileWriter {
         FileWriter {
             history: Some(history),
             marker: Some(history_marker(run)),
-            dirty: false,
             refused,
-            callback,
+            ..FileWriter::new(callback)
         }
     }
 
-    fn write_lines(&self, share: &LogFileHandle, batch: &Batch) {
+    fn write_lines(&mut self, share: &Arc<LogFileHandle>, batch: &Batch) {
         let file = &share.log;
         match share.write(batch) {
             AppendOutcome::Written => {}
@@ -102,12 +117,11 @@ impl FileWriter {
                         file.error()
                     );
                     self.callback.note_about(file.name(), &batch.source.path, "output_lost", text);
+                    self.failing.push((share.clone(), batch.source.path.to_string()));
+                    self.last_attempt = Instant::now();
                 }
             }
-            AppendOutcome::Recovered { missed } => {
-                let text = format!("writing {} again; {missed} lines were dropped", file.name());
-                self.callback.note_about(file.name(), &batch.source.path, "output_back", text);
-            }
+            AppendOutcome::Recovered { missed } => self.report_recovery(file, &batch.source.path, missed),
         }
 
         if file.take_damage() {
@@ -116,6 +130,26 @@ impl FileWriter {
                 file.name()
             );
             self.callback.report_loss(&format!("the list of rotated files of {}", file.name()), text);
+        }
+    }
+
+    fn report_recovery(&mut self, file: &Arc<LogFile>, path: &str, missed: u64) {
+        let text = format!("writing {} again; {missed} lines were dropped", file.name());
+        self.callback.note_about(file.name(), path, "output_back", text);
+        self.failing.retain(|(handle, _)| !Arc::ptr_eq(&handle.log, file));
+    }
+
+    /// Tries again to write the log files and the history that have failed.
+    fn retry(&mut self) {
+        self.last_attempt = Instant::now();
+
+        for (handle, path) in self.failing.clone() {
+            if let Some(missed) = handle.retry() {
+                self.report_recovery(&handle.log, &path, missed);
+            }
+        }
+        if self.history.as_ref().is_some_and(|history| history.is_failing && !history.backlog.is_empty()) {
+            self.write_events(Vec::new());
         }
     }
 
@@ -267,7 +301,17 @@ impl JobHandler for FileWriter {
         matches!(job, Job::Facts(_))
     }
 
+    fn idle_interval(&self) -> Option<Duration> {
+        let is_failing =
+            !self.failing.is_empty() || self.history.as_ref().is_some_and(|history| history.is_failing);
+        is_failing.then_some(RETRY_EVERY)
+    }
+
     fn on_idle(&mut self) {
+        if self.idle_interval().is_some_and(|interval| self.last_attempt.elapsed() >= interval) {
+            self.retry();
+        }
+
         if let Some(history) = self.history.as_mut().filter(|_| self.dirty) {
             // If the disk has a problem, the next append reports it.
             let _ = history.file.sync();

@@ -67,6 +67,10 @@ pub(in crate::record) struct LogFileHandle {
     pub(in crate::record) stamp: Stamp,
 }
 
+fn loss_notice(prefix: &str, missed: u64, error: &str) -> Vec<u8> {
+    format!("{prefix}woodward: {missed} lines dropped: {error}\n").into_bytes()
+}
+
 impl LogFile {
     pub(in crate::record) fn new(path: PathBuf) -> LogFile {
         let writer = Writer {
@@ -178,10 +182,7 @@ impl LogFileHandle {
         let skip = usize::try_from(there).unwrap_or(end).min(end);
         let bytes = self.with_prefixes(batch, skip, long.is_some());
 
-        let word = |missed: u64, error: &str| {
-            let text = format!("woodward: {missed} lines dropped: {error}\n");
-            [self.line_prefix(batch).as_bytes(), text.as_bytes()].concat()
-        };
+        let word = |missed: u64, error: &str| loss_notice(&self.line_prefix(batch), missed, error);
         let outcome = writer.file.append(&bytes, batch.lines, long.is_some(), word);
 
         let fails = matches!(outcome, AppendOutcome::Failed { .. });
@@ -238,6 +239,19 @@ impl LogFileHandle {
             stamp = stamp + stream.as_str() + " ";
         }
         stamp
+    }
+
+    /// Tries whether the file can be written again. Returns the number of lost lines if it can.
+    pub(in crate::record) fn retry(&self) -> Option<u64> {
+        let mut writer = self.log.writer.locked();
+        if !writer.file.is_failing() || !writer.file.has_room() {
+            return None;
+        }
+
+        let now = clock::wall();
+        let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
+        let prefix = if has_time { format::stamp(now, clock::zone(now)) + " " } else { String::new() };
+        writer.file.retry(|missed, error| loss_notice(&prefix, missed, error))
     }
 
     fn with_prefixes<'b>(&self, batch: &'b Batch, skip: usize, goes_on: bool) -> Cow<'b, [u8]> {

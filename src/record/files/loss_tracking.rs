@@ -42,6 +42,31 @@ impl LossTrackingFile {
         self.file.path().display().to_string()
     }
 
+    /// Returns whether lines were lost since the last successful write.
+    pub(in crate::record) fn is_failing(&self) -> bool {
+        self.missed > 0
+    }
+
+    /// Returns whether the file system has room for a good many lines. The notice alone may fit into the last
+    /// block of a file on a full disk.
+    pub(in crate::record) fn has_room(&self) -> bool {
+        const ROOM: u128 = 64 << 10;
+        let figures =
+            self.file.path().parent().and_then(|directory| nix::sys::statvfs::statvfs(directory).ok());
+
+        figures.is_some_and(|it| {
+            it.blocks() == 0 || u128::from(it.blocks_available()) * u128::from(it.fragment_size()) >= ROOM
+        })
+    }
+
+    /// Writes the notice about the lost lines alone. Returns their number if that has ended the failure.
+    pub(in crate::record) fn retry(&mut self, word: impl FnOnce(u64, &str) -> Vec<u8>) -> Option<u64> {
+        self.file.append(&word(self.missed - self.reported, &self.error)).ok()?;
+        self.reported = 0;
+
+        Some(std::mem::take(&mut self.missed))
+    }
+
     /// Appends `bytes`, preceded by a notice from `word` if earlier lines were lost. For `goes_on`, see
     /// [`RotatingFile::append_partial`].
     pub(in crate::record) fn append(
