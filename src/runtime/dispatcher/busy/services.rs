@@ -262,10 +262,16 @@ impl Dispatcher {
         // The service may have begun new work right before it was drained.
         let counts = is_busy || self.busy.settled_at(generation).is_some_and(|at| probed_at > at);
 
+        // A service that is listed as making no progress has had its `max` twice, unless a drain may yet help.
+        let is_overdue = watched
+            .overdue_from
+            .is_some_and(|from| crate::os::clock::now() >= from + crate::record::condition::PROBLEM_AFTER);
+        let is_stuck = is_overdue && watched.busy.drain.is_none();
+
         Some(Service {
             path: watched.path.clone(),
             generation: generation.0,
-            max: watched.busy.max,
+            max: if is_stuck { std::time::Duration::ZERO } else { watched.busy.max },
             is_busy,
             probed_at: Some(probed_at).filter(|_| counts),
             is_unprobed: watched.is_unprobed(),
