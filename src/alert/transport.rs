@@ -98,6 +98,15 @@ impl Transport {
         matches!(self, Transport::Webhook(webhook) if webhook.needs_reminders())
     }
 
+    /// Returns whether a message is only text for people, without fields that programs read.
+    pub(super) fn is_text(&self) -> bool {
+        match self {
+            Transport::Webhook(webhook) => webhook.is_text(),
+            Transport::Command(..) => false,
+            _ => true,
+        }
+    }
+
     /// Makes one delivery attempt. `reached` collects the recipients that a retry can skip.
     #[cfg_attr(
         not(feature = "smtp"),

@@ -116,6 +116,10 @@ impl Engine {
             Input::StopFollowers(generation) => {
                 self.turn(now, outputs, |engine| engine.give_up_on_external(generation))
             }
+            Input::Checked { generation, has_passed } => {
+                self.turn(now, outputs, |engine| engine.note_check(generation, has_passed))
+            }
+            Input::Checking(generation) => self.turn(now, outputs, |engine| engine.await_check(generation)),
             Input::ForgetTree(id) => self.turn(now, outputs, |engine| engine.drop_ended_tree(&id)),
             Input::RemoveChild { id, supervisor, child } => {
                 self.turn(now, outputs, |engine| engine.begin_removal(id, supervisor, child))

@@ -10,7 +10,7 @@ use woodward_engine::view::State;
 use woodward_engine::{ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason, Time, What, spec};
 
 use super::Who;
-use super::outage::Outage;
+use super::outage::{FailedRuns, Outage, Run, RunEnd};
 use super::state_log::SavedAnnotation;
 use super::table::RestartBudget;
 use super::worker::StartError;
@@ -21,6 +21,10 @@ use crate::record::state::{Cause, older};
 use crate::record::typed::RestartReason;
 use crate::util::hash::FastMap;
 use crate::util::sort::StableSort;
+
+/// The signals that point to a bug in the program, and not to a lost connection.
+const BUG_SIGNALS: [i32; 7] =
+    [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGABRT, libc::SIGSYS, libc::SIGTRAP];
 
 /// The details of each path's record that are derived from facts.
 #[derive(Default)]
@@ -41,6 +45,9 @@ pub(super) struct Annotation {
     /// The incident of that change, and the cause that descendants inherit from it.
     inheritance: Option<(Incident, Inheritance)>,
     pub(super) outage: Option<Box<Outage>>,
+    pub(super) failed_runs: Option<Box<FailedRuns>>,
+    /// Whether the dependency that it waits for does not explain its exit.
+    pub(super) has_failed_by_itself: bool,
     /// Whether the main process exited successfully and its background processes were killed.
     daemonized: bool,
     /// The operator who stopped the child.
@@ -76,6 +83,10 @@ pub(super) struct Circumstances<'a> {
     /// The explanation of a failure or of an apply.
     pub(super) detail: Option<&'a str>,
     pub(super) is_out_of_memory: bool,
+    /// The run of the generation, if it has become ready.
+    pub(super) run: Option<Run>,
+    /// Whether the child is a service that woodward runs and restarts, and not a job or an external child.
+    pub(super) is_service: bool,
     /// The user who made the request.
     pub(super) operator: Option<&'a Who>,
 }
@@ -89,10 +100,27 @@ fn gave_up_because(detail: &str) -> Cause {
     Cause::GaveUp { path: None, essential: false, last: Box::new(Cause::Ended { detail: detail.to_owned() }) }
 }
 
+/// Returns how a run has failed, if the fact is about that.
+fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
+    let end = match what {
+        What::Sick | What::Ended { reason: Reason::Sick, .. } => match known.run {
+            Some(Run { is_unchecked: true, .. }) => RunEnd::NeverWorked,
+            _ => RunEnd::Hang,
+        },
+        What::Ended { reason: Reason::NotReady, .. } | What::StartFailed { .. } => RunEnd::Crash,
+        What::Ended { asked: false, reason, .. } if reason.is_normal() => RunEnd::Harmless,
+        What::Ended { asked: false, .. } => RunEnd::Crash,
+        _ => return None,
+    };
+
+    Some(if known.is_service { end } else { RunEnd::Harmless })
+}
+
 impl Annotations {
     /// Updates the annotation of `path` for a fact.
     pub(super) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
         self.follow_outage(path, fact, known);
+        self.follow_runs(path, fact, known);
 
         let is_stuck = || self.cause(path) == Some(&Cause::Unkillable);
         match fact.what {
@@ -146,14 +174,51 @@ impl Annotations {
     }
 
     /// Makes a dependency the cause of the child's failure, so that the child has no outage of its own.
-    pub(super) fn blame(&mut self, path: &str, incident: Incident, dependency: String) {
+    /// `missing_for` is the time for which the dependency has not been up.
+    ///
+    /// The engine does not count any failure during that time. But a dependency explains neither a bug, nor the
+    /// exit of a service that has long worked without it.
+    pub(super) fn blame(
+        &mut self,
+        path: &str,
+        incident: Incident,
+        dependency: String,
+        missing_for: Duration,
+    ) {
         let annotation = self.get_or_insert(path);
         annotation.inheritance = Some((incident, Inheritance::Same));
-        if annotation.outage.take().is_some() {
-            self.changed.push(path.into());
-        }
+        annotation.outage = None;
 
+        let last_run = annotation.failed_runs.take().map(|runs| runs.last).unwrap_or_default();
+        let is_bug = matches!(annotation.cause.as_deref(), Some(Cause::Killed { signal }) if BUG_SIGNALS.contains(signal));
+        annotation.has_failed_by_itself = is_bug || last_run.min(missing_for) >= PROBLEM_AFTER;
+
+        self.changed.push(path.into());
         self.set_cause(path, Some(Cause::DependencyDown { path: dependency }));
+    }
+
+    /// Notes that a service has passed its health check after `uptime`. Returns whether that ends an outage in
+    /// which its runs never did.
+    pub(super) fn pass_check(&mut self, path: &str, uptime: Duration) -> bool {
+        let Some(annotation) = self.by_path.get_mut(path) else { return false };
+        let is_over = |runs: &FailedRuns| runs.has_never_worked || uptime >= runs.uptime_to_outlive();
+        let Some(runs) = annotation.failed_runs.take_if(|runs| is_over(runs)) else { return false };
+
+        self.changed.push(path.into());
+        annotation.outage.take().is_some() && runs.has_never_worked
+    }
+
+    /// Returns for how long a service has done no work, if that includes time in which it was up.
+    pub(super) fn time_without_work(&self, path: &str, what: What, now: Time) -> Option<Duration> {
+        let annotation = self.by_path.get(path)?;
+        let runs = annotation.failed_runs.as_ref()?;
+        let applies = match what {
+            What::Ready => runs.has_never_worked,
+            What::Sick | What::Ended { asked: false, .. } => runs.were_useless(),
+            _ => false,
+        };
+
+        applies.then_some(now.since(annotation.outage.as_ref()?.since))
     }
 
     /// Returns the cause that a fact gives its child. A start or a requested exit has none of its own.
@@ -209,18 +274,27 @@ impl Annotations {
         let now = known.now;
         let of = |path: &str| self.by_path.get(path)?.outage.as_deref().copied();
 
+        let runs =
+            self.by_path.get(path).and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
+        let end = run_end(fact.what, known);
+        let enough = runs.uptime_to_end_outage(end.unwrap_or(RunEnd::Harmless));
+
         let outage = match fact.what {
+            _ if end == Some(RunEnd::NeverWorked) => {
+                let began = known.run.map_or(now, |run| run.ready);
+                Some(Outage::after_failure(of(path), enough, began, now).relapsed())
+            }
             What::Ended { reason: Reason::NotReady, .. }
             | What::StartFailed { why: FailedStart::TooLate } => {
                 // Only a longer timeout than the default indicates that a slow start is expected.
                 let waited = known.within.filter(|within| *within <= PROBLEM_AFTER).unwrap_or_default();
                 let began = Time(now.0.saturating_sub(waited.as_secs() * 1000));
-                Some(Outage::after_failure(of(path), began, now))
+                Some(Outage::after_failure(of(path), enough, began, now))
             }
             What::Ended { asked: false, .. }
             | What::Ended { reason: Reason::Sick, .. }
             | What::StartFailed { .. }
-            | What::Sick => Some(Outage::after_failure(of(path), now, now)),
+            | What::Sick => Some(Outage::after_failure(of(path), enough, now, now)),
 
             What::Ready => of(path).map(|outage| outage.ready_at(now)),
             What::Adopted => of(path).map(|outage| {
@@ -256,6 +330,34 @@ impl Annotations {
                 *stored = outage.map(Box::new);
                 self.changed.push(path.into());
             }
+        }
+    }
+
+    /// Adds a run to the failed runs of `path`, or forgets those.
+    fn follow_runs(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+        let length = known.run.map(|run| known.now.since(run.ready)).unwrap_or_default();
+        let end = run_end(fact.what, known);
+        let annotation =
+            if end.is_some() { Some(self.get_or_insert(path)) } else { self.by_path.get_mut(path) };
+        let Some(annotation) = annotation else { return };
+
+        let before = annotation.failed_runs.as_deref().copied();
+        let after = match (end, fact.what) {
+            (Some(_), _) if before.is_some_and(|runs| runs.generation == fact.generation.0) => before,
+            (Some(end), _) => Some(before.unwrap_or_default().add(fact.generation.0, length, end)),
+            (None, What::Done | What::Declined) => None,
+            (None, What::Ended { .. }) => before.filter(|runs| length < runs.uptime_to_outlive()),
+            (None, What::StoppedByHand | What::StartedByHand | What::ByApply { .. }) => {
+                before.map(FailedRuns::after_repair)
+            }
+            (None, what) if is_requested_restart(what) => before.map(FailedRuns::after_repair),
+            _ => before,
+        };
+
+        let is_back = fact.what == What::Starting && std::mem::take(&mut annotation.has_failed_by_itself);
+        if after != before || is_back {
+            annotation.failed_runs = after.map(Box::new);
+            self.changed.push(path.into());
         }
     }
 
@@ -399,6 +501,8 @@ impl Annotations {
                 reason: annotation.cause.as_deref().map(Cause::to_string),
                 cause: annotation.cause.clone(),
                 failing_since: annotation.outage.as_ref().map(|outage| outage.since.0),
+                failed_runs: annotation.failed_runs.as_deref().copied(),
+                has_failed_by_itself: annotation.has_failed_by_itself,
                 hand: annotation.operator.as_ref().or(annotation.holder.as_deref()).cloned(),
                 holder: annotation.holder.clone(),
             })
@@ -413,12 +517,26 @@ impl Annotations {
 
     /// Restores an annotation from the state log.
     pub(super) fn restore(&mut self, annotation: SavedAnnotation) {
-        let SavedAnnotation { path, reason, cause, failing_since, hand, holder } = annotation;
+        let SavedAnnotation {
+            path,
+            reason,
+            cause,
+            failing_since,
+            failed_runs,
+            has_failed_by_itself,
+            hand,
+            holder,
+        } = annotation;
         let cause = cause.filter(|cause| *cause.innermost() != Cause::Unknown);
 
         let restored = self.get_or_insert(&path);
         restored.cause = cause.or_else(|| Some(Box::new(older::cause(&path, &reason?))));
-        restored.outage = failing_since.map(|since| Box::new(Outage::new(Time(since))));
+        let outage = failing_since.map(|since| Outage::new(Time(since)));
+        let has_relapsed = failed_runs.is_some_and(|runs| runs.were_useless());
+        restored.outage =
+            outage.map(|outage| Box::new(if has_relapsed { outage.relapsed() } else { outage }));
+        restored.failed_runs = failed_runs.map(Box::new);
+        restored.has_failed_by_itself = has_failed_by_itself;
         restored.holder = holder.or_else(|| hand.clone().map(Box::new));
         restored.operator = hand;
     }

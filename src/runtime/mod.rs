@@ -325,6 +325,20 @@ impl Handle {
         Some((faults, paths.into_iter().map(with_condition).collect(), held))
     }
 
+    /// Returns the services that are up, but have not shown yet that they work.
+    #[cfg(feature = "full")]
+    pub(crate) fn unproven_services(&self) -> std::collections::HashSet<String> {
+        let now = crate::record::state::Moment::now();
+        let view = self.view.load();
+
+        let running =
+            view.notable_rows().filter(|child| child.state == view::State::Up && child.job.is_none());
+        running
+            .filter(|child| child.proof.is_some() && !child.works(now))
+            .map(|child| child.path.clone())
+            .collect()
+    }
+
     /// Returns by how many milliseconds the wall clock has been changed since the view was published, if it
     /// has. The dispatcher's next turn corrects the timestamps.
     fn clock_jump(&self) -> Option<i64> {

@@ -1,16 +1,110 @@
-//! Measures how long a child has been failing. The time in its current state would not do, because every
-//! retry enters a new state.
+//! Measures how long a child has been failing, and what its next run must show. The time in its current state
+//! would not do, because every retry enters a new state.
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 
-use crate::record::state::STEADY_AFTER;
+use crate::record::condition::{CRITICAL_AFTER, PROBLEM_AFTER};
+use crate::record::state::{Proof, STEADY_AFTER};
 
+/// The number of failed runs in a row that are no longer chance.
+const LOOP_RUNS: u32 = 3;
 /// A retry that comes later than this after it was due has waited for something else, such as a hold.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// A series of failures between which the child was never up for [`STEADY_AFTER`].
+/// The time since a generation became ready.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Run {
+    pub(super) ready: Time,
+    /// Whether it has a health check, and has neither passed it nor had an excuse for failing it.
+    pub(super) is_unchecked: bool,
+}
+
+/// How a run has failed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum RunEnd {
+    /// It has exited with an error, or has never become ready.
+    Crash,
+    /// It has stopped passing its health check.
+    Hang,
+    /// It has failed its health check without having passed it once.
+    NeverWorked,
+    /// It has exited successfully, or is an external child. That says nothing about the next run.
+    Harmless,
+}
+
+/// The runs of a service that have failed since it last outlived such runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct FailedRuns {
+    /// Their number since an operator last started or changed the service.
+    count: u32,
+    /// The longest that has crashed.
+    longest: Duration,
+    /// The length of the latest one, and its generation, which may have several events.
+    pub(super) last: Duration,
+    pub(super) generation: u64,
+    /// Whether the latest one never passed its health check.
+    pub(super) has_never_worked: bool,
+}
+
+impl FailedRuns {
+    /// Returns how long a run must last to have outlived these. No two runs fail after exactly the same time.
+    pub(super) fn uptime_to_outlive(&self) -> Duration {
+        (2 * self.longest).clamp(STEADY_AFTER, CRITICAL_AFTER)
+    }
+
+    /// Returns how long a run that ends like this must have lasted to have ended an outage. A second failure
+    /// may be chance.
+    pub(super) fn uptime_to_end_outage(&self, end: RunEnd) -> Duration {
+        match end {
+            RunEnd::NeverWorked => Duration::MAX,
+            RunEnd::Crash if self.count >= LOOP_RUNS - 1 => self.uptime_to_outlive(),
+            _ => STEADY_AFTER,
+        }
+    }
+
+    /// Adds a run that has failed after `length`.
+    pub(super) fn add(self, generation: u64, length: Duration, end: RunEnd) -> FailedRuns {
+        let has_never_worked = end == RunEnd::NeverWorked;
+        let has_worked = !has_never_worked && length >= self.uptime_to_outlive();
+        let earlier = if has_worked { FailedRuns::default() } else { self };
+        let is_early_crash = end == RunEnd::Crash && length < CRITICAL_AFTER;
+
+        FailedRuns {
+            count: earlier.count.saturating_add(u32::from(end != RunEnd::Harmless)),
+            longest: if is_early_crash { earlier.longest.max(length) } else { earlier.longest },
+            last: length,
+            generation,
+            has_never_worked,
+        }
+    }
+
+    /// Starts counting again after a repair, which still has to outlive these runs.
+    pub(super) fn after_repair(self) -> FailedRuns {
+        FailedRuns { longest: self.longest, ..FailedRuns::default() }
+    }
+
+    /// Returns whether the time for which these runs were up counts as downtime.
+    pub(super) fn were_useless(&self) -> bool {
+        self.has_never_worked || self.count >= LOOP_RUNS
+    }
+
+    pub(super) fn proof(&self, needs_check: bool) -> Proof {
+        // A check that has not foreseen repeated crashes cannot show that they are over.
+        let is_check_enough = needs_check && (self.count < 2 || self.has_never_worked);
+
+        Proof {
+            needs_check,
+            uptime: if is_check_enough { Duration::ZERO } else { self.uptime_to_outlive() },
+            is_looping: self.count >= LOOP_RUNS && self.longest < PROBLEM_AFTER,
+        }
+    }
+}
+
+/// A series of failures between which the child never worked.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Outage {
     pub(super) since: Time,
@@ -27,13 +121,19 @@ impl Outage {
         Outage { since, ready: None, retry: None, has_relapsed: false }
     }
 
-    /// Returns the outage after a failure at `now`. A new outage counts from `began`.
-    pub(super) fn after_failure(earlier: Option<Outage>, began: Time, now: Time) -> Outage {
-        let lasts = |outage: &Outage| outage.ready.is_none_or(|ready| now.since(ready) < STEADY_AFTER);
+    /// Returns the outage after a failure at `now`. If the child was up for `enough`, a new outage counts from
+    /// `began`.
+    pub(super) fn after_failure(earlier: Option<Outage>, enough: Duration, began: Time, now: Time) -> Outage {
+        let lasts = |outage: &Outage| outage.ready.is_none_or(|ready| now.since(ready) < enough);
         let outage = earlier.filter(lasts).unwrap_or(Outage::new(began));
         let has_relapsed = outage.has_relapsed || outage.ready.is_some();
 
         Outage { since: outage.since, ready: None, retry: Some(now), has_relapsed }
+    }
+
+    /// Makes the next start count for nothing until it has been shown to work.
+    pub(super) fn relapsed(self) -> Outage {
+        Outage { has_relapsed: true, ..self }
     }
 
     pub(super) fn ready_at(self, time: Time) -> Outage {
@@ -66,16 +166,61 @@ mod tests {
 
     /// Returns the outage of a service that fails at 0, and is then up from and to these seconds.
     fn after(runs: &[(u64, u64)]) -> Outage {
-        runs.iter().fold(Outage::after_failure(None, Time(0), Time(0)), |outage, (from, to)| {
-            let up = outage.ready_at(Time(from * 1000));
-            Outage::after_failure(Some(up), Time(to * 1000), Time(to * 1000))
+        history(runs).0
+    }
+
+    fn history(runs: &[(u64, u64)]) -> (Outage, FailedRuns) {
+        let first = Outage::after_failure(None, STEADY_AFTER, Time(0), Time(0));
+        let start = (first, FailedRuns::default().add(0, Duration::from_secs(86_400), RunEnd::Crash));
+
+        runs.iter().fold(start, |(outage, failed), (from, to)| {
+            let (ready, end) = (Time(from * 1000), Time(to * 1000));
+            let enough = failed.uptime_to_end_outage(RunEnd::Crash);
+            let outage = Outage::after_failure(Some(outage.ready_at(ready)), enough, end, end);
+            (outage, failed.add(*to, end.since(ready), RunEnd::Crash))
         })
     }
 
     #[test]
-    fn only_a_steady_run_ends_an_outage() {
-        assert_eq!(after(&[(1, 10), (40, 41), (300, 309)]).failing_since(), Some(Time(0)));
-        assert_eq!(after(&[(1, 10), (40, 50), (300, 309)]).failing_since(), Some(Time(50_000)));
+    fn only_a_run_that_outlives_the_failed_ones_ends_an_outage() {
+        for (runs, since) in [
+            (&[(1, 10), (40, 41), (300, 317)][..], 0),
+            (&[(1, 10), (40, 58), (300, 309)], 58),
+            // The second failure may be chance, but the third is not.
+            (&[(60, 95)], 95),
+            (&[(60, 95), (155, 190), (250, 285), (345, 380)], 95),
+            (&[(1, 400), (401, 800), (801, 1200)], 1200),
+        ] {
+            assert_eq!(after(runs).failing_since(), Some(Time(since * 1000)), "{runs:?}");
+        }
+    }
+
+    #[test]
+    fn a_run_must_pass_its_check_or_outlive_the_failed_runs() {
+        let seconds = |runs: FailedRuns, needs_check| runs.proof(needs_check).uptime.as_secs();
+        let once = FailedRuns::default().add(1, Duration::from_secs(25), RunEnd::Crash);
+        let twice = once.add(2, Duration::from_secs(20), RunEnd::Crash);
+
+        assert_eq!(
+            [seconds(history(&[]).1, false), seconds(once, false), seconds(once.after_repair(), false)],
+            [10, 50, 50]
+        );
+        assert_eq!([seconds(once, true), seconds(twice, true)], [0, 50]);
+    }
+
+    #[test]
+    fn three_short_runs_are_a_loop_unless_they_exit_successfully() {
+        for (length, end, expected) in [
+            (30, RunEnd::Crash, true),
+            (75, RunEnd::Crash, false),
+            (180, RunEnd::NeverWorked, true),
+            (30, RunEnd::Hang, false),
+            (1, RunEnd::Harmless, false),
+        ] {
+            let runs =
+                (1..=3).fold(FailedRuns::default(), |runs, n| runs.add(n, Duration::from_secs(length), end));
+            assert_eq!(runs.proof(false).is_looping, expected, "{length} {end:?}");
+        }
     }
 
     #[test]

@@ -23,6 +23,8 @@ pub(super) struct RuntimeDetails {
     pub(super) pid: Option<i32>,
     pub(super) status: Option<String>,
     pub(super) health: Option<HealthRecord>,
+    /// Whether `health` has the results of a health check, and not only of a memory mark.
+    pub(super) is_checked: bool,
     /// The number of output lines that were dropped.
     pub(super) dropped: u64,
     /// Why the provider or device of an external child cannot be observed.
@@ -158,6 +160,9 @@ impl Annotations {
         };
         let cause = obstacle.or(change).or(row.manual.then_some(Cause::Manual));
 
+        let failed_runs = annotation.and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
+        let proof = worker.map(|worker| failed_runs.proof(running.is_checked && !worker.plan.lazy));
+
         let whole = Row {
             after: after.to_vec(),
             path,
@@ -201,6 +206,8 @@ impl Annotations {
             is_on_trial: engine.is_on_apply_trial(row.path),
             is_followed: worker.is_none() && engine.has_followers(row.path),
             failing_since: annotation.and_then(|annotation| annotation.outage.as_ref()?.failing_since()),
+            proof,
+            has_failed_by_itself: annotation.is_some_and(|annotation| annotation.has_failed_by_itself),
             ..ChildState::new(whole)
         }))
     }

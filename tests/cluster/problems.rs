@@ -164,11 +164,13 @@ fn a_group_that_dies_with_etcd_is_critical_until_it_is_back() {
     let bed = node(&etcd, "n0");
 
     etcd.kill(0);
-    assert_eq!(message(&bed, "n0 has lost its lease")["kind"], "term_over");
-    assert_eq!(message(&bed, "g is not known to run on any node")["severity"], "critical");
+    let outage = message(&bed, "g is not known to run on any node");
+    assert_eq!(outage["severity"], "critical");
+    assert!(outage["text"].to_string().contains("lost its lease"), "{outage}");
 
     etcd.start(0);
     for recovery in ["n0 can reach etcd again", "g is up again"] {
         bed.wait(recovery, |bed| bed.read("messages").contains(recovery));
     }
+    assert_eq!(messages(&bed).iter().filter(|it| it["severity"] == "info").count(), 1);
 }

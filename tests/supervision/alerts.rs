@@ -368,7 +368,7 @@ fn a_tree_that_keeps_giving_up_is_announced_once_even_after_an_outage_of_the_cha
 }
 
 #[test]
-fn a_crash_loop_below_its_limit_is_a_warning_and_a_failing_channel_is_shown() {
+fn a_crash_loop_below_its_limit_is_critical_and_a_failing_channel_is_shown() {
     let hook = Hook::start();
     let tree = "id = \"t\"\nintensity = 1000\nperiod = \"1s\"\nstrategy = \"one_for_all\"\n\
                 [[child]]\nid = \"a\"\nbackoff = false\ncommand = [\"sh\", \"-c\", \"sleep 0.5; exit 9\"]\n\
@@ -384,7 +384,7 @@ fn a_crash_loop_below_its_limit_is_a_warning_and_a_failing_channel_is_shown() {
     assert!(shows(&bed, "metrics", "woodward_alert_channel_up{tree=\"t\",channel=\"webhook\"} 0"));
     hook.is_down.store(false, Ordering::Relaxed);
     let alert = hook.message("t/a");
-    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/a keeps crashing", "warning"]);
+    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/a keeps crashing", "critical"]);
     assert!(alert["problems"][0]["failures"].as_u64() >= Some(3), "{alert}");
     bed.wait("the channel to work", |bed| shows(bed, "metrics", "channel=\"webhook\"} 1"));
     bed.stop();

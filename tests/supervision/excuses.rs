@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::problems::{list, message, start};
+use super::problems::{list, message, messages, start};
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
@@ -221,5 +221,146 @@ fn a_hold_keeps_its_operator_through_a_stop_and_a_start() {
         kill_the_daemon(&bed);
         assert_eq!(bed.row("t/db")["held"], held, "after {command}");
     }
+    bed.stop();
+}
+
+/// Returns a service that depends on `server`, and exits at once while that hangs.
+fn client(id: &str) -> String {
+    format!(
+        "[[child]]\nid = '{id}'\nafter = ['server']\nbackoff = false\nlimit = {{ intensity = 1, exhausted = 'park' }}\n\
+         command = ['sh', '-c', 'until [ -e ${{dir}}/server.hangs ]; do sleep 0.2; done; exit 1']\n"
+    )
+}
+
+#[test]
+fn clients_wait_for_a_server_that_fails_its_check_even_if_they_notice_first() {
+    for is_held in [false, true] {
+        let server = checked("server", "report", "").replace("200ms", "1h");
+        let bed =
+            Bed::up(&format!("id = 't'\norder = 'dependencies'\n{server}{}{}", client("a"), client("b")));
+        if is_held {
+            bed.client_ok(&["hold", "server"]);
+        }
+
+        bed.write("server.hangs", "");
+        for path in ["t/a", "t/b"] {
+            bed.wait("the client to wait", |bed| bed.row(path)["waits_for"] == "t/server");
+            let root = &bed.row(path)["root_cause"];
+            assert_eq!((&root["path"], &root["planned"]), (&json!("t/server"), &json!(is_held)));
+        }
+
+        repair(&bed, "server");
+        bed.client_ok(&["restart", "--only", "server"]);
+        bed.wait_until_up();
+        bed.stop();
+    }
+}
+
+#[test]
+fn an_unhealthy_server_with_three_clients_is_one_alert_and_one_recovery() {
+    let server =
+        checked("server", "restart", "backoff = false\nlimit = { intensity = 100000, period = '1s' }");
+    let checker = checked("c", "restart", "after = ['server']").replace("c.hangs", "server.hangs");
+    let bed = start(
+        "",
+        &format!("id = 't'\norder = 'dependencies'\n{server}{}{}{checker}", client("a"), client("b")),
+    );
+    bed.wait_until_up();
+
+    bed.write("server.hangs", "");
+    assert_eq!(message(&bed, "t/server")["severity"], "critical");
+    assert!(bed.client_ok(&["why"]).starts_with("t/server "));
+
+    repair(&bed, "server");
+    message(&bed, "t/server is up again");
+    assert_eq!(messages(&bed).len(), 2, "{}", bed.read("messages"));
+    bed.stop();
+}
+
+#[test]
+fn a_run_that_never_passes_its_check_is_downtime() {
+    let mut bed = Bed::new();
+    bed.write("writer.hangs", "");
+    let writer =
+        checked("writer", "restart", "backoff = false\nlimit = { intensity = 100000, period = '1s' }");
+    bed.write("tree.toml", &format!("id = 't'\n{writer}"));
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+
+    bed.wait("three runs", |bed| bed.row("t/writer")["restarts"].as_u64() > Some(2));
+    let figures = availability(&bed, "t/writer");
+    assert!(figures["ratio"].as_f64() < Some(0.2) && figures["interruptions"] == 1, "{figures}");
+
+    repair(&bed, "writer");
+    bed.wait("the recovery", |bed| availability(bed, "t/writer")["mttr_ms"].is_u64());
+    bed.stop();
+}
+
+#[test]
+fn a_problem_stays_open_until_a_check_has_passed_and_the_heading_says_so() {
+    let db = checked("db", "report", "limit.intensity = 0").replace("misses = 2", "start_after = '1h'");
+    let other = "[[child]]\nid = 'other'\ncommand = 'sleep 1000'\nlimit.intensity = 0\n";
+    let bed = Bed::up(&format!("id = 't'\n{db}{other}"));
+    let open = |bed: &Bed| list(bed)["problems"].as_array().map(Vec::len);
+    for id in ["db", "other"] {
+        bed.client_ok(&["signal", id, "KILL"]);
+    }
+    bed.wait("the problems", |bed| {
+        bed.client_ok(&["events", "--json"]).matches("problem_opened").count() == 2
+    });
+
+    for id in ["db", "other"] {
+        bed.client_ok(&["start", id]);
+    }
+    bed.wait("the service without a check to recover", |bed| open(bed) == Some(1));
+    assert_eq!(list(&bed)["problems"][0]["path"], "t/db");
+    assert!(bed.client_ok(&["status"]).contains("2 of 2 up (recovering)"));
+    bed.stop();
+}
+
+#[test]
+fn a_stopped_dependency_does_not_excuse_a_bug() {
+    let lamp = "[[child]]\nid = 'lamp'\ncommand = 'sleep 1000'\n";
+    let writer = "[[child]]\nid = 'writer'\ncommand = 'sleep 1000'\nafter = ['lamp']\n";
+    let bed = Bed::up(&format!("id = 't'\norder = 'dependencies'\n{lamp}{writer}"));
+
+    bed.client_ok(&["stop", "lamp"]);
+    kill(bed.pid("t/writer"), libc::SIGILL);
+    bed.wait("the problem", |bed| list(bed)["problems"][0]["next_step"] == "woodward start t/lamp");
+    kill_the_daemon(&bed);
+    assert_eq!(bed.row("t/writer")["condition"], "failed");
+    bed.stop();
+}
+
+#[test]
+fn a_saved_stop_is_planned_time_after_the_next_start_too() {
+    let mut bed = Bed::up(
+        "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n[[child]]\nid = 'lamp'\ncommand = 'sleep 1000'\n",
+    );
+    bed.client_ok(&["stop", "--save", "lamp"]);
+    bed.client_ok(&["shutdown"]);
+    bed.wait_for_exit();
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+
+    let planned = |bed: &Bed| availability(bed, "t/lamp")["planned_ms"].as_u64();
+    let before = planned(&bed);
+    bed.wait("more planned time", |bed| planned(bed) > before);
+    bed.stop();
+}
+
+#[test]
+fn a_log_file_is_tried_again_although_its_service_prints_nothing_more() {
+    let mut bed = Bed::new();
+    let file = bed.path().join("a.log");
+    std::fs::create_dir(&file).expect("it is in the way");
+    bed.write("tree.toml", "id = 't'\n[[child]]\nid = 'a'\ncommand = ['sh', '-c', 'echo error; exec sleep 1000']\noutput.file = '${dir}/a.log'\n");
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    bed.wait("the loss", |bed| bed.client_ok(&["events", "--json"]).contains("output_lost"));
+
+    std::fs::remove_dir(&file).expect("it is empty");
+    bed.wait("the retry", |bed| bed.client_ok(&["events", "--json"]).contains("output_back"));
+    assert!(bed.read("a.log").contains("1 lines dropped"));
     bed.stop();
 }

@@ -176,7 +176,7 @@ fn a_failure_while_an_apply_waits_is_not_blamed_on_the_deploy() {
     bed.client_ok(&["apply", "--no-wait"]);
     bed.wait("the apply to wait", |bed| bed.row("t/db")["delayed"].is_object());
     bed.client_ok(&["signal", "t/web", "KILL"]);
-    bed.wait("the problem", |bed| list(bed)["problems"][0]["kind"] == "parked");
+    wait_for_event(&bed, "problem_opened");
 
     std::fs::remove_file(bed.path().join("working")).expect("the file exists");
     bed.wait("the new revision to fail", |bed| bed.client_ok(&["revisions"]).contains("failed"));

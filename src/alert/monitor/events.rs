@@ -8,30 +8,22 @@ use woodward_engine::{Exit, Reason};
 use super::finding::{Advice, Finding, Survey};
 use super::tracker::{FAILED_FOR, Tracker};
 use crate::plan::ChildPath;
-use crate::record::condition::{Condition, Fault, ProblemKind, tree_failure_cause};
+use crate::record::condition::{CRITICAL_AFTER, Condition, Fault, ProblemKind, tree_failure_cause};
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, range_within};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::Meaning;
 use crate::record::typed::{Event, External, RevisionCause, RevisionState};
 
-/// A service that exits sooner than this after it was ready, in milliseconds, has not been of use.
-const USEFUL_RUN: u64 = 10_000;
-/// A crash loop without a useful run becomes critical after this time, like any other outage.
-const CRITICAL_AFTER: u64 = 300_000;
 /// A service may exit successfully in order to be restarted, but not more often than this.
 const RECYCLE_EVERY: u64 = 60_000;
-/// The signals that point to a bug in the program, and not to a lost connection.
-const BUG_SIGNALS: [i32; 7] =
-    [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGABRT, libc::SIGSYS, libc::SIGTRAP];
 
 /// What is known about a service that has exited by itself.
 #[derive(Default)]
 struct Notes {
     /// How the current run has failed.
     failure: Option<String>,
-    /// Whether that failure points to a bug, and whether it was charged to a dependency.
-    is_bug: bool,
+    /// Whether that failure was charged to a dependency.
     is_excused: bool,
     /// Whether it was restarted without that dependency, which was then blamed for the next failure too.
     is_relapse: bool,
@@ -39,10 +31,7 @@ struct Notes {
     is_remote: bool,
     /// Whether woodward itself requests the next restart, because of the memory mark.
     is_over_mark: bool,
-    /// When the current run became ready.
-    ready: Option<u64>,
-    /// Since when no run has been useful.
-    useless_since: Option<u64>,
+    was_ready: bool,
     last_restart: Option<u64>,
 }
 
@@ -109,25 +98,16 @@ impl EventReader {
 
         match (kind, self.services.get_mut(path)) {
             (EventKind::Starting, Some(notes)) => {
-                *notes = Notes {
-                    useless_since: notes.useless_since,
-                    last_restart: notes.last_restart,
-                    ..Notes::default()
-                };
+                *notes = Notes { last_restart: notes.last_restart, ..Notes::default() };
             }
-            (EventKind::Ready, Some(notes)) => notes.ready = Some(now),
-            (EventKind::DependencyDown, Some(notes)) => {
-                notes.is_excused = true;
-                notes.useless_since = None;
-            }
+            (EventKind::Ready, Some(notes)) => notes.was_ready = true,
+            (EventKind::DependencyDown, Some(notes)) => notes.is_excused = true,
             (EventKind::Ended, _) if event.is_planned_exit() => self.notes(path).is_remote = true,
-            (EventKind::Ended, notes) if is_orderly(event) => {
-                notes.into_iter().for_each(|it| it.useless_since = None)
-            }
+            (EventKind::Ended, _) if is_orderly(event) => {}
             (EventKind::Ended | EventKind::StartFailed | EventKind::Sick, _) => {
                 let notes = self.notes(path);
                 if notes.failure.is_none() {
-                    notes.fail(event, now);
+                    notes.fail(event);
                     tracker.note_failure(now, path);
                 }
             }
@@ -167,11 +147,13 @@ impl EventReader {
                 let was_excused =
                     !self.excused_by.entry(dependency.to_owned()).or_default().insert(path.clone());
                 let Some(notes) = self.services.get_mut(path) else { return };
-                let has_run_since = was_excused && notes.ready.is_some() && !notes.is_relapse;
+                let has_run_since = was_excused && notes.was_ready && !notes.is_relapse;
 
                 if let Some(how) = notes.failure.as_ref().filter(|_| has_run_since) {
                     tracker.note_crash(now, restarts_often(path, how));
                     notes.is_relapse = true;
+                } else if !was_excused {
+                    tracker.note_excuse(now, path);
                 }
             }
             _ => {}
@@ -185,7 +167,10 @@ impl EventReader {
         }
 
         match kind {
-            EventKind::JobMissed if matches!(event.event(), Event::JobMissed { planned: false, .. }) => {
+            // The rules for rows decide whether a miss belongs to the problem of a dependency.
+            EventKind::JobMissed
+                if matches!(event.event(), Event::JobMissed { planned: false, dependency: None, .. }) =>
+            {
                 tracker.note_event(
                     now,
                     Fault::new(path, ProblemKind::JobMissed, false, format!("It {}.", event.text)).into(),
@@ -348,8 +333,8 @@ impl EventReader {
         for finding in survey.faults.iter_mut().filter(is_behind) {
             let since = earlier.get(&finding.path).copied().unwrap_or(now);
             self.behind.insert(finding.path.clone(), since);
-            finding.fault.is_failure |=
-                now >= since + CRITICAL_AFTER && !self.has_caught_up.contains(&finding.path);
+            finding.fault.is_failure |= now >= since + CRITICAL_AFTER.as_millis() as u64
+                && !self.has_caught_up.contains(&finding.path);
         }
         self.has_caught_up.retain(|path| self.behind.contains_key(path));
     }
@@ -364,10 +349,8 @@ impl EventReader {
         }
         survey.faults = survey.faults.drain(..).map(|finding| self.with_deploy(finding)).collect();
 
-        // A dependency that was stopped on purpose explains an exit, but it does not explain a bug or a
-        // second exit.
-        let is_unexplained = |notes: &Notes| notes.is_bug && notes.is_excused || notes.is_relapse;
-        for (path, notes) in self.services.iter().filter(|(_, notes)| is_unexplained(notes)) {
+        // A dependency that was stopped on purpose does not explain a second exit.
+        for (path, notes) in self.services.iter().filter(|(_, notes)| notes.is_relapse) {
             let is_waiting = survey.conditions.get(path) == Some(&Condition::Stopped);
             survey.faults.extend(notes.failure.iter().filter(|_| is_waiting).map(|how| crashed(path, how)));
         }
@@ -382,26 +365,19 @@ impl EventReader {
 }
 
 impl Notes {
-    fn fail(&mut self, event: &FactLine, now: u64) {
+    fn fail(&mut self, event: &FactLine) {
         self.failure = Some(event.outcome().to_owned());
-        self.is_bug =
-            matches!(event.exit_status(), Some(Exit::Signal(signal)) if BUG_SIGNALS.contains(&signal));
         self.is_remote = event.part::<External<'_>>().provider.is_some();
-
-        let was_useful = self.ready.is_some_and(|at| now >= at + USEFUL_RUN);
-        self.useless_since = self.useless_since.filter(|_| !was_useful).or(Some(now));
     }
 
     /// Notes an unplanned restart, and returns the fault that several of them would amount to.
     fn restart(&mut self, path: &str, now: u64) -> Option<Finding> {
         let is_soon = self.last_restart.replace(now).is_some_and(|at| now < at + RECYCLE_EVERY);
-        let is_outage = self.useless_since.is_some_and(|since| now >= since + CRITICAL_AFTER);
 
         match &self.failure {
             _ if self.is_remote || self.is_excused => None,
             Some(how) => Some(
-                Fault::new(path, ProblemKind::CrashLoop, is_outage, format!("It restarts often: {how}."))
-                    .into(),
+                Fault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {how}.")).into(),
             ),
             None => is_soon.then(|| restarts_often(path, "it exits without an error soon after each start")),
         }

@@ -1,6 +1,6 @@
 //! The input of the tracker: what is wrong at one moment, on this host and in its cluster.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
@@ -112,6 +112,8 @@ pub(crate) struct Survey {
     pub given_up: Vec<String>,
     /// The running services that do no work under a hold.
     pub held: Vec<String>,
+    /// The services that are up, but have not shown yet that they work.
+    pub unproven: HashSet<String>,
     /// Whether nothing is known about the cluster, because this node has not looked yet or is leaving.
     pub is_cluster_unknown: bool,
 }

@@ -12,12 +12,18 @@ use super::silences::Silences;
 use super::tracker::{Label, Phase, Problem, Tracker};
 use crate::record::condition::ProblemKind;
 use crate::record::problems::Severity;
-use crate::util::sort::StableSort;
+use crate::util::sort::{CollectMap, StableSort};
 
 /// The least time between a message and the next one about a critical problem, a recovery or the cluster.
 pub(super) const URGENT_GAP: u64 = 10_000;
 /// The least time between a message and the next one about a warning.
 pub(super) const WARNING_GAP: u64 = 60_000;
+/// The longest time for which news waits for other news that is expected.
+const GATHER_FOR: u64 = 3_000;
+/// The longest time for which a recovery waits for other problems that are recovering.
+const GATHER_RECOVERIES_FOR: u64 = 60_000;
+/// The longest time for which an event waits for the critical problem that its incident may become.
+const EVENT_WAITS_FOR: u64 = 15_000;
 /// The interval at which a receiver that lets alerts expire gets the open problems again.
 const RENEW_EVERY: u64 = 60_000;
 /// How long such a receiver also gets the alerts that have ended.
@@ -33,7 +39,7 @@ pub(super) enum Occasion {
     Known,
     /// It is still open, after the repeat interval or at the end of a silence.
     Reminder,
-    /// It has opened, changed its severity or ended.
+    /// It has opened, become critical or ended.
     Change,
 }
 
@@ -90,6 +96,8 @@ pub(super) struct Ledger {
     /// problem is entered before the first attempt, because an attempt that seems to fail may have arrived.
     announced: BTreeMap<String, Option<Label>>,
     last_sent: Option<u64>,
+    /// When an event was last sent.
+    last_event: Option<u64>,
     /// When each announced problem was last sent as news.
     last_news: BTreeMap<String, u64>,
     /// The announced problems that have been silenced since.
@@ -105,6 +113,12 @@ pub(super) struct Ledger {
     /// Whether the receiver groups alerts itself and lets them expire, as Alertmanager does.
     #[serde(skip)]
     pub renews: bool,
+    /// Whether the messages are only text, so that one of them can have several events.
+    #[serde(skip)]
+    pub joins_events: bool,
+    /// Since when the channel has lacked each piece of news.
+    #[serde(skip)]
+    waiting: BTreeMap<String, u64>,
     /// The interval at which a critical problem is repeated, if it is.
     #[serde(skip)]
     pub repeat_every: Option<u64>,
@@ -122,7 +136,7 @@ fn wanted(problem: &Problem, has: Option<&Label>) -> Option<Label> {
     let current = Label::of(&problem.fault);
     match problem.phase {
         Phase::Active if current.severity == problem.label.severity => Some(problem.label.clone()),
-        Phase::Active => has.cloned().or(Some(current)),
+        Phase::Active => has.cloned().or(Some(Label { kind: problem.label.kind.clone(), ..current })),
         _ => has.cloned(),
     }
 }
@@ -203,11 +217,95 @@ impl Ledger {
 
     /// Returns whether the channel lacks some news.
     pub(super) fn is_behind(&self, now: u64, tracker: &Tracker, silences: &Silences) -> bool {
-        self.items(now, tracker, silences).iter().any(Item::is_news)
+        self.items(now, tracker, silences)
+            .iter()
+            .any(|item| item.is_news() && !self.awaits_incident(item, tracker))
+    }
+
+    /// Returns the label under which the channel has accepted a problem.
+    fn accepted(&self, key: &str) -> Option<&Label> {
+        self.announced.get(key)?.as_ref()
+    }
+
+    /// Returns whether an item is a recovery that waits until the rest of its incident is over.
+    fn awaits_incident(&self, item: &Item, tracker: &Tracker) -> bool {
+        let Some(problem) = tracker.problems.get(&item.key).filter(|it| it.resolution().is_some()) else {
+            return false;
+        };
+        let is_open = |(key, other): (&String, &Problem)| other.is_open() && self.accepted(key).is_some();
+
+        !self.renews && !self.is_last && tracker.related(problem).any(is_open)
+    }
+
+    /// Counts as sent what would tell the channel nothing worse about an incident than it knows. Such a
+    /// problem still gets its reminders and its recovery.
+    fn skip_what_is_known(&mut self, tracker: &Tracker, silences: &Silences) {
+        for (key, problem) in &tracker.problems {
+            let severity = problem.label.severity;
+            let is_announced = |(key, other): (&String, &Problem), severity: Severity| {
+                other.is_open() && self.accepted(key).is_some_and(|label| label.severity >= severity)
+            };
+
+            if problem.is_event {
+                let is_overtaken = || {
+                    tracker
+                        .related(problem)
+                        .any(|it| it.1.fault.cluster.is_some() && is_announced(it, Severity::Critical))
+                };
+                if self.has_announced(key) && is_overtaken() {
+                    self.announced.remove(key);
+                }
+                continue;
+            }
+            if problem.phase != Phase::Active
+                || problem.is_delegated()
+                || silences.covering(&problem.fault).is_some()
+            {
+                continue;
+            }
+
+            let was_sent = |(key, event): (&String, &Problem)| {
+                let is_as_bad = event.label.severity >= severity || event.fault.kind == problem.fault.kind;
+                event.is_event
+                    && is_as_bad
+                    && !self.has_announced(key)
+                    && self.last_event >= Some(event.opened)
+            };
+            let is_known = match self.accepted(key) {
+                Some(label) => label.severity > severity,
+                None => tracker.related(problem).any(|it| is_announced(it, severity) || was_sent(it)),
+            };
+            if is_known {
+                self.announced.insert(key.clone(), Some(problem.label.clone()));
+            }
+        }
+    }
+
+    /// Returns whether an item waits for news that is likely to follow it, so that both travel in one message.
+    fn is_gathering(&self, now: u64, item: &Item, tracker: &Tracker, is_recovering: bool) -> bool {
+        let waited = now.saturating_sub(self.waiting.get(&item.key).copied().unwrap_or(now));
+
+        match tracker.problems.get(&item.key) {
+            _ if self.renews || self.is_last => false,
+            Some(event) if event.is_event => {
+                let is_known = tracker.related(event).any(|(key, it)| {
+                    it.fault.cluster.is_some() && it.is_open() && self.accepted(key).is_some()
+                });
+                is_known && now < event.opened + EVENT_WAITS_FOR || self.joins_events && waited < GATHER_FOR
+            }
+            Some(problem) if !problem.is_open() => {
+                is_recovering && waited < GATHER_RECOVERIES_FOR || self.awaits_incident(item, tracker)
+            }
+            _ => waited < GATHER_FOR && tracker.expects_problem(),
+        }
     }
 
     /// Notes which of the announced problems are silenced, and drops what is no longer needed.
     pub(super) fn review(&mut self, now: u64, tracker: &Tracker, silences: &Silences) {
+        if !self.renews {
+            self.skip_what_is_known(tracker, silences);
+        }
+
         for key in self.announced.keys() {
             // An earlier release has stored no time. Counting from now keeps an upgrade from sending
             // anything.
@@ -222,7 +320,7 @@ impl Ledger {
         self.ended.retain(|ended| self.renews && now <= ended.at + RENEW_ENDED_FOR);
     }
 
-    fn is_due(&self, now: u64, items: &[Item], is_last: bool) -> bool {
+    fn is_due(&self, now: u64, items: &[Item], is_ready: impl Fn(&Item) -> bool, is_last: bool) -> bool {
         let gap = |item: &Item| match item.severity() {
             _ if is_last || self.renews => 0,
             Severity::Warning if item.problem.fault.cluster.is_none() => WARNING_GAP,
@@ -230,7 +328,8 @@ impl Ledger {
         };
 
         let mut news = items.iter().filter(|item| item.is_news());
-        let has_news = news.any(|item| self.last_sent.is_none_or(|at| now >= at + gap(item)));
+        let has_news =
+            news.any(|item| self.last_sent.is_none_or(|at| now >= at + gap(item)) && is_ready(item));
         let must_renew = self.renews && !is_last && self.renewed.is_none_or(|at| now >= at + RENEW_EVERY);
 
         has_news || must_renew && !items.is_empty()
@@ -245,10 +344,19 @@ impl Ledger {
         is_last: bool,
     ) -> Option<Vec<Item>> {
         self.review(now, tracker, silences);
-        let (events, mut items): (Vec<Item>, Vec<Item>) =
-            self.items(now, tracker, silences).into_iter().partition(|item| item.problem.is_event);
+        let all = self.items(now, tracker, silences);
+        let since = |item: &Item| (item.key.clone(), self.waiting.get(&item.key).copied().unwrap_or(now));
+        self.waiting = all.iter().filter(|item| item.is_news()).map(since).collect_map();
 
-        let is_due = self.is_due(now, &items, is_last);
+        let is_recovering = all.iter().any(|item| item.problem.phase == Phase::Recovering);
+        let is_ready = |item: &Item| !self.is_gathering(now, item, tracker, is_recovering);
+        let (mut events, mut items): (Vec<Item>, Vec<Item>) =
+            all.into_iter().partition(|item| item.problem.is_event);
+        if !events.iter().any(is_ready) {
+            events.clear();
+        }
+
+        let is_due = self.is_due(now, &items, is_ready, is_last);
         let is_fresh = |item: &Item| item.severity() == Severity::Critical && !self.has_announced(&item.key);
         let is_urgent = is_due && items.iter().filter(|item| item.is_news()).any(is_fresh);
         let may_retry = self.failed.is_none_or(|(at, attempts)| {
@@ -259,10 +367,13 @@ impl Ledger {
             return None;
         }
 
-        // Each event is a message of its own, because receivers read its details from the top-level fields.
+        // In JSON each event is a message of its own, because receivers read its details from the top level.
         // After a failure the messages take turns, so that a rejected one does not hold up the others.
         let attempts = self.failed.map_or(0, |(_, attempts)| attempts as usize);
         if !events.is_empty() && (!is_due || !is_urgent && attempts % 2 == 1) {
+            if self.joins_events && attempts == 0 {
+                return Some(events);
+            }
             return Some(vec![events[attempts / 2 % events.len()].clone()]);
         }
         if !is_due {
@@ -285,6 +396,8 @@ impl Ledger {
         if items.iter().any(|item| !item.problem.is_event) {
             self.last_sent = Some(now);
             self.renewed = Some(now);
+        } else {
+            self.last_event = Some(now);
         }
 
         for item in items.into_iter().filter(Item::is_news) {
@@ -292,6 +405,7 @@ impl Ledger {
                 self.ended.push(Ended { key: item.key.clone(), label: label.clone(), at: now });
             }
             self.silenced.remove(&item.key);
+            self.waiting.remove(&item.key);
             self.last_news.insert(item.key.clone(), now);
             match item.after {
                 Some(_) => self.announced.insert(item.key, item.after),

@@ -41,10 +41,10 @@ fn headline(item: &Item) -> (String, String) {
     let fault = &problem.fault;
     let Some((_, condition)) = problem.resolution() else {
         let prefix = if item.occasion == Occasion::Reminder { "Still open: " } else { "" };
-        return (format!("{prefix}{}", problem.summary()), fault.kind.to_string());
+        return (format!("{prefix}{}", problem.summary()), problem.label.kind.to_string());
     };
 
-    let kind = &problem.label.kind;
+    let kind = &fault.kind;
     let (what, kind) = match (condition, &fault.cluster) {
         _ if problem.has_group_given_up => {
             ("has left this node, because its group gave up", EventKind::StoppedByHand)
@@ -116,11 +116,11 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
         }
         rows.extend((!lines.is_empty()).then(|| ("Log", lines.join("\n"))));
     } else {
-        rows.extend([("Was", format!("{}. {cause}", fault.summary())), ("Seen", time)]);
+        rows.extend([("Was", format!("{}. {cause}", problem.name())), ("Seen", time)]);
     }
 
     let json = json!({
-        "path": fault.path, "kind": fault.kind, "severity": item.severity().name(),
+        "path": fault.path, "kind": problem.label.kind, "severity": item.severity().name(),
         "resolved": problem.resolution().is_some(), "new": item.occasion == Occasion::Change,
         "root": entry.root, "cause": cause, "affected": affected, "since": entry.since,
         "failures": problem.failures, "lines": lines, "command": entry.next_step, "runbook": runbook,

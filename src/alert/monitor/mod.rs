@@ -16,6 +16,7 @@ pub(crate) mod finding;
 pub(crate) mod fuzz;
 mod ledger;
 mod message;
+mod related;
 mod silences;
 mod state;
 mod store;

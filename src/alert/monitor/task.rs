@@ -238,6 +238,9 @@ impl Task {
 
         let faults = faults.into_iter().map(Finding::from).collect();
         let mut survey = Survey { faults, conditions, held, ..self.cluster.clone() };
+        if !self.recorded.is_empty() {
+            survey.unproven = runtime.unproven_services();
+        }
         self.events.check_rollbacks(|tree| runtime.revisions().can_roll_back(tree));
         self.events.complete(&mut survey, is_last);
         self.events.retain(|path| survey.conditions.contains_key(path) || tracker.follows(path));

@@ -12,7 +12,7 @@ use super::message::{Context, write};
 use super::state::State;
 use super::tracker::{DEGRADED_FOR, FLAP_WINDOW, Phase};
 use crate::alert::notification::{Alert, Course, Notification};
-use crate::record::condition::{Condition, Fault, ProblemKind};
+use crate::record::condition::{Certainty, Condition, Fault, ProblemKind};
 use crate::record::fact::FactLine;
 use crate::record::problems::{OpenProblem, Severity, Silence};
 
@@ -38,7 +38,11 @@ struct Night {
     seq: u64,
     /// The paths that are down on purpose.
     stopped: Vec<&'static str>,
+    /// The paths that are up, but have not shown yet that they work.
+    unproven: Vec<&'static str>,
     given_up: Vec<String>,
+    /// The faults of the cluster.
+    cluster: Vec<Finding>,
     is_down: bool,
     /// Whether the daemon is exiting.
     is_last: bool,
@@ -62,6 +66,8 @@ impl Night {
             .extend(self.state.tracker.problems.keys().map(|path| (path.clone(), Condition::Healthy)));
         survey.conditions.extend(self.stopped.iter().map(|path| (path.to_string(), Condition::Stopped)));
         survey.given_up.clone_from(&self.given_up);
+        survey.unproven = self.unproven.iter().map(|path| path.to_string()).collect();
+        survey.faults.extend(self.cluster.iter().cloned());
         if self.seq > 0 {
             self.reader.complete(&mut survey, false);
         }
@@ -551,8 +557,7 @@ fn unplanned_restarts_that_recur_are_a_problem_whether_or_not_they_are_counted()
     let external = json!({ "count": 0, "period": 5, "own_limit": true });
 
     for (uptime, end, restart, expected) in [
-        (SECOND, &crash, &counted, &["warning", "critical"][..]),
-        (30 * SECOND, &crash, &counted, &["warning"]),
+        (30 * SECOND, &crash, &counted, &["warning"][..]),
         (7 * MINUTE, &crash, &long_run, &["warning"]),
         (30 * SECOND, &crash, &external, &["warning"]),
         (6 * SECOND, &success, &long_run, &["warning"]),
@@ -577,19 +582,6 @@ fn restarts_at_the_memory_mark_are_one_problem() {
     }
 
     assert_eq!(night.subjects(), ["t/a keeps restarting"]);
-}
-
-#[test]
-fn a_stopped_dependency_excuses_an_exit_but_not_a_segmentation_fault() {
-    let mut night = Night { stopped: vec!["t/a", "t/b"], ..Night::default() };
-    for (path, end) in [("t/a", json!({ "exit_code": 1 })), ("t/b", json!({ "exit_signal": libc::SIGSEGV }))]
-    {
-        night.event(path, "ended", end);
-        night.event(path, "dependency_down", json!({}));
-    }
-    night.pass(HOUR, &[]);
-
-    assert_eq!(night.subjects(), ["t/b has crashed"]);
 }
 
 #[test]
@@ -684,8 +676,7 @@ fn a_service_that_keeps_bringing_its_supervisor_down_is_one_problem() {
         night.state.tracker.note_crash(night.now, degraded("t", ProblemKind::CrashLoop).into());
     }
 
-    assert_eq!(night.subjects(), ["t/a keeps crashing"; 2]);
-    assert_eq!(night.severities(), ["warning", "critical"]);
+    assert_eq!(night.subjects(), ["t/a keeps crashing"]);
 }
 
 #[test]
@@ -708,4 +699,143 @@ fn a_node_that_gets_a_group_does_not_repeat_the_warning_of_its_previous_node() {
         "the other node may not have sent it"
     );
     assert!(is_sent(parked("g"), MINUTE));
+}
+
+#[test]
+fn a_retry_that_does_not_work_ends_neither_a_problem_nor_its_acknowledgement() {
+    let mut night = Night { unproven: vec!["t/a"], ..Night::default() };
+    night.pass(MINUTE, &[parked("t/a")]);
+    night.silence("t/a", 8 * HOUR);
+    for _ in 0..10 {
+        night.pass(2 * MINUTE, &[]);
+        night.pass(MINUTE, &[parked("t/a")]);
+    }
+    assert!(night.list()[0].silence.is_some());
+
+    night.pass(MINUTE, &[]);
+    night.unproven.clear();
+    night.pass(SECOND, &[]);
+    assert_eq!(night.subjects(), ["t/a is parked", "t/a is up again"]);
+}
+
+#[test]
+fn a_problem_keeps_its_name_and_is_announced_again_only_if_it_gets_worse() {
+    let mut night = Night::default();
+    night.pass(2 * MINUTE, &[degraded("t/a", ProblemKind::CrashLoop)]);
+    night.pass(MINUTE, &[parked("t/a")]);
+    assert_eq!(night.list()[0].kind, ProblemKind::CrashLoop);
+    night.pass(HOUR, &[degraded("t/a", ProblemKind::Sick)]);
+
+    assert_eq!(night.subjects(), ["t/a keeps crashing"; 2]);
+    assert_eq!(night.severities(), ["warning", "critical"]);
+}
+
+#[test]
+fn a_single_missed_check_is_not_announced() {
+    let mut night = Night::default();
+    let sick = degraded("t/a", ProblemKind::Sick);
+    night.pass(6 * MINUTE, &[Fault { certainty: Certainty::Tentative, ..sick.clone() }]);
+    assert_eq!(night.subjects(), [""; 0]);
+
+    night.pass(SECOND, &[sick]);
+    assert_eq!(night.severities(), ["warning"]);
+}
+
+#[test]
+fn a_crash_loop_that_parks_its_supervisor_is_one_alert_and_one_recovery() {
+    let mut night = Night::default();
+    night.pass(MINUTE, &[Fault { kind: ProblemKind::CrashLoop, ..parked("t/s/a") }]);
+    night.pass(
+        5 * MINUTE,
+        &[Fault { culprit: "t/s/a".to_owned(), affected: vec!["t/s/a".to_owned()], ..parked("t/s") }],
+    );
+    night.pass(2 * MINUTE, &[]);
+
+    assert_eq!(night.severities(), ["critical", "info"]);
+}
+
+#[test]
+fn a_full_disk_is_one_alert_and_one_recovery() {
+    let mut night = Night::default();
+    for kind in ["output_lost", "history_lost", "not_kept", "history_back", "kept_again", "output_back"] {
+        night.event("", kind, json!({}));
+        night.pass(90 * SECOND, &[]);
+    }
+
+    assert_eq!(night.severities(), ["warning", "info"]);
+    assert_eq!(night.sent[1].fields["events"], 3);
+}
+
+fn of_cluster(fault: Fault) -> Finding {
+    Finding { cluster: Some(ClusterDetails::default()), opens_after: Some(3 * SECOND), ..fault.into() }
+}
+
+#[test]
+fn a_failover_group_that_gives_up_is_one_alert_and_one_recovery() {
+    let mut night = Night::default();
+    night.pass(MINUTE, &[Fault { kind: ProblemKind::CrashLoop, ..parked("g/a") }]);
+    (night.stopped, night.given_up) = (vec!["g/a"], vec!["g".to_owned()]);
+    night.cluster = vec![of_cluster(Fault { kind: ProblemKind::GroupBroken, ..parked("g") })];
+    night.pass(HOUR, &[]);
+    night.cluster.clear();
+    night.pass(2 * MINUTE, &[]);
+
+    assert_eq!(night.severities(), ["critical", "info"]);
+}
+
+#[test]
+fn an_outage_of_etcd_is_announced_again_only_when_a_group_is_down() {
+    let mut night =
+        Night { cluster: vec![of_cluster(degraded("", ProblemKind::StoreAway))], ..Night::default() };
+    night.pass(15 * SECOND, &[]);
+    night.state.add_event(night.now, of_cluster(degraded("", ProblemKind::TermOver)));
+    night.pass(7 * SECOND, &[]);
+    night.cluster.push(of_cluster(Fault { kind: ProblemKind::GroupBroken, ..parked("g") }));
+    for _ in 0..3 {
+        night.pass(2 * MINUTE, &[]);
+        night.cluster.pop();
+    }
+
+    assert_eq!(night.severities(), ["warning", "critical", "info"]);
+}
+
+#[test]
+fn problems_that_open_within_seconds_travel_together_and_so_do_their_recoveries() {
+    let mut night = Night::default();
+    let faults: Vec<Fault> = (0..10).map(|n| parked(&format!("t/{n}"))).collect();
+    for count in [2, 5, 8, 10, 10, 10, 10] {
+        night.tick(&faults[..count]);
+    }
+    assert_eq!(night.subjects(), ["t/8 is parked (9 more open)"]);
+
+    night.pass(MINUTE, &faults);
+    (0..10).rev().for_each(|count| night.pass(4 * SECOND, &faults[..count]));
+    night.pass(MINUTE, &[]);
+    assert_eq!(night.severities(), ["critical", "info"]);
+}
+
+#[test]
+fn events_share_a_message_only_if_it_is_plain_text() {
+    for (joins_events, count) in [(true, 1), (false, 3)] {
+        let mut night = Night::default();
+        night.ledger().joins_events = joins_events;
+        for group in ["f", "g", "h"] {
+            night.fail_over(group);
+            night.tick(&[]);
+        }
+        night.tick(&[]);
+        assert_eq!(night.sent.len(), count);
+    }
+}
+
+#[test]
+fn a_run_that_was_announced_as_lost_is_not_announced_again_as_failed() {
+    let mut night = Night::default();
+    night.ledger();
+    night.state.add_event(0, degraded("t/job", ProblemKind::JobFailed).into());
+    night.pass(SECOND, &[]);
+    night.pass(HOUR, &[Fault { kind: ProblemKind::JobFailed, ..parked("t/job") }]);
+    night.pass(MINUTE, &[]);
+
+    assert_eq!(night.severities(), ["warning", "info"]);
 }

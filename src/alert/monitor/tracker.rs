@@ -1,7 +1,8 @@
 //! Decides which problems are open, as a pure function of conditions, events and the time in milliseconds.
 //!
-//! A fault must last before it opens a problem, and must stay away before the problem is resolved. A problem
-//! that comes back is flapping, and must then stay away much longer, unless an operator has repaired it.
+//! A fault must last before it opens a problem, and the problem is resolved when its service works again (see
+//! `record/state/proof.rs`). A problem that comes back is flapping, and must then stay away much longer, unless
+//! an operator has repaired it.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::finding::{Finding, Survey};
 use crate::plan::ChildPath;
-use crate::record::condition::{Condition, Fault, PROBLEM_AFTER, ProblemKind};
+use crate::record::condition::{Certainty, Condition, Fault, ProblemKind};
 use crate::record::format::{is_within, range_within};
 use crate::record::problems::{OpenProblem, Severity};
 use crate::util::sort::CollectMap;
@@ -37,7 +38,7 @@ const EVENT_KEY: &str = "!";
 /// How long an event that no condition shows counts as a fault.
 const EVENT_LASTS: u64 = 60_000;
 
-/// What identifies a problem for a receiver. It changes only with the severity.
+/// What identifies a problem for a receiver. Only its severity changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Label {
     pub kind: ProblemKind,
@@ -79,6 +80,9 @@ pub(super) struct Problem {
     /// The fault as it was last seen.
     pub fault: Finding,
     pub label: Label,
+    /// The headline of the fault that has opened it, which applies while the fault has another kind.
+    #[serde(default)]
+    name: Option<String>,
     pub phase: Phase,
     /// The time of the first sign of trouble.
     pub since: u64,
@@ -117,6 +121,7 @@ impl Problem {
     fn new(now: u64, since: u64, fault: Finding) -> Problem {
         Problem {
             label: Label::of(&fault),
+            name: Some(fault.summary()),
             fault,
             phase: Phase::Active,
             since,
@@ -156,8 +161,16 @@ impl Problem {
                 Some(Condition::Stopped) => format!("{} is stopped", self.fault.path),
                 _ => format!("{} is recovering", self.fault.path),
             },
-            _ => self.fault.summary(),
+            _ => self.name(),
         }
+    }
+
+    /// Returns the headline that the problem keeps while it lasts.
+    pub(super) fn name(&self) -> String {
+        self.name
+            .clone()
+            .filter(|_| self.fault.kind != self.label.kind)
+            .unwrap_or_else(|| self.fault.summary())
     }
 
     /// Returns the entry for the list of problems. `since` is in milliseconds since 1970.
@@ -190,10 +203,13 @@ impl Problem {
         if fault.is_failure {
             self.last_critical = now;
         }
-        let label = Label::of(fault);
-        let has_eased = label.severity < self.label.severity && now >= self.last_critical + FLAP_WINDOW;
-        if label.severity > self.label.severity || has_eased {
-            self.label = label;
+        let Label { kind, severity } = Label::of(fault);
+        if severity > self.label.severity || now >= self.last_critical + FLAP_WINDOW {
+            self.label.severity = severity;
+        }
+        // The daemon may exit with a tree that gives up, so receivers must be able to tell that kind.
+        if kind == ProblemKind::TreeEnded {
+            self.label.kind = kind;
         }
 
         self.was_announced_elsewhere |=
@@ -201,8 +217,9 @@ impl Problem {
         self.fault.clone_from(fault);
     }
 
-    /// Continues without a fault of its own. `is_covered` is set if another problem accounts for its fault.
-    fn miss(&mut self, now: u64, condition: Option<Condition>, is_covered: bool) {
+    /// Continues without a fault of its own. `is_covered` is set if another problem accounts for its fault,
+    /// and `is_in_doubt` if the service has yet to show that it works.
+    fn miss(&mut self, now: u64, condition: Option<Condition>, is_covered: bool, is_in_doubt: bool) {
         if condition == Some(Condition::Unknown) {
             self.calm_since = None;
             return;
@@ -219,15 +236,19 @@ impl Problem {
             Some(Condition::Degraded) => now >= self.last_active + FLAP_WINDOW,
             Some(_) => false,
         };
-        self.was_calm |= is_calm;
         self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(now));
 
         let may_return =
             matches!(condition, Some(Condition::Healthy | Condition::Degraded)) || self.fault.path.is_empty();
-        let is_unsteady = may_return && (self.is_flapping || self.label.kind == ProblemKind::CrashLoop);
+        if may_return && is_in_doubt {
+            return;
+        }
+        self.was_calm |= is_calm;
+
         // Each outage of a cluster matters, so the next one must not pass as part of the last.
-        let must_prove_itself = is_unsteady && !self.is_repaired && self.fault.cluster.is_none();
-        let needed = if must_prove_itself { FLAP_WINDOW } else { CALM_FOR };
+        let must_stay_away =
+            may_return && self.is_flapping && !self.is_repaired && self.fault.cluster.is_none();
+        let needed = if must_stay_away { FLAP_WINDOW } else { CALM_FOR };
         if let Some(since) = self.calm_since.filter(|since| now >= since + needed) {
             self.phase = Phase::Resolved(since, condition);
         }
@@ -247,6 +268,15 @@ struct Signs {
     crashes: Vec<u64>,
     /// A fault that an event has reported, and when it expires.
     reported: Option<(Finding, u64)>,
+}
+
+impl Signs {
+    /// Returns when the current run will have outlived those between the crashes. The rows do not know about
+    /// the restarts of supervisors, or about those that are no failures.
+    fn outlived_at(&self) -> u64 {
+        let longest = self.crashes.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(0);
+        self.crashes.last().map_or(0, |last| last + (2 * longest).clamp(CALM_FOR, FLAP_WINDOW))
+    }
 }
 
 /// The problems of one daemon.
@@ -274,6 +304,11 @@ impl Tracker {
                 None => signs.active_since.is_some(),
             }
         })
+    }
+
+    /// Returns whether a fault has been seen that may be about to open a problem.
+    pub(super) fn expects_problem(&self) -> bool {
+        self.signs.iter().any(|(key, signs)| signs.active_since.is_some() && !self.is_open(key))
     }
 
     /// Returns when the oldest signs of trouble stop counting, if there are any.
@@ -321,7 +356,8 @@ impl Tracker {
 
     /// Notes an unplanned restart. A restart limit with a short period never notices a slow crash loop.
     pub(super) fn note_crash(&mut self, now: u64, fault: Finding) {
-        let crashes = &mut self.signs(now, fault.key()).crashes;
+        let signs = self.signs(now, fault.key());
+        let crashes = &mut signs.crashes;
         if crashes.last().is_some_and(|at| now >= at + FLAP_WINDOW) {
             crashes.clear();
         }
@@ -330,7 +366,15 @@ impl Tracker {
 
         let recent = crashes.iter().filter(|at| now < *at + FLAP_WINDOW).count();
         if recent >= LOOP_CRASHES || crashes.len() == SLOW_LOOP_CRASHES {
-            self.note_event(now, fault);
+            signs.reported = Some((fault, signs.outlived_at().min(now + EVENT_LASTS)));
+        }
+    }
+
+    /// Takes back the latest crashes of a service, because a dependency has turned out to be down.
+    pub(super) fn note_excuse(&mut self, now: u64, path: &str) {
+        if let Some(signs) = self.signs.get_mut(path) {
+            signs.crashes.retain(|at| now >= at + CALM_FOR);
+            signs.reported.take_if(|(fault, _)| fault.kind == ProblemKind::CrashLoop);
         }
     }
 
@@ -401,11 +445,8 @@ impl Tracker {
     /// the failures of a service during the retries of a supervisor that has failed.
     fn is_covered(&self, fault: &Fault, explained: &HashSet<String>) -> bool {
         let above = ChildPath::new(&fault.path).ancestors().filter_map(|path| self.problems.get(path));
-        let mut failed = above.filter(|problem| {
-            problem.is_open()
-                && problem.label.severity == Severity::Critical
-                && problem.label.kind != ProblemKind::CrashLoop
-        });
+        let mut failed =
+            above.filter(|problem| problem.is_open() && problem.label.severity == Severity::Critical);
 
         match fault.kind {
             ProblemKind::CrashLoop => explained.contains(&fault.path) || failed.next().is_some(),
@@ -427,7 +468,7 @@ impl Tracker {
             if !self.is_covered(fault, &explained) {
                 self.see(now, key, fault, is_last);
             } else if let Some(problem) = self.problems.get_mut(key).filter(|problem| problem.is_open()) {
-                problem.miss(now, None, true);
+                problem.miss(now, None, true, false);
             }
         }
 
@@ -446,7 +487,11 @@ impl Tracker {
                     || problem.label.kind == ProblemKind::CrashLoop && explained.contains(key);
                 problem.has_group_given_up = survey.given_up.iter().any(|group| is_within(key, group));
                 problem.is_held = survey.held.contains(key);
-                problem.miss(now, survey.condition_after(&problem.fault), is_covered);
+                let is_looping = problem.fault.kind == ProblemKind::CrashLoop
+                    || problem.label.kind == ProblemKind::CrashLoop;
+                let is_in_doubt = survey.unproven.contains(&problem.fault.culprit)
+                    || is_looping && now < signs.outlived_at();
+                problem.miss(now, survey.condition_after(&problem.fault), is_covered, is_in_doubt);
             }
         }
 
@@ -469,7 +514,7 @@ impl Tracker {
                 signs.first = active_since;
             }
             now >= active_since + wait || is_last && wait <= FAILED_FOR
-        } else if u128::from(fault.lasted) >= PROBLEM_AFTER.as_millis() {
+        } else if fault.certainty == Certainty::Lasting {
             if !is_open {
                 signs.first = signs.first.min(now.saturating_sub(fault.lasted));
             }
@@ -477,8 +522,10 @@ impl Tracker {
         } else if fault.is_failure {
             let first = *signs.first_critical.get_or_insert(now);
             is_last || now >= first + FAILED_FOR
-        } else if signs.reported.is_some() || fault.path.is_empty() {
+        } else if signs.reported.is_some() || fault.path.is_empty() || fault.kind == ProblemKind::JobMissed {
             is_last || now >= active_since + FAILED_FOR
+        } else if fault.certainty == Certainty::Tentative {
+            signs.first < active_since && signs.active_in_total >= DEGRADED_IN_TOTAL
         } else {
             now >= active_since + DEGRADED_FOR || signs.active_in_total >= DEGRADED_IN_TOTAL
         };

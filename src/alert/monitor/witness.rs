@@ -1,7 +1,8 @@
 //! The witness's rule for excuses, on the pure machines with a virtual clock: a wanted service that does no
-//! work is a problem within its bound, unless an excuse names it, and no excuse outlasts its end.
+//! work is a problem within its bound, unless an excuse names it, and no excuse outlasts its end. Its converse
+//! is that no recovery is announced for a service that does no work.
 //!
-//! A seed combines stops, holds and silences with hangs. The health watches, the rules for problems and the
+//! A seed combines stops, restarts, holds and silences with hangs. The health watches, the rules for problems and the
 //! monitor see only check results and records. The judge knows what each service really does.
 
 use std::borrow::Cow;
@@ -18,7 +19,7 @@ use crate::os::pressure::{Pressure, Source};
 use crate::plan::{Check, Health, Probe};
 use crate::record::condition::{Condition, Conditions};
 use crate::record::problems::{Severity, Silence};
-use crate::record::state::{Cause, ChildState, Moment, Wanted};
+use crate::record::state::{Cause, ChildState, Moment, Proof, Wanted};
 use crate::record::view::{self, HealthRecord, Held, Kind, Row, blank};
 use crate::runtime::health::outage::DependencyOutage;
 use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
@@ -27,6 +28,8 @@ const SECOND: u64 = 1000;
 const MINUTE: u64 = 60 * SECOND;
 const NIGHT: u64 = 8 * 60 * MINUTE;
 const CHECK_EVERY: u64 = 5 * SECOND;
+/// The first check of a run comes long after a problem could otherwise be resolved.
+const START_AFTER: u64 = 30 * SECOND;
 const BUSY_BOUND: u64 = 2 * MINUTE;
 /// The times after which a service without work and excuse must have been announced, and be critical.
 const ANNOUNCED_WITHIN: u64 = BUSY_BOUND + 3 * MINUTE;
@@ -49,6 +52,7 @@ struct Service {
     needs_lamp: bool,
     watch: Watch,
     record: HealthRecord,
+    started: u64,
 
     hangs_since: Option<u64>,
     is_held: bool,
@@ -59,23 +63,30 @@ struct Service {
     last_fine: u64,
     /// Whether it has hung since it last worked.
     has_hung: bool,
+    /// Whether it has worked, or has been held, since its problem was last active.
+    may_have_recovered: bool,
+}
+
+fn watch(now: u64) -> Watch {
+    let health = Health {
+        check: Check::Probe(Probe::Tcp("h:1".to_owned())),
+        every: Duration::from_millis(CHECK_EVERY),
+        timeout: Duration::from_secs(1),
+        misses: 3,
+        start_after: Duration::from_millis(START_AFTER),
+    };
+    Watch::new(&health, 0, Time(now))
 }
 
 impl Service {
     fn new(path: &'static str, sign: Sign, needs_lamp: bool) -> Service {
-        let health = Health {
-            check: Check::Probe(Probe::Tcp("h:1".to_owned())),
-            every: Duration::from_millis(CHECK_EVERY),
-            timeout: Duration::from_secs(1),
-            misses: 3,
-            start_after: Duration::ZERO,
-        };
-
         Service {
             path,
             sign,
             needs_lamp,
-            watch: Watch::new(&health, 0, Time(0)),
+            watch: watch(0),
+            started: 0,
+            may_have_recovered: false,
             record: HealthRecord::default(),
             hangs_since: None,
             is_held: false,
@@ -86,6 +97,12 @@ impl Service {
         }
     }
 
+    /// Restarts the service, which repairs nothing. Its time without work starts over.
+    fn restart(&mut self, now: u64) {
+        (self.watch, self.record) = (watch(now), HealthRecord::default());
+        (self.started, self.last_fine) = (now, now);
+    }
+
     /// Runs the check if it is due, and records its result as the dispatcher does.
     fn check(&mut self, now: u64, lamp_stopped: Option<u64>) {
         if self.sign == Sign::StaysBusy || self.watch.next_due() > Time(now) {
@@ -93,7 +110,11 @@ impl Service {
         }
         let context = StepContext {
             now: Time(now),
-            dependency_down: lamp_stopped.map(|at| DependencyOutage { since: Time(at), blocks_start: false }),
+            dependency_down: lamp_stopped.map(|at| DependencyOutage {
+                since: Time(at),
+                blocks_start: false,
+                is_unhealthy: false,
+            }),
             dependency_failing: false,
             late: false,
             pressure: &|| Pressure::Stall { source: Source::Group, cpu: 0.0, io: 0.0, memory: 0.0 },
@@ -131,7 +152,9 @@ impl Service {
 
     fn row(&self) -> ChildState {
         let mut child = running(self.path, Kind::Service);
+        child.entered = Some(Time(self.started));
         child.health = Some(self.record.clone());
+        child.proof = Some(Proof { needs_check: self.sign != Sign::StaysBusy, ..Proof::default() });
         child.held = self.is_held.then(|| Held { by: "ana".to_owned(), text: None, until: None });
         child.overdue_from =
             self.hangs_since.filter(|_| self.sign == Sign::StaysBusy).map(|at| Time(at + BUSY_BOUND));
@@ -164,7 +187,8 @@ impl World {
         let now = self.now;
         let service = &mut self.services[self.random.within(0..5) as usize];
 
-        match self.random.within(0..8) {
+        match self.random.within(0..9) {
+            8 if service.sign != Sign::StaysBusy && self.lamp_stopped.is_none() => service.restart(now),
             0..=2 => service.hangs_since = service.hangs_since.xor(Some(now)),
             3 => service.is_held = !service.is_held,
             4 => service.is_held = false,
@@ -197,7 +221,9 @@ impl World {
 
         let mut survey =
             Survey { faults: faults.into_iter().map(Finding::from).collect(), ..Survey::default() };
-        for path in self.services.iter().map(|service| service.path) {
+        for service in &self.services {
+            let path = service.path;
+            survey.unproven.extend((!service.row().works(now)).then(|| path.to_owned()));
             let verdict = conditions.at(path);
             survey.conditions.insert(path.to_owned(), verdict.map_or(Condition::Healthy, |it| it.condition));
             survey.held.extend(verdict.filter(|it| it.is_held(path)).map(|_| path.to_owned()));
@@ -218,6 +244,15 @@ impl World {
             return;
         };
         for item in items.iter().filter(|item| item.is_news()) {
+            let is_false =
+                |it: &Service| it.path == item.key && item.after.is_none() && !it.may_have_recovered;
+            assert!(
+                !self.services.iter().any(is_false),
+                "seed {} at {now}: {} does no work",
+                self.seed,
+                item.key
+            );
+
             self.announced.retain(|path| *path != item.key);
             self.announced.extend(item.after.as_ref().map(|_| item.key.clone()));
         }
@@ -241,11 +276,16 @@ impl World {
 
             // A hang that began before the stop had an effect cannot be told from that effect.
             let hang = service.hangs_since;
-            let is_ambiguous = |stop| service.needs_lamp || hang.is_some_and(|at| at <= stop + CHECK_EVERY);
+            let first_check = service.started + START_AFTER;
+            let is_ambiguous =
+                |stop| service.needs_lamp || hang.is_some_and(|at| at <= stop.max(first_check) + CHECK_EVERY);
             let is_stop_excuse = service.sign == Sign::FailedCheck && lamp_stopped.is_some_and(is_ambiguous);
             if hang.is_none() || service.is_held || is_stop_excuse {
                 service.last_fine = now;
             }
+
+            service.may_have_recovered =
+                hang.is_none() || service.is_held || service.may_have_recovered && !is_active;
 
             let lacks_lamp = service.needs_lamp && lamp_stopped.is_some();
             service.has_hung = hang.is_some() || service.has_hung && lacks_lamp;

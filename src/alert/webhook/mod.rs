@@ -96,6 +96,10 @@ impl Webhook {
         self.format == WebhookFormat::Alertmanager
     }
 
+    pub(super) fn is_text(&self) -> bool {
+        !matches!(self.format, WebhookFormat::Json | WebhookFormat::Alertmanager)
+    }
+
     /// Reads the system's CA certificates and the secret, so it may block. They are read for each delivery,
     /// because they can change.
     pub(super) fn read_files(&self) -> Result<(Option<Tls>, Option<String>), String> {

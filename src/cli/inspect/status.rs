@@ -202,9 +202,10 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
         if args.json {
             everything.extend(with_problems(client, endpoint, "", report));
         } else {
+            let list = client.problems_beside(endpoint, "", &report);
             let away = cluster::remote_group_lines(client, endpoint);
             if away.is_empty() || !report.rows.is_empty() {
-                let page = draw(args, endpoint, &report, client.endpoints().len() > 1);
+                let page = draw(args, endpoint, &report, &list, client.endpoints().len() > 1);
                 pages.push(page + &super::revisions::in_effect(client, endpoint, None));
             }
             if !away.is_empty() {
@@ -212,7 +213,7 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
                 pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
             }
 
-            lists.push(client.problems_beside(endpoint, "", &report));
+            lists.push(list);
             pages.extend(report.waits().into_iter().map(|wait| waits::describe(wait, "")));
             pages.extend(changed_code(client, endpoint, ""));
             pages.extend(runbooks(&report));
@@ -321,14 +322,15 @@ fn details(
         columns: columns(),
         style: Style::for_stdout(),
     };
+    let list = client.problems_beside(endpoint, path, report);
     let subtree = match report.rows.len() {
         0 | 1 => String::new(),
-        _ => draw(args, endpoint, report, client.endpoints().len() > 1),
+        _ => draw(args, endpoint, report, &list, client.endpoints().len() > 1),
     };
     let away = cluster::locate_remote(client, endpoint, path);
     let away = away.map_or(String::new(), |(_, line)| wrap_hanging(&line).join("\n") + "\n\n");
     let revision = super::revisions::in_effect(client, endpoint, Some(path));
-    let problems = draw_problems(args, &client.problems_beside(endpoint, path, report));
+    let problems = draw_problems(args, &list);
     let sections = waits_around(client, endpoint, report)
         .into_iter()
         .chain(changed_code(client, endpoint, path))
@@ -389,13 +391,20 @@ fn wrap_hanging(text: &str) -> Vec<String> {
     lines.map(|(n, line)| if n == 0 { line } else { format!("  {line}") }).collect()
 }
 
-fn draw(args: &Args, endpoint: &Endpoint, report: &Report, has_other_trees: bool) -> String {
+fn draw(
+    args: &Args,
+    endpoint: &Endpoint,
+    report: &Report,
+    list: &ProblemList,
+    has_other_trees: bool,
+) -> String {
     let daemon = &endpoint.daemon;
     let now = clock::wall();
     let version = daemon.woodward.strip_suffix(".0").unwrap_or(&daemon.woodward);
     page(&Page {
         rows: &report.rows,
         conditions: &report.conditions,
+        problems: &list.problems,
         host: &daemon.host,
         daemon: &format!("woodward {version}"),
         leftover_processes: None,
@@ -500,6 +509,7 @@ fn summarize_last_known(args: &Args, known: &[LastKnown], now: u64) -> String {
 fn draw_last_known(args: &Args, last: &LastKnown, report: &Report, has_other_trees: bool) -> String {
     let now = clock::wall();
     page(&Page {
+        problems: &[],
         rows: &report.rows,
         conditions: &report.conditions,
         host: "",

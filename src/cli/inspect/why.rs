@@ -12,6 +12,7 @@ use crate::record::condition::{Condition, Report};
 use crate::record::fact::FactLine;
 use crate::record::format;
 use crate::record::kinds::EventKind;
+use crate::record::problems::{ProblemList, Severity};
 use crate::record::state::ChildState;
 use crate::record::steady::steady;
 use crate::record::why::{Known, Why, explain};
@@ -134,7 +135,8 @@ fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
     let responses = query_each(client.endpoints(), MISSING, |endpoint| {
         let report = client.status(endpoint, "")?;
         let facts: Vec<FactLine> = client.get(endpoint, "/v1/events?n=2000")?;
-        Ok(choose_subject(&report, &steady(facts)).map(|subject| (endpoint, subject)))
+        let problem = worst_problem(&report, &client.problems_beside(endpoint, "", &report));
+        Ok(problem.or_else(|| choose_subject(&report, &steady(facts))).map(|subject| (endpoint, subject)))
     })?;
     // Prefer the most urgent problem, then the most recent event, then the first daemon.
     let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgency, subject.at);
@@ -153,8 +155,21 @@ struct Subject {
     path: String,
 }
 
-/// Chooses the child to explain. In order of preference, this is the most urgent problem, the latest failure,
-/// restart or manual stop, or the tree itself.
+/// Returns the child with the worst open problem. It outranks every child that is not on the list.
+fn worst_problem(report: &Report, list: &ProblemList) -> Option<Subject> {
+    let problem =
+        list.problems.iter().find(|problem| report.rows.iter().any(|row| row.path == problem.path))?;
+    let urgency = match problem.severity {
+        _ if problem.recovering => 5,
+        Severity::Critical => 7,
+        _ => 6,
+    };
+
+    Some(Subject { urgency, at: problem.since, path: problem.path.clone() })
+}
+
+/// Chooses the child to explain if no problem is open. In order of preference, this is a child in trouble, the
+/// latest failure, restart or manual stop, or the tree itself.
 fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
     let Report { rows, conditions, .. } = report;
     let urgent = |row: &Row| match (conditions.get(row).condition, row.state) {

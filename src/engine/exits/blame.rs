@@ -6,14 +6,16 @@
 //!
 //! | The dependency | The child |
 //! |---|---|
-//! | is down or restarting | waits for it, and then starts |
+//! | is down or restarting, or fails its health check | waits for it, and then starts |
 //! | has restarted under the running child | starts at once |
 //! | exits at most [`GRACE`] later | has been restarted as usual, and that restart is taken off the count |
 //!
-//! Giving up cannot be taken back, so the restart that would exceed a limit is decided only after [`GRACE`].
+//! Giving up cannot be taken back, so the restart that would exceed a limit is decided only after [`GRACE`],
+//! and after the health checks that the failure has prompted.
 //!
-//! The start order makes a child wait for a direct dependency. For any other, the child's retry stays pending
-//! until the dependency is back. A new engine repeats pending retries, so that wait need not be saved.
+//! The start order makes a child wait for a direct dependency that is down. For any other, the child's retry
+//! stays pending until the dependency works again. A new engine repeats pending retries, so that wait need
+//! not be saved.
 //!
 //! A crash loop cannot escape the count, because each uncounted restart needs another exit of a dependency,
 //! or a run of [`INDEPENDENCE`] while the dependency is down.
@@ -22,13 +24,15 @@ use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{Msg, NodeIndex};
 use crate::records::timers::Alarm;
 use crate::spec::Strategy;
-use crate::{Blame, Engine, Exit, Output, PathId, Time};
+use crate::{Blame, Engine, Exit, Gen, Output, PathId, Time};
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
 
 /// How much later than a child's exit the exit of its dependency may be reported. A dying server closes its
 /// connections before it can be reaped.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
+/// The longest time for which a decision waits for the health check of a dependency.
+const MAX_CHECK_TIME: Duration = Duration::from_secs(30);
 /// How long after the restart of a dependency any failure is charged to it.
 const AFTERMATH: Duration = Duration::from_secs(5);
 /// How long an idle child may take to notice the restart of a dependency. An even later failure is charged to
@@ -37,6 +41,8 @@ pub(super) const LATE_NOTICE: Duration = Duration::from_secs(600);
 /// A child that has run for this long without an indirect dependency may not need it, and does not wait for
 /// it.
 pub(super) const INDEPENDENCE: Duration = Duration::from_secs(60);
+/// SIGKILL, which always comes from outside. It shares a cause with a dependency only if both die together.
+const SIGKILL: i32 = 9;
 /// SIGABRT and SIGPIPE, which are the signals that a lost connection can lead to.
 const OWN_SIGNALS: [i32; 2] = [6, 13];
 
@@ -83,13 +89,14 @@ impl Engine {
         let child = &self.child[child_index];
         let signal = child.history.exit.and_then(fatal_signal);
         let was_killed = !child.is_sick() && signal.is_some_and(|signal| !OWN_SIGNALS.contains(&signal));
+        let aftermath = if was_killed && signal == Some(SIGKILL) { GRACE } else { AFTERMATH };
 
         self.suspects(child_index).find(|&dependency| {
             let dependency = &self.child[dependency];
             let elapsed = self.now.since(dependency.at);
             dependency.state == (ChildStatus::Up { ready: true })
                 && dependency.generation > child.generation
-                && (elapsed < AFTERMATH
+                && (elapsed < aftermath
                     || !was_killed && (elapsed < LATE_NOTICE || self.is_at_limit(child_index)))
         })
     }
@@ -127,7 +134,9 @@ impl Engine {
 
     /// Notes whether a ready child that is failing now has long done without `dependency`.
     pub(crate) fn note_independence(&mut self, child_index: ChildIndex, dependency: ChildIndex) {
-        let since = self.child[child_index].at.max(self.child[dependency].history.since);
+        let dependency = &self.child[dependency];
+        let since =
+            self.child[child_index].at.max(dependency.failing_since().unwrap_or(dependency.history.since));
         if self.now.since(since) >= INDEPENDENCE {
             self.child[child_index].extensions().independent = Some(self.child[child_index].generation);
         }
@@ -147,8 +156,11 @@ impl Engine {
         let child = &self.child[child_index];
         let is_independent =
             child.extensions.as_ref().is_some_and(|it| it.independent == Some(child.generation));
+        let blocks_start = |it: ChildIndex| {
+            self.is_direct_dependency(child_index, it) && self.child[it].failing_since().is_none()
+        };
         match self.missing_dependency(child_index) {
-            Some(dependency) if !is_independent && !self.is_direct_dependency(child_index, dependency) => {
+            Some(dependency) if !is_independent && !blocks_start(dependency) => {
                 self.wait_for_dependency(node_index, child_index, dependency)
             }
             _ => self.restart_group(node_index, child_index, false),
@@ -202,6 +214,48 @@ impl Engine {
         !self.runnable.is_empty()
     }
 
+    /// Notes the result of a health check. A failure excuses the dependents that have just failed.
+    pub(crate) fn note_check(&mut self, generation: Gen, has_passed: bool) {
+        let Some(child_index) = self.checked_child(generation) else { return };
+        let now = self.now;
+
+        let extensions = self.child[child_index].extensions();
+        extensions.checking_since = None;
+        if has_passed {
+            extensions.failing_since = None;
+        } else {
+            extensions.failing_since.get_or_insert(now);
+            self.take_back_charges(child_index);
+        }
+    }
+
+    /// Notes that the result of a health check is about to arrive.
+    pub(crate) fn await_check(&mut self, generation: Gen) {
+        let Some(child_index) = self.checked_child(generation) else { return };
+        let now = self.now;
+
+        self.child[child_index].extensions().checking_since = Some(now);
+    }
+
+    /// Returns the child of a generation, if it is a worker that is ready.
+    fn checked_child(&self, generation: Gen) -> Option<ChildIndex> {
+        let child_index = *self.generations.get(&generation)?;
+        let child = &self.child[child_index];
+
+        (child.worker().is_some() && child.state == (ChildStatus::Up { ready: true })).then_some(child_index)
+    }
+
+    /// Returns whether a health check that the last failure of `child_index` has prompted is under way.
+    fn awaits_check(&self, child_index: ChildIndex) -> bool {
+        let failed = self.child[child_index].at;
+        let is_checking = |dependency: ChildIndex| {
+            let since = self.child[dependency].extensions.as_ref().and_then(|it| it.checking_since);
+            since.is_some_and(|since| since <= failed + GRACE && self.now < since + MAX_CHECK_TIME)
+        };
+
+        self.suspects(child_index).any(is_checking)
+    }
+
     /// Returns whether a dependency of `child_index` may have died without the engine knowing it yet.
     fn has_running_suspect(&self, child_index: ChildIndex) -> bool {
         self.suspects(child_index).any(|dependency| self.child[dependency].state.is_live())
@@ -212,7 +266,7 @@ impl Engine {
     pub(crate) fn postpone_verdict(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         let node = &self.nodes[node_index];
-        let until = child.at + GRACE;
+        let until = if self.awaits_check(child_index) { self.now + GRACE } else { child.at + GRACE };
         // Under `one_for_all` the first exit stops all siblings, so a common cause is counted only once
         // anyway.
         let may_wait = self.has_running_suspect(child_index)
@@ -248,7 +302,7 @@ impl Engine {
         self.suspicions.recent.push_back((self.now, child_index));
     }
 
-    /// Takes the latest failures of its dependents off the count, because `dependency` has exited by itself.
+    /// Takes the latest failures of its dependents off the count, because `dependency` has failed.
     pub(crate) fn take_back_charges(&mut self, dependency: ChildIndex) {
         self.suspicions.expire(self.now);
         // The exit of a marked child counts as its stop, so the charge of the dependent is the only one.
@@ -286,7 +340,9 @@ impl Engine {
             return;
         }
 
-        if self.is_direct_dependency(child_index, dependency) {
+        if self.is_direct_dependency(child_index, dependency)
+            && self.child[dependency].failing_since().is_none()
+        {
             self.restart_group(self.child[child_index].node, child_index, false);
         } else {
             self.child[child_index].extensions().awaited_dependency = Some(self.child[dependency].path);

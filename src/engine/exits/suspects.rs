@@ -95,6 +95,11 @@ impl Engine {
         child.state.is_ready_or_done() && !child.mark && !is_giving_up
     }
 
+    /// Returns whether `dependency` is available, and has not failed its last health check.
+    fn is_working(&self, dependency: ChildIndex) -> bool {
+        self.is_available(dependency) && self.child[dependency].failing_since().is_none()
+    }
+
     /// Returns whether an indirect dependency is worth waiting for. It is not if it has exited for good, or
     /// if another instance of its pool does its work.
     pub(super) fn is_missing(&self, dependency: ChildIndex) -> bool {
@@ -102,19 +107,18 @@ impl Engine {
         let has_finished = child.state == ChildStatus::Down
             && child.desired == DesiredState::Down
             && !self.is_held(dependency);
-        let stands_in =
-            |other: ChildIndex| self.are_in_one_pool(dependency, other) && self.is_available(other);
+        let stands_in = |other: ChildIndex| self.are_in_one_pool(dependency, other) && self.is_working(other);
         let is_in_pool = child.worker().is_some_and(|worker| worker.pool != 0);
 
-        !(self.is_available(dependency)
+        !(self.is_working(dependency)
             || has_finished
             || is_in_pool && self.children(child.node).any(stands_in))
     }
 
     /// Returns the nearest dependency of `child_index` that is down.
     pub(super) fn missing_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
-        self.suspects(child_index).filter(|&it| !self.is_available(it)).find(|&dependency| {
-            if !self.is_direct_dependency(child_index, dependency) {
+        self.suspects(child_index).filter(|&it| !self.is_working(it)).find(|&dependency| {
+            if !self.is_direct_dependency(child_index, dependency) || self.is_available(dependency) {
                 return self.is_missing(dependency);
             }
 

@@ -27,6 +27,17 @@ pub enum Input {
     /// The provider of this external generation is being stopped on purpose, or stays down. The children that
     /// name it in `restart_with` stop as soon as the generation is not ready, instead of awaiting its return.
     StopFollowers(Gen),
+    /// *Beyond OTP.* The result of a health check. After a failed check, the child is down for the exits and
+    /// the jobs of its dependents until a check passes, even if it is restarted meanwhile.
+    Checked {
+        /// The generation that was checked.
+        generation: Gen,
+        /// Whether the check has passed.
+        has_passed: bool,
+    },
+    /// *Beyond OTP.* This generation is being checked because a dependent has just failed. That dependent
+    /// does not exceed its restart limit before [`Input::Checked`] has arrived.
+    Checking(Gen),
     /// Forgets this tree and everything that an operator has set on its paths, if the tree has ended.
     ForgetTree(Box<str>),
     /// OTP's `terminate_child/2` and `delete_child/2` as one request, so that no other request comes between

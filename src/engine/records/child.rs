@@ -199,10 +199,14 @@ pub(crate) struct Extensions {
     pub window: RestartWindow,
     /// The times of the latest counted restarts, which the exit of a dependency can still take back.
     pub charges: Vec<Time>,
-    /// The indirect dependency that has caused the child's failure, and that its retry waits for.
+    /// The indirect or unhealthy dependency that has caused the child's failure, and that its retry waits for.
     pub awaited_dependency: Option<PathId>,
     /// The generation that had long run without the dependency to which its failure is charged.
     pub independent: Option<Gen>,
+    /// Since when the child's health checks have failed. It outlasts a restart of the child.
+    pub failing_since: Option<Time>,
+    /// Since when the result of a health check is awaited, because a dependent has failed.
+    pub checking_since: Option<Time>,
     /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
     /// exits.
     pub sick: Gen,
@@ -265,6 +269,14 @@ impl Child {
         self.extensions
             .as_ref()
             .is_some_and(|extensions| extensions.sick == self.generation && self.generation != Gen(0))
+    }
+
+    /// Returns since when the child has failed its health checks, unless it is down for good.
+    pub fn failing_since(&self) -> Option<Time> {
+        self.extensions
+            .as_ref()?
+            .failing_since
+            .filter(|_| !matches!(self.state, ChildStatus::Down | ChildStatus::Done))
     }
 
     /// Returns whether the last start failed before a program was executed.

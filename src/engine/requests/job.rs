@@ -63,12 +63,12 @@ impl Engine {
         std::iter::successors(Some(id), above).any(|at| self.paths[at].parked().is_some())
     }
 
-    /// Returns a sibling that `child_index` depends on and that is not ready.
+    /// Returns a sibling that `child_index` depends on, and that is not ready or fails its health check.
     fn unready_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
         let is_unready = |&other: &ChildIndex| {
             let child = &self.child[other];
             let is_ready = matches!(child.state, ChildStatus::Up { ready: true } | ChildStatus::Done);
-            !child.summary.job && (!is_ready || child.mark)
+            !child.summary.job && (!is_ready || child.mark || child.failing_since().is_some())
         };
         let node_index = self.child[child_index].node;
         let node = self.node_of(child_index);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 const SWITCH: &[(&str, bool)] = &[("on", true), ("off", false)];
 const KILLED: &[(&str, bool)] = &[("killed", true), ("asked", false)];
+const RESULTS: &[(&str, bool)] = &[("passed", true), ("failed", false)];
 const TRIALS: &[(&str, Trial)] = &[
     ("none", Trial::None),
     ("next", Trial::Next),
@@ -27,6 +28,10 @@ impl Display for Input {
             Input::ContinueRoll(generation) => write!(f, "continue_roll {}", generation.0),
             Input::CancelRoll(generation) => write!(f, "cancel_roll {}", generation.0),
             Input::StopFollowers(generation) => write!(f, "stop_followers {}", generation.0),
+            Input::Checked { generation, has_passed } => {
+                write!(f, "checked {} {}", generation.0, name_of(RESULTS, *has_passed))
+            }
+            Input::Checking(generation) => write!(f, "checking {}", generation.0),
             Input::ForgetTree(id) => write!(f, "forget_tree {id}"),
             Input::RemoveChild { id, supervisor, child } => {
                 write!(f, "remove_child {} {supervisor} {child}", id.0)
@@ -74,6 +79,10 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
         ["continue_roll", number] => Input::ContinueRoll(generation(number)?),
         ["cancel_roll", number] => Input::CancelRoll(generation(number)?),
         ["stop_followers", number] => Input::StopFollowers(generation(number)?),
+        ["checked", number, result] => {
+            Input::Checked { generation: generation(number)?, has_passed: value_of(RESULTS, result)? }
+        }
+        ["checking", number] => Input::Checking(generation(number)?),
         ["forget_tree", id] => Input::ForgetTree(id.into()),
         ["remove_child", id, supervisor, child] => Input::RemoveChild {
             id: ReqId(parse_number(id)?),

@@ -78,7 +78,7 @@ impl ProblemList {
     }
 }
 
-/// One open problem. Its path and kind identify it, and the kind changes only with the severity.
+/// One open problem. Its path and kind identify it, and do not change while it lasts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct OpenProblem {
@@ -155,7 +155,13 @@ pub(crate) fn summary(fault: &Fault) -> String {
         ProblemKind::BusyExpired => "was interrupted while busy",
         ProblemKind::BusyOverdue => "makes no progress",
         ProblemKind::Unsupervised => "is not supervised",
+        _ if matches!(fault.root_cause, Some(Cause::DeviceMissing { .. })) => "is missing",
         ProblemKind::Down => "is down",
+        ProblemKind::Sick | ProblemKind::CrashLoop
+            if matches!(fault.root_cause, Some(Cause::Unhealthy { .. })) =>
+        {
+            "is unhealthy"
+        }
         ProblemKind::CrashLoop => "keeps crashing",
         _ if fault.is_failure => "has failed",
         _ => "is degraded",

@@ -73,8 +73,9 @@ events! {
     JobFailed { cut: bool, stays_down: bool }
     JobReplaced { due: Option<&'a str> }
     JobSkipped { due: Option<&'a str> }
-    /// `planned` is set if a stop or a hold by an operator has caused the miss.
-    JobMissed { due: Option<&'a str>, planned: bool }
+    /// `planned` is set if a stop or a hold by an operator has caused the miss, and `dependency` if the job
+    /// has waited for one.
+    JobMissed { due: Option<&'a str>, planned: bool, dependency: Option<&'a str> }
 
     /// `elsewhere` is set if the interrupted service is on another host.
     BusyExpired { elsewhere: bool }
@@ -130,6 +131,8 @@ parts! {
         node: Option<&'a str>,
         /// The file or the data that cannot be written, or can be written again.
         subject: Option<&'a str>,
+        /// For how long a service has done no work, if it was up for some of that time.
+        down_ms: Option<u64>,
         /// Whether woodward exits although that data is not written.
         at_exit: bool,
         /// For a loss, the time at which its problem closes.

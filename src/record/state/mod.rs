@@ -14,6 +14,7 @@ mod cause;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(crate) mod fuzz;
 pub(crate) mod older;
+mod proof;
 mod text;
 
 use std::ops::{Deref, DerefMut};
@@ -27,6 +28,7 @@ use super::view::{Kind, Row, State};
 use super::waits::Protection;
 use crate::os::clock;
 pub(crate) use cause::{Cause, RootCause};
+pub(crate) use proof::Proof;
 
 /// A child that fails sooner than this after it came up has not recovered from its previous failure.
 pub(crate) const STEADY_AFTER: Duration = Duration::from_secs(10);
@@ -41,9 +43,13 @@ pub(crate) struct ChildState {
     pub cause: Option<Box<Cause>>,
     /// When the child entered its state, on the monotonic clock. Only its own daemon knows this.
     pub entered: Option<Time>,
-    /// The first of its failures in a row, on the monotonic clock. It no longer applies once the child has
-    /// been up for [`STEADY_AFTER`]. Only its own daemon knows this.
+    /// The first of its failures in a row, on the monotonic clock. It no longer applies once the child
+    /// [works](ChildState::works). Only its own daemon knows this.
     pub failing_since: Option<Time>,
+    /// What a run of a service must show. Only its own daemon knows this.
+    pub proof: Option<Proof>,
+    /// Whether the dependency that it waits for does not explain its exit. Only its own daemon knows this.
+    pub has_failed_by_itself: bool,
     /// Set for a scheduled job that is idle or running.
     pub job: Option<Box<JobState>>,
     /// The planned operation that waits until the service is no longer busy.
@@ -102,6 +108,9 @@ pub(crate) struct JobState {
     pub skipped: Option<String>,
     /// Whether a stop or a hold by an operator has caused the miss.
     pub miss_planned: bool,
+    /// The dependency that was down at the miss. Only its own daemon knows this.
+    #[serde(skip)]
+    pub missed_for: Option<String>,
 }
 
 /// How the last run of a job ended.
@@ -159,6 +168,8 @@ impl ChildState {
             cause: None,
             entered: None,
             failing_since: None,
+            proof: None,
+            has_failed_by_itself: false,
             job: None,
             delayed: None,
             is_busy: false,

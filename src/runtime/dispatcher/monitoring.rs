@@ -44,6 +44,8 @@ impl Dispatcher {
     /// Handles the checks and deadlines that are due. Any resulting effects are only queued.
     pub(super) fn run_health_checks(&mut self) {
         self.update_watches();
+        self.check_suspects();
+
         let now = clock::now();
         while let Some((generation, late)) = self.monitor.pop_due(now) {
             if self.busy.is_resting(generation) {
@@ -59,11 +61,34 @@ impl Dispatcher {
         }
     }
 
+    /// Checks at once the dependencies of the children that have just failed. Otherwise a client would be
+    /// parked for the fault of a server whose next check is still seconds away.
+    fn check_suspects(&mut self) {
+        let Dispatcher { engine, monitor, live, .. } = self;
+        let suspects = monitor.take_suspects(engine);
+
+        if !suspects.is_empty() {
+            for (generation, live) in live.iter_mut() {
+                let Some(watched) = &mut live.watched else { continue };
+                monitor.check_early(engine, &suspects, *generation, watched);
+            }
+        }
+        self.report_checks();
+    }
+
+    /// Tells the engine which services fail their checks.
+    fn report_checks(&mut self) {
+        for input in std::mem::take(&mut self.monitor.for_engine) {
+            self.feed_engine(input);
+        }
+    }
+
     /// Gives a generation that is drained, or has just been resumed, time to do some work before its next check.
     pub(super) fn postpone_health_checks(&mut self, generation: Gen) {
         if let Some(watched) = self.live.get_mut(&generation).and_then(|live| live.watched.as_mut()) {
             self.monitor.postpone(generation, watched);
             self.save_unhealthy_since(generation);
+            self.report_checks();
         }
     }
 
@@ -74,7 +99,7 @@ impl Dispatcher {
 
         for &id in publisher.take_engine_changes(engine) {
             let Some(row) = engine.row(id) else {
-                monitor.set_down(id, None);
+                monitor.forget(id);
                 continue;
             };
 
@@ -100,6 +125,9 @@ impl Dispatcher {
                 // Earlier releases saved no time.
                 let since = live.notified().and_then(|notified| notified.unhealthy_since).map(Time);
                 let since = since.or_else(|| reported.as_ref().map(|_| clock::now()));
+                if live.watched.is_none() || reported.is_some() {
+                    monitor.conclude(row.generation, id, live.watched.is_none());
+                }
                 match (&mut live.watched, since) {
                     (Some(watched), Some(since)) => watched.continue_failing(since, reported.as_deref()),
                     (None, Some(_)) => unchecked.push(row.generation),
@@ -118,7 +146,7 @@ impl Dispatcher {
 
     /// Handles a watchdog message from a service.
     pub(super) fn handle_watchdog_message(&mut self, generation: Gen, life: WatchdogMessage) {
-        let Dispatcher { engine, monitor, live, table, persistence, configuration, .. } = self;
+        let Dispatcher { engine, monitor, live, table, persistence, configuration, publisher, .. } = self;
         let Some(live) = live.get_mut(&generation) else { return };
         if let WatchdogMessage::Interval(time) = life {
             live.details_mut().notified.set_watchdog(time);
@@ -128,6 +156,10 @@ impl Dispatcher {
         let outcomes = match (&mut live.watched, life) {
             (Some(watched), WatchdogMessage::Interval(None)) if watched.has_watchdog() => {
                 monitor.stop_watch(generation, watched);
+                if let Some(id) = engine.path_of(generation) {
+                    monitor.conclude(generation, id, true);
+                }
+                publisher.touch(engine.path_of(generation));
                 live.watched = None;
                 Vec::new()
             }
@@ -213,7 +245,12 @@ impl Dispatcher {
     /// daemon.
     fn record_health_change(&mut self, generation: Gen, event: typed::Event<'_>, text: String) {
         let Some(live) = self.live.get(&generation) else { return };
-        self.record.fact(FactLine::new(clock::wall(), 0, &live.worker.child.path, generation.0, event, text));
+        let useless =
+            live.run.filter(|run| run.is_unchecked && matches!(event, typed::Event::HealthFailing { .. }));
+        let down_ms = useless.map(|run| clock::now().since(run.ready).as_millis() as u64);
+
+        let line = FactLine::new(clock::wall(), 0, &live.worker.child.path, generation.0, event, text);
+        self.record.fact(line.with_part(typed::Marks { down_ms, ..Default::default() }));
         self.notification_changed(generation);
     }
 
@@ -224,6 +261,24 @@ impl Dispatcher {
         if live.details_mut().notified.reported_failure.replace(why).is_none() {
             self.record_health_change(generation, typed::Event::HealthFailing { check: true }, text);
         }
+    }
+
+    /// Handles a check that has passed. The first one of a run may end the outage of earlier runs.
+    fn pass_check(&mut self, generation: Gen) {
+        const TEXT: &str = "its health check succeeds again";
+        let Some(live) = self.live.get_mut(&generation) else { return };
+        live.run.iter_mut().for_each(|run| run.is_unchecked = false);
+        let is_reported = live.notified().is_some_and(|notified| notified.reported_failure.is_some());
+
+        let uptime = live.run.map(|run| clock::now().since(run.ready)).unwrap_or_default();
+        if self.annotations.pass_check(&live.worker.child.path, uptime) && !is_reported {
+            self.record_health_change(
+                generation,
+                typed::Event::HealthRestored { check: true },
+                TEXT.to_owned(),
+            );
+        }
+        self.end_report(generation, TEXT);
     }
 
     fn end_report(&mut self, generation: Gen, text: &str) {
@@ -251,6 +306,13 @@ impl Dispatcher {
 
     fn apply_health_outcomes(&mut self, generation: Gen, outcomes: Vec<Outcome>) {
         self.save_unhealthy_since(generation);
+        self.report_checks();
+
+        if let Some(LiveGeneration { run: Some(run), watched: Some(watched), .. }) =
+            self.live.get_mut(&generation)
+        {
+            run.is_unchecked = run.is_unchecked && !watched.is_excused(&self.engine);
+        }
 
         for outcome in outcomes {
             let Some(live) = self.live.get_mut(&generation) else { return };
@@ -263,7 +325,7 @@ impl Dispatcher {
                     self.begin_report(generation, why)
                 }
                 Outcome::Failing(why) => self.begin_report(generation, why),
-                Outcome::Passed => self.end_report(generation, "its health check succeeds again"),
+                Outcome::Passed => self.pass_check(generation),
                 Outcome::Unhealthy(why) => {
                     live.details_mut().health_failure = Some(why);
                     self.feed_engine(Event::Sick { generation });

@@ -7,6 +7,7 @@ use woodward_engine::view::{Row, State};
 use woodward_engine::{Blame, Exit, Fact, FailedStart, Reason, Time, What};
 
 use super::super::annotations::Circumstances;
+use super::super::outage::Run;
 use super::super::rows::RuntimeDetails;
 use super::super::sockets;
 use super::super::worker::StartError;
@@ -18,7 +19,7 @@ use crate::record::fact::{Extras, FactContext, FactLine, Observed};
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
 use crate::record::state::Cause;
-use crate::record::typed::Standing;
+use crate::record::typed::{Marks, Standing};
 use crate::runtime::running_plan::RunningPlan;
 use crate::util::secrets::hide;
 
@@ -102,11 +103,34 @@ impl Dispatcher {
         let path = self.engine.path(blame.path);
         let dependency = self.engine.path(blame.dependency);
         self.record.fact(FactLine::of_blame(clock::wall(), blame.incident, &path, &dependency));
-        self.annotations.blame(&path, blame.incident, dependency);
+
+        let missing = self.engine.row(blame.dependency).filter(|row| row.state != State::Up);
+        let missing_for = missing.map(|row| clock::now().since(row.since)).unwrap_or_default();
+        self.annotations.blame(&path, blame.incident, dependency, missing_for);
+    }
+
+    /// Notes the start of a run. Nothing is known about the earlier checks of a run that was adopted.
+    fn begin_run(&mut self, fact: &Fact, now: Time) {
+        let Some(live) = self.live.get_mut(&fact.generation) else { return };
+
+        live.run = if fact.what == What::Ready {
+            let plan = live.worker.plan();
+            Some(Run { ready: now, is_unchecked: plan.health.is_some() && !plan.lazy })
+        } else {
+            let up = self.engine.row(fact.path).filter(|row| row.state == State::Up);
+            up.map(|row| Run { ready: row.since, is_unchecked: false })
+        };
     }
 
     /// Records a fact as an event, with the details that only the dispatcher knows.
     fn record_fact(&mut self, PendingFact { fact, at, now }: &PendingFact) {
+        if matches!(fact.what, What::Ready | What::Adopted) {
+            self.begin_run(fact, *now);
+        }
+        if is_unexpected_exit(fact.what) {
+            self.monitor.suspect_dependencies_of(fact.path);
+        }
+
         let left_behind = match fact.what {
             What::Ended { .. } | What::StartFailed { .. } => {
                 self.live.get_mut(&fact.generation).and_then(|live| live.details.as_mut()?.leftovers.take())
@@ -209,6 +233,8 @@ impl Dispatcher {
             within: extras.within,
             detail: short,
             is_out_of_memory,
+            run: live.and_then(|live| live.run),
+            is_service: !observed.is_external && extras.worker.is_some_and(|plan| plan.schedule.is_none()),
             operator: self.requests.requester.as_ref(),
         };
         self.annotations.update(&line.path, fact, &circumstances);
@@ -226,6 +252,9 @@ impl Dispatcher {
         self.report_group_fact(fact, &line.path);
         let job_event = self.observe_job(fact.what, &line, row.as_ref());
 
+        if let Some(time) = self.annotations.time_without_work(&line.path, fact.what, *now) {
+            line.add_part(Marks { down_ms: Some(time.as_millis() as u64), ..Marks::default() });
+        }
         if let Some(standing) = self.new_standing(fact.what, &line.path, row.as_ref()) {
             line.add_standing(standing);
         }
@@ -309,6 +338,7 @@ impl Dispatcher {
                     awaited_mount: live.and_then(|live| live.worker.awaited_mount()),
                     probe_failure: live.and_then(|live| live.worker.readiness_failure()),
                     health: live.and_then(LiveGeneration::health_record).cloned(),
+                    is_checked: live.is_some_and(|live| live.watched.is_some()),
                     dropped: children
                         .get(&*engine.path(row.path))
                         .and_then(|c| c.stream.as_ref())

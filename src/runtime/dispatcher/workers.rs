@@ -39,6 +39,8 @@ pub(super) struct LiveGeneration {
     pub(super) stop_sent: Option<StopSent>,
     /// The state of its health checks, while it is up.
     pub(super) watched: Option<Box<Watched>>,
+    /// Its run, once it has become ready.
+    pub(super) run: Option<super::super::outage::Run>,
     pub(super) details: Option<Box<Details>>,
 }
 
@@ -119,7 +121,16 @@ impl Dispatcher {
         let details = restored.map(|notified| Box::new(Details { notified, ..Details::default() }));
         self.live.insert(
             generation,
-            LiveGeneration { worker, key, incident, panics: 0, stop_sent: None, watched: None, details },
+            LiveGeneration {
+                worker,
+                key,
+                incident,
+                panics: 0,
+                stop_sent: None,
+                watched: None,
+                run: None,
+                details,
+            },
         );
         self.watch_device(generation);
         self.watch_busy(generation);

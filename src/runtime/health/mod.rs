@@ -11,7 +11,7 @@
 //! dispatcher's single timer, so a service needs no task or timer of its own. Only a check in progress is a
 //! task. An unhealthy service is reported to the engine, which decides what to do.
 //!
-//! A failed check may be due to anything that the service relies on, if that is not up or is held and failing.
+//! A failed check may be due to anything that the service relies on, if that is not up or fails its checks.
 //! The engine's `relies_on` chooses among the siblings of the service and of its supervisors:
 //!
 //! * In dependency order, a child relies on the siblings that it is `after`, transitively.
@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 use woodward_engine::view::{Row, State};
-use woodward_engine::{Engine, Gen, PathId, Time};
+use woodward_engine::{Engine, Gen, Input as EngineInput, PathId, Time};
 
 use super::inbox::Input;
 use super::readiness::{LastObservation, NotReady, still_fresh};
@@ -97,8 +97,14 @@ pub(super) struct HealthMonitor {
     /// The paths that are not up, each with the time since when. A child that is stopping may still work, and
     /// has no time yet.
     down: HashMap<PathId, Option<Time>>,
-    /// The paths whose checks are currently failing.
-    failing: HashSet<PathId>,
+    /// The paths that have failed a check, until they pass one. A restart does not end that.
+    failing: HashMap<PathId, Time>,
+    /// The paths whose check has been brought forward, until its result is known.
+    checking: HashSet<PathId>,
+    /// The paths that have just failed, and whose dependencies are to be checked for that.
+    suspicious: Vec<PathId>,
+    /// What the engine has yet to be told about the checks.
+    pub(super) for_engine: Vec<EngineInput>,
     /// The number of watches started so far, which determines the phase of the next one.
     watches_started: u32,
     /// The secrets of the latest watch. The watches of a tree share them.
@@ -159,10 +165,71 @@ impl HealthMonitor {
         *since = since.or((row.state != State::Stopping).then_some(row.since));
     }
 
+    /// Forgets a path that no longer exists.
+    pub(super) fn forget(&mut self, path: PathId) {
+        self.down.remove(&path);
+        self.failing.remove(&path);
+    }
+
+    /// Notes that a child has failed, which may be the first sign that one of its dependencies has.
+    pub(super) fn suspect_dependencies_of(&mut self, path: PathId) {
+        if self.next_due().is_some() && self.suspicious.last() != Some(&path) {
+            self.suspicious.push(path);
+        }
+    }
+
+    /// Returns everything that the children which have failed since the last call rely on.
+    pub(super) fn take_suspects(&mut self, engine: &Engine) -> HashSet<PathId> {
+        self.suspicious.drain(..).flat_map(|path| engine.relies_on(path)).collect()
+    }
+
+    /// Brings the next check of a service forward, if it is at or below one of `suspects`. The checks of a
+    /// service that is failing keep their pace, so that this hastens no restart.
+    pub(super) fn check_early(
+        &mut self,
+        engine: &Engine,
+        suspects: &HashSet<PathId>,
+        generation: Gen,
+        watched: &mut Watched,
+    ) {
+        let mut upwards = std::iter::successors(Some(watched.path), |&id| engine.row(id)?.parent);
+        if watched.health_record.failing() > 0 || !upwards.any(|id| suspects.contains(&id)) {
+            return;
+        }
+
+        let at = watched.watch.next_due();
+        let is_soon = watched.watch.check_early(clock::now());
+        self.schedule.set(generation, Some(at), Some(watched.watch.next_due()));
+        if is_soon && self.checking.insert(watched.path) {
+            self.for_engine.push(EngineInput::Checking(generation));
+        }
+    }
+
+    /// Notes whether a service works for its dependents, and tells the engine unless that is no news.
+    pub(super) fn conclude(&mut self, generation: Gen, path: PathId, has_passed: bool) {
+        let was_checking = self.checking.remove(&path);
+        let was_failing = if has_passed {
+            self.failing.remove(&path).is_some()
+        } else {
+            self.failing.entry(path).or_insert_with(clock::now);
+            true
+        };
+
+        if was_checking || was_failing {
+            self.for_engine.push(EngineInput::Checked { generation, has_passed });
+        }
+    }
+
     /// Returns the outage of a service's dependencies, and the dependency that best explains a failed check.
     fn outage(&self, engine: &Engine, watched: &Watched, now: Time) -> Option<(DependencyOutage, PathId)> {
-        let down = dependencies_among(engine, watched.path, &mut self.down.keys().copied());
-        let since = |id: PathId| self.down.get(&id).copied().flatten().unwrap_or(now);
+        let mut down = dependencies_among(engine, watched.path, &mut self.down.keys().copied());
+        let failing = dependencies_among(engine, watched.path, &mut self.failing.keys().copied());
+        let running: Vec<(PathId, bool)> =
+            failing.into_iter().filter(|(id, _)| !self.down.contains_key(id)).collect();
+        let is_unhealthy = running.iter().any(|&(id, _)| !is_held(engine, id));
+        down.extend(running);
+        let since =
+            |id: PathId| self.down.get(&id).map_or(self.failing.get(&id).copied(), |at| *at).unwrap_or(now);
 
         // Paths that are parked or stopped outlast those that are being restarted.
         let lasts =
@@ -172,6 +239,7 @@ impl HealthMonitor {
         let outage = DependencyOutage {
             since: down.iter().map(|&(id, _)| since(id)).max()?,
             blocks_start: down.iter().any(|&(_, is_direct)| is_direct),
+            is_unhealthy,
         };
         Some((outage, cause))
     }
@@ -188,10 +256,14 @@ impl HealthMonitor {
     ) -> Option<Box<Watched>> {
         let health = effective_check(plan.health.as_ref(), announced)?;
 
-        let watch = Watch::new(&health, self.watches_started, clock::now())
+        let mut watch = Watch::new(&health, self.watches_started, clock::now())
             .retrying(plan.probing().retry_every)
             .of_task(plan.task)
             .ready_since(ready);
+        // Its dependents wait for the first check.
+        if self.failing.contains_key(&path) {
+            watch.check_early(clock::now());
+        }
         self.watches_started = self.watches_started.wrapping_add(1);
         self.schedule.set(generation, None, Some(watch.next_due()));
 
@@ -214,7 +286,7 @@ impl HealthMonitor {
     /// Stops monitoring a generation.
     pub(super) fn stop_watch(&mut self, generation: Gen, watched: &Watched) {
         self.schedule.set(generation, Some(watched.watch.next_due()), None);
-        self.failing.remove(&watched.path);
+        self.checking.remove(&watched.path);
     }
 
     /// Removes a generation that is due from the schedule. Returns it, and whether woodward is late in
@@ -249,7 +321,7 @@ impl HealthMonitor {
         watched.watch.skip(clock::now());
         watched.health_record.set_unhealthy_since(None);
         self.schedule.set(generation, None, Some(watched.watch.next_due()));
-        self.failing.remove(&watched.path);
+        self.conclude(generation, watched.path, true);
     }
 
     /// Forgets the misses of a service, and delays its next check until a working service would pass it.
@@ -267,7 +339,7 @@ impl HealthMonitor {
             watched.health_record.set_unhealthy_since(None);
         }
         self.schedule.set(generation, at, Some(watched.watch.next_due()));
-        self.failing.remove(&watched.path);
+        self.conclude(generation, watched.path, !watched.is_unhealthy());
     }
 
     /// Handles the result of check number `n`.
@@ -283,6 +355,7 @@ impl HealthMonitor {
             Err(NotReady { why, is_inconclusive: true }) => {
                 let outcomes = watched.record_not_run(n, &hide(&watched.secrets, &why));
                 self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
+                self.conclude(worker.generation, watched.path, watched.health_record.failing() == 0);
                 return outcomes;
             }
             answer => answer.map_err(|why| why.why),
@@ -331,11 +404,11 @@ impl HealthMonitor {
     ) -> Vec<Outcome> {
         let now = clock::now();
         let (outage, down) = self.outage(engine, watched, now).unzip();
-        let failing = dependencies_among(engine, watched.path, &mut self.failing.iter().copied());
+        let checking = dependencies_among(engine, watched.path, &mut self.checking.iter().copied());
         let moment = StepContext {
             now,
             dependency_down: outage,
-            dependency_failing: !failing.is_empty(),
+            dependency_failing: !checking.is_empty(),
             late,
             pressure: &|| worker.pressure(),
         };
@@ -355,11 +428,20 @@ impl HealthMonitor {
                 WatchAction::Passed => {
                     outcomes.push(Outcome::Passed);
                     watched.record_success();
+                    self.conclude(worker.generation, watched.path, true);
                 }
                 WatchAction::Missed(why) => {
-                    watched.record_failure(&hide(&watched.secrets, &describe_failure(health, &why)))
+                    watched.record_failure(&hide(&watched.secrets, &describe_failure(health, &why)));
+                    self.conclude(worker.generation, watched.path, false);
+                    if watched.health_record.failing() == 1 {
+                        self.suspect_dependencies_of(watched.path);
+                    }
                 }
-                WatchAction::Excused => watched.health_record.forget_misses(),
+                // The dependency that is to blame is also a dependency of this service's dependents.
+                WatchAction::Excused => {
+                    watched.health_record.forget_misses();
+                    self.conclude(worker.generation, watched.path, true);
+                }
                 WatchAction::Failing => {
                     outcomes.push(Outcome::Failing(watched.health_record.why()));
                 }
@@ -396,25 +478,10 @@ impl HealthMonitor {
             }
         }
 
-        // A held service is not restarted, so it is down for its dependents while it fails its checks.
         if watched.health_record.failing() > 0 && is_held(engine, watched.path) {
             watched.watch.forget_episode();
-            self.down.entry(watched.path).or_insert(Some(now));
-        } else {
-            self.down.remove(&watched.path);
         }
         watched.health_record.set_unhealthy_since(watched.watch.unhealthy_since());
-
-        // A service whose check only reports is not restarted after the verdict, so it remains the likely
-        // cause.
-        let stays_unhealthy = watched.health_record.failing() > 0
-            && !watched.watch.is_suspended()
-            && worker.plan().probing().reports_only;
-        if watched.watch.is_failing() || stays_unhealthy {
-            self.failing.insert(watched.path);
-        } else {
-            self.failing.remove(&watched.path);
-        }
 
         // Another dependency may have become the cause of a suspension, and the condition depends on which.
         if let Some(cause) = down.filter(|_| watched.watch.is_suspended()).map(|id| engine.path(id))
@@ -434,6 +501,11 @@ impl Watched {
         let misses = if self.has_watchdog() { 1 } else { self.health.misses };
         let rounds = if self.health_record.now().starved.is_some() { 2 } else { 1 };
         self.health_record.failing() >= misses.saturating_mul(rounds).max(1)
+    }
+
+    /// Returns whether a dependency or a hold excuses its failed checks.
+    pub(super) fn is_excused(&self, engine: &Engine) -> bool {
+        self.watch.is_suspended() || is_held(engine, self.path)
     }
 
     /// Returns whether the health check is a watchdog.
@@ -579,7 +651,7 @@ mod tests {
         let said = Some(Some(Duration::from_secs(1)));
         let mut watched = monitor.start_watch(Gen(1), (path, Time(0)), &plan, said, &[]).expect("a watchdog");
         assert!(monitor.pop_due(Time(u64::MAX)).is_some());
-        monitor.failing.insert(path);
+        monitor.failing.insert(path, Time(0));
         monitor.skip(Gen(1), &mut watched);
         assert!(monitor.failing.is_empty() && monitor.next_due().is_some());
     }

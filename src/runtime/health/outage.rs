@@ -18,6 +18,9 @@ pub(crate) struct DependencyOutage {
     pub(crate) since: Time,
     /// Whether a restart of the service would have to wait for one of them.
     pub(crate) blocks_start: bool,
+    /// Whether one of them fails its health check without a hold. It may still work in part, and its own
+    /// problem announces it.
+    pub(crate) is_unhealthy: bool,
 }
 
 /// What the checks of one generation have shown.
@@ -44,10 +47,11 @@ impl Evidence {
     pub(super) fn blame(self, outage: Option<DependencyOutage>) -> Blame {
         let Some(outage) = outage else { return Blame::Service };
         let is_independent = self.worked.is_some_and(|at| at >= outage.since + INDEPENDENT_AFTER);
+        let has_worked_since = self.worked.unwrap_or(self.ready) > outage.since + NOTICED_WITHIN;
 
         if is_independent && !outage.blocks_start {
             Blame::Service
-        } else if self.is_at_fault || self.worked.unwrap_or(self.ready) > outage.since + NOTICED_WITHIN {
+        } else if self.is_at_fault || is_independent || has_worked_since && !outage.is_unhealthy {
             Blame::Unclear
         } else {
             Blame::Dependency
@@ -72,7 +76,7 @@ mod tests {
         ] {
             let worked = worked.map(|second: u64| Time(second * 1000));
             let evidence = Evidence { ready: Time(ready * 1000), worked, is_at_fault };
-            let outage = DependencyOutage { since: Time(100_000), blocks_start };
+            let outage = DependencyOutage { since: Time(100_000), blocks_start, is_unhealthy: false };
 
             assert_eq!(evidence.blame(Some(outage)), expected, "{evidence:?} {outage:?}");
             assert_eq!(evidence.blame(None), Blame::Service);

@@ -19,8 +19,8 @@
 //! * A check that fails while a dependency is down *suspends* the restart, unless the service does not need
 //!   that dependency. [`super::outage`] decides that, and whether the failure counts at all. The suspension
 //!   and the resumption are each recorded once.
-//! * While a dependency is failing its own checks, the verdict is deferred. Otherwise one hung service would
-//!   get all its dependents restarted.
+//! * While it is not known whether a dependency passes its own checks, the verdict is deferred. Otherwise one
+//!   hung service would get all its dependents restarted.
 //! * A service that keeps failing and gets no verdict is reported, once per episode.
 //! * After a timeout, the watch waits another [`RESPONSE_GRACE`], because a response may have arrived while
 //!   the daemon was not running.
@@ -41,6 +41,9 @@ use crate::record::format::span;
 const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 /// How long a verdict may be put off before the service is reported as not working.
 const REPORT_AFTER: Duration = Duration::from_secs(60);
+
+/// The least time between the start of a check and that of one which is brought forward.
+const EARLY_CHECK_GAP: Duration = Duration::from_millis(500);
 
 /// The health state machine of one generation.
 pub(crate) struct Watch {
@@ -68,6 +71,8 @@ pub(crate) struct Watch {
     evidence: Evidence,
     /// When the first check of this episode failed or could not be run, and how many have done so.
     episode: Option<(Time, u32)>,
+    /// When `start_after` ends.
+    checked_from: Time,
 }
 
 /// What the watch is waiting for.
@@ -86,7 +91,7 @@ pub(crate) struct StepContext<'a> {
     pub(crate) now: Time,
     /// The dependencies that are down, if there are any.
     pub(crate) dependency_down: Option<DependencyOutage>,
-    /// Whether a dependency is failing its health checks.
+    /// Whether a dependency may turn out to be down, because of its health checks.
     pub(crate) dependency_failing: bool,
     /// Whether the daemon is handling this deadline late.
     pub(crate) late: bool,
@@ -146,6 +151,7 @@ impl Watch {
             max_age: if let Check::Fresh { max_age, .. } = health.check { max_age } else { Duration::ZERO },
             evidence: Evidence { ready: now, worked: None, is_at_fault: false },
             episode: None,
+            checked_from: from,
         }
     }
 
@@ -188,7 +194,8 @@ impl Watch {
 
     /// Returns whether a dependency that went down at `since` may be why the service fails.
     pub(super) fn may_need(&self, since: Time) -> bool {
-        self.evidence.blame(Some(DependencyOutage { since, blocks_start: false })) == Blame::Dependency
+        self.evidence.blame(Some(DependencyOutage { since, blocks_start: false, is_unhealthy: false }))
+            == Blame::Dependency
     }
 
     /// Sets the interval from the start of a failed check to the start of the next one.
@@ -208,7 +215,22 @@ impl Watch {
         }
     }
 
+    /// Brings the next check forward as far as `start_after` allows. Returns whether it then runs at once.
+    pub(super) fn check_early(&mut self, now: Time) -> bool {
+        let earliest = now.max(self.checked_from).max(self.last_start + EARLY_CHECK_GAP);
+
+        match &mut self.state {
+            _ if self.watchdog.is_some() => false,
+            State::Waiting(at) => {
+                *at = earliest.min(*at);
+                *at <= now + EARLY_CHECK_GAP
+            }
+            State::Checking { .. } => true,
+        }
+    }
+
     /// Returns whether checks have failed since the last success, unless they are suspended.
+    #[cfg(any(test, feature = "full"))]
     pub(crate) fn is_failing(&self) -> bool {
         (self.missed > 0 || self.grace_used) && !self.suspended
     }
@@ -252,6 +274,7 @@ impl Watch {
     pub(crate) fn skip(&mut self, now: Time) {
         (self.missed, self.grace_used, self.timed_out, self.last_success) = (0, false, None, now);
         self.forget_episode();
+        self.checked_from = now;
         self.state =
             State::Waiting(self.watchdog.map_or_else(|| self.next_check_time(now), |time| now + time));
     }
@@ -495,7 +518,7 @@ mod tests {
     }
 
     fn down_since(second: u64) -> Option<DependencyOutage> {
-        Some(DependencyOutage { since: Time(second * 1000), blocks_start: false })
+        Some(DependencyOutage { since: Time(second * 1000), blocks_start: false, is_unhealthy: false })
     }
 
     fn plain(_: &mut StepContext<'_>) {}

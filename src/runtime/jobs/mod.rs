@@ -91,6 +91,8 @@ struct Job {
     absence: &'static str,
     /// Whether an operator's decision kept the job from running at its open due time.
     is_blocked_on_purpose: bool,
+    /// The dependency that kept the job from running at that time.
+    blocked_by: Option<String>,
     /// Whether the current run is being stopped for the next one.
     is_replaced: bool,
     /// Whether the stop signal of the current run is being held back, so that the run can still finish.
@@ -205,6 +207,7 @@ impl Jobs {
                     Decision::Missed { .. } => {
                         let was_planned = job.saved.miss.is_none() || job.saved.is_miss_planned;
                         job.saved.is_miss_planned = was_planned && job.is_blocked_on_purpose;
+                        job.saved.missed_for.clone_from(&job.blocked_by);
                         job.saved.miss = Some(job.describe(path, decision, now).text);
                     }
                     Decision::Run(_) => {
@@ -303,6 +306,7 @@ impl Jobs {
                 last_success: saved.last_success.map(rfc3339),
                 skipped: saved.skip.clone().filter(|_| !has_failed && missed.is_none()),
                 miss_planned: saved.is_miss_planned && missed.is_some(),
+                missed_for: missed.as_ref().and(saved.missed_for.clone()),
                 missed,
             });
 
@@ -355,6 +359,7 @@ impl Job {
             next: None,
             absence: DAEMON_WAS_DOWN,
             is_blocked_on_purpose: false,
+            blocked_by: None,
             is_replaced: false,
             is_spared: false,
             lost_run: None,
@@ -415,6 +420,11 @@ impl Job {
             Some(JobStatus::Unsupervised) => id.is_some_and(is_excused),
             _ => self.is_blocked_on_purpose,
         };
+        match &status {
+            Some(JobStatus::WaitsFor(other)) => self.blocked_by = Some(context.engine.path(*other)),
+            Some(JobStatus::Idle) if is_due => {}
+            _ => self.blocked_by = None,
+        }
 
         let mut availability = match status.unwrap_or(JobStatus::Unsupervised) {
             JobStatus::Idle => Availability::Ready,
@@ -488,7 +498,11 @@ impl Job {
                 format!("skipped {}: the previous run was still going", runs(*first, *last)),
             ),
             Decision::Missed { first, last, why } => (
-                typed::Event::JobMissed { due: at, planned: self.is_blocked_on_purpose },
+                typed::Event::JobMissed {
+                    due: at,
+                    planned: self.is_blocked_on_purpose,
+                    dependency: self.blocked_by.as_deref(),
+                },
                 format!("missed {}: {why}", runs(*first, *last)),
             ),
         };

@@ -34,6 +34,9 @@ pub(super) struct SavedJob {
     pub(super) miss: Option<String>,
     /// Whether an operator's decision has caused all misses since the last run.
     pub(super) is_miss_planned: bool,
+    /// The dependency for which it waited at the latest miss.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) missed_for: Option<String>,
     /// The latest skip, as `status` shows it. It stays until a run has finished without causing another one.
     pub(super) skip: Option<String>,
     /// Whether the current run has caused a skip.

@@ -243,6 +243,11 @@ pub(in crate::runtime) struct SavedAnnotation {
     /// The start of its outage, on the monotonic clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) failing_since: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) failed_runs: Option<crate::runtime::outage::FailedRuns>,
+    /// Whether the dependency that it waits for does not explain its exit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::runtime) has_failed_by_itself: bool,
     /// The cause as text, which is all that earlier releases read and write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) reason: Option<String>,

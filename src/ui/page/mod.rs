@@ -6,12 +6,13 @@
 //! left, and a reason that does not fit goes below its row. In a pipe or a file, every child has exactly one
 //! line.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::IsTerminal;
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
-use crate::record::condition::{Condition, Conditions, Count, Status};
+use crate::record::condition::{Condition, Conditions, Count, ProblemKind, Status};
 use crate::record::format::{self, is_within, leaf, span};
+use crate::record::problems::{OpenProblem, Severity};
 use crate::record::state::{Cause, ChildState};
 use crate::runtime::view::{Held, Kind, State};
 use crate::util::values::durations::{compact, remaining};
@@ -39,6 +40,8 @@ pub struct Page<'a> {
     pub rows: &'a [ChildState],
     /// The conditions of those rows.
     pub conditions: &'a Conditions,
+    /// The open problems, which the heading of a tree must agree with.
+    pub problems: &'a [OpenProblem],
     /// The host name, or empty to omit it.
     pub host: &'a str,
     /// The text at the end of the heading, after the uptime: the daemon's version, or when it was last seen.
@@ -285,11 +288,51 @@ impl Page<'_> {
         Status { row, verdict: self.conditions.get(row) }
     }
 
+    /// Returns the word for the condition of a tree, and the condition that gives the word its colour. A tree
+    /// is not called healthy above a list of its problems.
+    fn heading_word(&self, top: &str, condition: Condition) -> (String, Condition) {
+        let own = || self.problems.iter().filter(|it| it.path.is_empty() || is_within(&it.path, top));
+        if condition != Condition::Healthy || own().next().is_none() {
+            return (condition.name().to_owned(), condition);
+        }
+
+        let word = match own().filter(|problem| !problem.recovering).count() {
+            0 => "recovering".to_owned(),
+            1 => "1 problem".to_owned(),
+            count => format!("{count} problems"),
+        };
+        (word, Condition::Degraded)
+    }
+
+    /// Counts the services, of which those that a problem lists as doing no work are not up.
+    fn working_count(&self, rows: &[ChildState]) -> Count {
+        let outages = self.problems.iter().filter(|problem| !problem.recovering);
+        let down: HashSet<&String> = outages
+            .flat_map(|problem| {
+                let is_down = problem.severity == Severity::Critical
+                    || matches!(
+                        problem.kind,
+                        ProblemKind::Down | ProblemKind::Sick | ProblemKind::BusyOverdue
+                    );
+                problem.affected.iter().chain(is_down.then_some(&problem.path))
+            })
+            .collect();
+
+        let count = |row: &ChildState| {
+            let is_only_large =
+                row.health.as_ref().is_some_and(|it| it.failing() == 0 && it.above_memory_mark().is_some());
+            let count = Count::for_row(row);
+            if down.contains(&row.path) && !is_only_large { Count { up: 0, ..count } } else { count }
+        };
+        rows.iter().map(count).sum()
+    }
+
     fn write_tree(&self, rows: &[ChildState], out: &mut String) {
         let top = &rows[0];
         let verdict = self.conditions.get(top);
-        let word = verdict.condition.name();
-        let count = Count::for_rows(rows);
+        let (word, condition) = self.heading_word(&top.path, verdict.condition);
+        let word = word.as_str();
+        let count = self.working_count(rows);
         let host = if self.host.is_empty() { String::new() } else { format!(" on {}", self.host) };
         let head = |word: &str| {
             let summary = match self.leftover_processes {
@@ -302,7 +345,7 @@ impl Page<'_> {
             format!("{}{host}: {summary}", top.path)
         };
         let left = head(word);
-        let shown = head(&self.style.paint(colour(verdict.condition), word));
+        let shown = head(&self.style.paint(colour(condition), word));
 
         let since = format::from_rfc3339(&top.since)
             .filter(|_| top.state == State::Up && self.leftover_processes.is_none());

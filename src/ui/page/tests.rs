@@ -96,6 +96,7 @@ fn example_rows() -> Vec<Row> {
 
 fn render(rows: &[Row], show_all: bool, style: Style) -> String {
     let text = page(&Page {
+        problems: &[],
         rows: &typed(rows),
         conditions: &conditions(rows),
         host: "gas01",
@@ -191,6 +192,7 @@ fn render_coloured() -> String {
     let style = Style { unicode: true, colour: true };
     let rows = example_rows();
     page(&Page {
+        problems: &[],
         rows: &typed(&rows),
         conditions: &conditions(&rows),
         host: "gas01",
@@ -303,6 +305,7 @@ fn in_a_narrow_terminal_reasons_go_below_their_rows() {
         },
     ];
     let text = page(&Page {
+        problems: &[],
         rows: &typed(&rows),
         conditions: &conditions(&rows),
         host: "gas01",
@@ -339,6 +342,7 @@ fn the_page_adapts_to_the_width_of_the_terminal() {
 
     let line = |columns, name: &str| {
         let text = page(&Page {
+            problems: &[],
             rows: &typed(&rows),
             conditions: &conditions(&rows),
             host: "gas01",

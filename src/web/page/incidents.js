@@ -170,7 +170,7 @@ export function recentIncidents(signal, isWanted) {
     el("div", { class: "card-title" }, el("h2", {}, "Latest failures"), el("a", { href: "#?incidents" }, "All incidents")), list.element, empty);
   keepCurrent(async () => {
     const found = /** @type {Incidents | null} */ (await get("/v1/incidents").catch(() => null));
-    const failures = found?.incidents.filter((incident) => incident.kind !== "operator" && isWanted(incident.path)) ?? [];
+    const failures = found?.incidents.filter((incident) => incident.kind !== "operator" && !incident.planned && isWanted(incident.path)) ?? [];
     list.show(failures.slice(-RECENT));
     empty.hidden = failures.length > 0;
     element.hidden = found === null || (failures.length === 0 && found.left_out > 0);

@@ -95,6 +95,7 @@ fn not_running(args: &Args, division: &Division) -> Option<Failure> {
 fn draw(args: &Args, tree: &Selected, top: &str, report: &Report, has_other_trees: bool) -> String {
     let now = clock::wall();
     let text = page(&Page {
+        problems: &[],
         rows: &report.rows,
         conditions: &report.conditions,
         host: &nix::unistd::gethostname().unwrap_or_default().to_string_lossy(),

@@ -164,6 +164,11 @@ impl ScriptRunner {
             [who, "queued"] => {
                 return self.feed_engine(Input::EnterQueue { generation: generation(who), since: self.now });
             }
+            [who, "checking"] => return self.feed_engine(Input::Checking(generation(who))),
+            [who, "check", result] => {
+                let has_passed = *result == "passes";
+                return self.feed_engine(Input::Checked { generation: generation(who), has_passed });
+            }
             [who, "launched"] => return self.feed_engine(Input::LeaveQueue(generation(who))),
             [who, "waited", ms] => {
                 let waited = Duration::from_millis(ms.parse().expect("milliseconds"));

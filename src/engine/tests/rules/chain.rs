@@ -126,6 +126,48 @@ fn the_stop_order_outlasts_several_removed_children() {
     }
 }
 
+/// Returns the shapes, and one with a direct dependency.
+fn all_shapes() -> Vec<Shape> {
+    let direct =
+        Shape { tree: format!("{ROOT}\nworker t/db probe\nworker t/w after=db"), db: "db", worker: "w" };
+    shapes().into_iter().chain([direct]).collect()
+}
+
+#[test]
+fn a_worker_waits_until_a_dependency_passes_its_check_again() {
+    for shape in all_shapes() {
+        for restart in ["at 900001", "DB: restart, DB exit 0, DB ready"] {
+            let mut stage = shape.after("DB check fails");
+            shape.check(&mut stage, "WORKER exit 1, at 900000", "WORKER blames DB");
+            assert!(!shape.play(&mut stage, restart).contains(&shape.spell("start WORKER")));
+
+            shape.check(&mut stage, "DB check passes", "start WORKER");
+            shape.check(&mut stage, "WORKER exit 1", "restart WORKER 1, start WORKER");
+        }
+    }
+}
+
+#[test]
+fn a_worker_exceeds_its_limit_only_after_its_dependency_has_been_checked() {
+    for shape in all_shapes() {
+        for (result, expected) in [("fails", "WORKER blames DB"), ("passes", "limit ")] {
+            let mut stage = shape.after("WORKER exit 1, WORKER exit 1, DB checking");
+            shape.check(&mut stage, "at 5500", "");
+
+            let output = shape.play(&mut stage, &format!("DB check {result}, at 7000"));
+            assert!(output.starts_with(&shape.spell(expected)), "{output} in\n{}", shape.tree);
+        }
+    }
+}
+
+#[test]
+fn a_sigkill_soon_after_the_restart_of_a_dependency_is_counted() {
+    for shape in all_shapes() {
+        let mut stage = shape.after("DB: restart, DB exit 0, DB ready, at 2000");
+        shape.check(&mut stage, "WORKER signal 9", "restart WORKER 1, start WORKER");
+    }
+}
+
 #[test]
 fn an_unhealthy_worker_is_stopped_and_waits() {
     for shape in shapes() {

@@ -9,18 +9,22 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Condition::{self, Degraded, Failed, Stopped};
+use super::Condition::{self, Degraded, Failed, Healthy, Stopped};
 use super::ProblemKind;
 use super::excuses::Excuse;
 use super::rules::{Forest, awaited_dependency, drained_for, failing_checks, has_finished};
-use crate::record::format::parent;
+use crate::record::format::{from_rfc3339, parent};
 use crate::record::state::{Cause, ChildState, STEADY_AFTER};
 use crate::record::view::{Kind, State};
+use crate::util::sort::StableSort;
 
 /// How long a wanted child may be down before that is a problem.
 pub(crate) const PROBLEM_AFTER: Duration = Duration::from_secs(60);
 /// How long it may be down before the problem is critical.
-const CRITICAL_AFTER: Duration = Duration::from_secs(300);
+pub(crate) const CRITICAL_AFTER: Duration = Duration::from_secs(300);
+/// Outages that begin within this time of each other become problems, and become critical, together. Health
+/// checks are staggered, so they do not find a common cause at once.
+const TOGETHER: Duration = Duration::from_secs(15);
 
 /// Something that is wrong with one row, or with the host if the path is empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -28,7 +32,7 @@ const CRITICAL_AFTER: Duration = Duration::from_secs(300);
 pub(crate) struct Fault {
     pub path: String,
     pub kind: ProblemKind,
-    /// Whether it is critical: the child has failed, or has been down for [`CRITICAL_AFTER`].
+    /// Whether it is critical: the child has failed or keeps failing, or has been down for [`CRITICAL_AFTER`].
     pub is_failure: bool,
     /// The explanation, as a sentence.
     pub cause: String,
@@ -45,6 +49,20 @@ pub(crate) struct Fault {
     pub needs_rollback: bool,
     /// For how many milliseconds the child has been down, or 0 if it is working.
     pub lasted: u64,
+    #[serde(skip)]
+    pub certainty: Certainty,
+}
+
+/// Whether a fault is enough for a problem.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Certainty {
+    /// It is a single missed check, which is not enough however long the next check takes.
+    Tentative,
+    /// It is enough if it lasts.
+    #[default]
+    Present,
+    /// It has lasted.
+    Lasting,
 }
 
 impl Fault {
@@ -101,7 +119,7 @@ impl Suspect<'_> {
     fn is_left_down(&self) -> bool {
         match self.child.state {
             State::Parked => self.child.is_temporary,
-            State::Stopping | State::Stopped => self.condition == Failed,
+            State::Stopping | State::Stopped | State::Waiting => self.condition == Failed,
             _ => false,
         }
     }
@@ -139,11 +157,23 @@ impl Forest<'_> {
             }
         }
 
+        let mut roots = Vec::new();
+        for at in (0..self.nodes.len()).filter(|&at| self.roots[at] == at) {
+            match self.root_of_miss(at) {
+                Some(root) => followers.entry(root).or_default().push(&self.nodes[at].row),
+                None if self.catches_up_soon(at) => {}
+                None => roots.push(at),
+            }
+        }
+
+        let followers_of = |at: &usize| followers.get(at).map_or(&[][..], Vec::as_slice);
+        let times: Vec<Duration> =
+            roots.iter().map(|at| self.time_root_down(*at, followers_of(at))).collect();
+
         let mut faults: Vec<Fault> = Vec::new();
         let mut by_path = HashMap::new();
-        for at in (0..self.nodes.len()).filter(|&at| self.roots[at] == at) {
-            let followers = followers.remove(&at).unwrap_or_default();
-            let Some(fault) = self.fault(at, &followers, rules) else { continue };
+        for (at, down) in roots.iter().zip(with_shared_times(&times)) {
+            let Some(fault) = self.fault(*at, followers_of(at), rules, down) else { continue };
 
             // A service says more about its own outage than the supervisor that it has brought down before.
             let position = *by_path.entry(fault.path.clone()).or_insert(faults.len());
@@ -156,8 +186,53 @@ impl Forest<'_> {
         faults
     }
 
-    /// Returns the fault of a root. `followers` are the children that it keeps down.
-    fn fault(&self, at: usize, followers: &[&ChildState], rules: &[Rule]) -> Option<Fault> {
+    /// Returns the unplanned root cause because of which a job has missed a run, while that lasts.
+    fn root_of_miss(&self, at: usize) -> Option<usize> {
+        let dependency = *self.by_path.get(self.nodes[at].row.job.as_ref()?.missed_for.as_ref()?)?;
+        let root = self.roots[dependency];
+
+        (self.verdicts[dependency].condition != Healthy && !self.root_cause(root).planned).then_some(root)
+    }
+
+    /// Returns whether a job has missed a run for a dependency that is back, and is about to run again.
+    fn catches_up_soon(&self, at: usize) -> bool {
+        let row = &self.nodes[at].row;
+        let Some(dependency) = row.job.as_ref().and_then(|job| job.missed_for.as_ref()) else { return false };
+        let wait = row.next.as_deref().and_then(from_rfc3339).map(|due| due.saturating_sub(self.now.wall));
+
+        self.by_path.get(dependency).is_none_or(|&other| !self.verdicts[other].condition.stays_down())
+            && wait.is_some_and(|wait| Duration::from_millis(wait) <= CRITICAL_AFTER)
+    }
+
+    /// Returns for how long a root has been down without an excuse. `followers` are the children that it keeps
+    /// down.
+    fn time_root_down(&self, at: usize, followers: &[&ChildState]) -> Duration {
+        let child = &*self.nodes[at].row;
+        let condition = self.verdicts[at].condition;
+
+        // Work that is finished is a problem only for the children that are still waiting for it to run.
+        let is_finished = condition == Stopped && (has_finished(child) || child.kind == Kind::Supervisor);
+        let down = if is_finished {
+            let waiting = followers
+                .iter()
+                .filter(|follower| follower.state == State::Waiting || drained_for(follower).is_some())
+                .filter(|_| child.state == State::Stopped);
+            self.time_down(at).min(waiting.map(|follower| follower.age(self.now)).max())
+        } else {
+            self.time_down(at)
+        };
+
+        down.max(self.time_culprit_down(at)).unwrap_or_default()
+    }
+
+    /// Returns the fault of a root. `down` is its own downtime, and `shared` that of the outages around it.
+    fn fault(
+        &self,
+        at: usize,
+        followers: &[&ChildState],
+        rules: &[Rule],
+        (down, shared): (Duration, Duration),
+    ) -> Option<Fault> {
         let child = &*self.nodes[at].row;
         let verdict = &self.verdicts[at];
         let mut above = std::iter::successors(self.nodes[at].parent, |&at| self.nodes[at].parent);
@@ -187,42 +262,33 @@ impl Forest<'_> {
         let specific =
             rules.iter().find(|(_, applies)| is_troubled && applies(&suspect)).map(|(kind, _)| kind.clone());
 
-        // Work that is finished is a problem only for the children that are still waiting for it to run.
-        let is_finished =
-            verdict.condition == Stopped && (has_finished(child) || child.kind == Kind::Supervisor);
-        let down = if is_finished {
-            let waiting = followers
-                .iter()
-                .filter(|follower| follower.state == State::Waiting || drained_for(follower).is_some())
-                .filter(|_| child.state == State::Stopped);
-            self.time_down(at).min(waiting.map(|follower| follower.age(self.now)).max())
-        } else {
-            self.time_down(at)
-        };
-        // A supervisor is up for a while after each restart, although the service that makes it give up is
-        // not.
-        let culprit_down = self.time_culprit_down(child).filter(|_| is_troubled);
-        let down = down.max(culprit_down).unwrap_or_default();
-
         let has_failed =
             specific.is_some() && verdict.condition == Failed || specific == Some(ProblemKind::LeftDrained);
         let kind = match specific {
-            Some(kind) if has_failed || down < CRITICAL_AFTER => kind,
-            _ if down >= PROBLEM_AFTER => ProblemKind::Down,
+            Some(kind) if has_failed || shared < CRITICAL_AFTER => kind,
+            _ if shared >= PROBLEM_AFTER => ProblemKind::Down,
             _ => return None,
         };
 
+        let certainty = match kind {
+            _ if shared >= PROBLEM_AFTER => Certainty::Lasting,
+            ProblemKind::Sick if has_missed_one_check(child) => Certainty::Tentative,
+            _ => Certainty::Present,
+        };
+
         let root = self.root_cause(at);
-        let is_culprits_outage = verdict.condition != Failed && culprit_down >= Some(PROBLEM_AFTER);
+        let is_culprits_outage =
+            verdict.condition != Failed && self.time_culprit_down(at) >= Some(PROBLEM_AFTER);
         let is_affected = |other: &&&ChildState| other.kind != Kind::Supervisor && other.path != root.path;
         Some(Fault {
             path: if is_culprits_outage { root.path.clone() } else { child.path.clone() },
             kind,
-            is_failure: has_failed || down >= CRITICAL_AFTER,
+            is_failure: has_failed || child.keeps_failing(self.now) || shared >= CRITICAL_AFTER,
             cause: verdict.reason.to_string(),
             affected: followers.iter().filter(is_affected).map(|other| other.path.clone()).collect(),
             next_step: next_step(child, verdict.condition, &root.path),
             lasted: down.as_millis().try_into().unwrap_or(u64::MAX),
+            certainty,
             needs_rollback: false,
             culprit: root.path,
             root_cause: root.cause,
@@ -248,8 +314,12 @@ impl Forest<'_> {
 
         match child.state {
             State::Done => None,
+            State::Up if is_supervisor || child.works(self.now) => self.time_not_working(child),
             State::Up => {
-                failing.filter(|_| age < STEADY_AFTER && !is_supervisor).max(self.time_not_working(child))
+                // The run may yet turn out to work, so its time adds to the outage only if its checks fail.
+                let is_failing = failing_checks(child).is_some();
+                let in_doubt = if is_failing { Duration::ZERO } else { age.saturating_sub(STEADY_AFTER) };
+                failing.map(|time| time.saturating_sub(in_doubt)).max(self.time_not_working(child))
             }
             // Nothing explains these states, but a change of a neighbour shows that an operation makes
             // progress.
@@ -263,13 +333,42 @@ impl Forest<'_> {
         }
     }
 
-    /// Returns for how long the service that made a supervisor give up has been failing, if it still is.
-    fn time_culprit_down(&self, supervisor: &ChildState) -> Option<Duration> {
-        let (path, _) = supervisor.cause()?.culprit()?;
+    /// Returns for how long the service that made a supervisor give up has been failing, if it still is. The
+    /// supervisor is up for a while after each restart, although that service is not.
+    fn time_culprit_down(&self, supervisor: usize) -> Option<Duration> {
+        if !matches!(self.verdicts[supervisor].condition, Failed | Degraded) {
+            return None;
+        }
+        let (path, _) = self.nodes[supervisor].row.cause()?.culprit()?;
         let at = *self.by_path.get(path)?;
 
         self.nodes[at].row.failing_since.and(self.time_down(at))
     }
+}
+
+/// Pairs each downtime with that of the first outage which began at most [`TOGETHER`] before it.
+fn with_shared_times(times: &[Duration]) -> Vec<(Duration, Duration)> {
+    let mut order: Vec<usize> = (0..times.len()).collect();
+    order.stable_sort_by_key(|&at| std::cmp::Reverse(times[at]));
+
+    let mut pairs = vec![Default::default(); times.len()];
+    let mut first = Duration::MAX;
+    for at in order {
+        if first - times[at] > TOGETHER {
+            first = times[at];
+        }
+        pairs[at] = (times[at], first);
+    }
+    pairs
+}
+
+/// Returns whether nothing is wrong with a service but one check, which is too few for a verdict.
+fn has_missed_one_check(child: &ChildState) -> bool {
+    child.health.as_ref().is_some_and(|health| {
+        health.failing().saturating_add(health.not_run()) == 1
+            && health.unhealthy_since().is_none()
+            && health.above_memory_mark().is_none()
+    })
 }
 
 /// Returns the command that takes an operator furthest with the fault of `child`.
@@ -280,7 +379,9 @@ fn next_step(child: &ChildState, condition: Condition, culprit: &str) -> String 
         && child.pid.is_some()
         && child.failing_since.is_none();
 
-    if has_nothing_to_repair || child.job_miss().is_some() {
+    if let Some(Cause::WaitingFor { path }) = child.cause().filter(|_| child.has_failed_by_itself) {
+        format!("woodward start {path}")
+    } else if has_nothing_to_repair || child.job_miss().is_some() {
         format!("woodward start {}", child.path)
     } else if child.protection.as_ref().is_some_and(|it| it.resume_error.is_some()) {
         format!("woodward restart {}", child.path)

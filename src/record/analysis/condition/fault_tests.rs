@@ -7,7 +7,7 @@ use woodward_engine::Time;
 use super::fault::{Rule, SPECIFIC_RULES};
 use super::rules::Forest;
 use super::{Condition, Conditions, Fault, Report};
-use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted};
+use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, Proof, RootCause, Wanted};
 use crate::record::view::State::{self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting};
 use crate::record::view::{HealthRecord, Held, Kind, Row, blank};
 use crate::record::waits::Protection;
@@ -301,4 +301,64 @@ fn a_tree_without_its_woodward_is_one_critical_problem() {
 
     let [fault] = &report.faults(0)[..] else { panic!("{report:?}") };
     assert_eq!((fault.path.as_str(), fault.kind.name(), fault.is_failure), ("t", "unsupervised", true));
+}
+
+#[test]
+fn devices_that_are_lost_within_seconds_become_problems_together() {
+    let device = |n: u64| ChildState {
+        failing_since: Some(Time(n * 1000)),
+        ..because(&format!("t/{n}"), Starting, Cause::ExternalDown)
+    };
+    let tree: Vec<ChildState> =
+        [child("t/", Up)].into_iter().chain((0..10).chain([40]).map(device)).collect();
+    let critical = |second| faults(&tree, second).iter().filter(|fault| fault.is_failure).count();
+
+    assert_eq!([59, 60, 100].map(|second| faults(&tree, second).len()), [0, 10, 11]);
+    assert_eq!([299, 300, 340].map(critical), [0, 10, 11]);
+}
+
+#[test]
+fn a_crash_loop_is_critical_until_a_run_has_shown_that_it_works() {
+    let proof = Proof { needs_check: false, uptime: std::time::Duration::from_secs(40), is_looping: true };
+    let db = ChildState { proof: Some(proof), ..entered(20, because("t/db", Up, CRASH)) };
+    let found = |db: &ChildState, second| -> Vec<bool> {
+        faults(&[child("t/", Up), db.clone()], second).iter().map(|fault| fault.is_failure).collect()
+    };
+    assert_eq!([found(&db, 21), found(&db, 59), found(&db, 60)], [vec![true], vec![true], vec![]]);
+
+    let record = HealthRecord::default();
+    let mut checked = ChildState { proof: Some(Proof { needs_check: true, ..proof }), ..db };
+    checked.health = Some(record.clone());
+    assert_eq!(found(&checked, DAY), [true]);
+    record.count_check(true);
+    assert!(found(&checked, DAY).is_empty());
+}
+
+#[test]
+fn a_stop_does_not_excuse_an_exit_that_it_does_not_explain() {
+    let app = with(waits("t/app", "t/db"), |app| app.has_failed_by_itself = true);
+    let faults = |db| faults(&[child("t/", Up), db, app.clone()], 1);
+
+    let [fault] = &faults(stopped("t/db", Stopped))[..] else { panic!("there is one fault") };
+    assert_eq!((&*fault.path, fault.is_failure, &*fault.next_step), ("t/app", true, "woodward start t/db"));
+
+    let [fault] = &faults(because("t/db", Parked, CRASH))[..] else { panic!("there is one fault") };
+    assert_eq!(fault.affected, ["t/app"]);
+}
+
+#[test]
+fn a_run_that_is_missed_for_a_dependency_is_part_of_its_problem() {
+    let mut job = child("t/job", Done);
+    let (missed, missed_for) = (Some("missed a run".to_owned()), Some("t/db".to_owned()));
+    job.set_job(JobState { missed, missed_for, ..JobState::default() });
+    let faults = |db, due_in: u64| {
+        let mut job = job.clone();
+        job.next = Some(crate::record::format::rfc3339(at(0).wall + due_in * 1000));
+        faults(&[child("t/", Up), db, job], 1)
+    };
+
+    let [fault] = &faults(because("t/db", Parked, CRASH), DAY)[..] else { panic!("there is one fault") };
+    assert_eq!(fault.affected, ["t/job"]);
+    assert_eq!(faults(child("t/db", Up), 60), []);
+    assert_eq!(faults(child("t/db", Up), DAY)[0].kind.name(), "job_missed");
 }

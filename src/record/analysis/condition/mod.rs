@@ -31,7 +31,7 @@ use crate::record::meaning::Meaning;
 use crate::record::state::{Cause, ChildState, Moment, RootCause, older};
 use crate::record::typed::Event;
 use crate::record::view::{Kind, Row, State};
-pub(crate) use fault::{Fault, PROBLEM_AFTER};
+pub(crate) use fault::{CRITICAL_AFTER, Certainty, Fault, PROBLEM_AFTER};
 pub(crate) use kind::ProblemKind;
 pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
 pub(crate) use roots::Roots;

@@ -87,7 +87,9 @@ impl Forest<'_> {
             }
             _ if final_supervisor.is_some() => final_supervisor,
             (State::Backoff | State::Parked, _) => None,
-            (State::Waiting, Some(Cause::WaitingFor { .. })) => self.blocking_sibling(at),
+            (State::Waiting, Some(Cause::WaitingFor { .. })) => self.blocking_sibling(at).filter(|&other| {
+                !self.is_stranded(at) || self.verdicts[other].condition != Condition::Stopped
+            }),
             (State::Waiting, _) => {
                 let above = &self.nodes[node.parent?];
                 let stopped = above.stopped_child.filter(|&sibling| sibling < at);

@@ -20,7 +20,7 @@ use crate::record::view::{Held, Kind, Row, State};
 const MANY_RESTARTS: u32 = 3;
 /// A single restart is never reported as frequent, however low the limit is.
 const MIN_RESTARTS: u32 = 2;
-/// A service that has been up for this long no longer counts as restarting often.
+/// A service whose failed runs are unknown no longer counts as restarting often after this uptime.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// A supervisor, or a service that may not be healthy.
@@ -153,6 +153,7 @@ impl<'a> Forest<'a> {
             && matches!(row.state, State::Up | State::Done)
             && row.restarts < MIN_RESTARTS
             && row.failing_since.is_none()
+            && !(row.restarts > 0 && row.awaits_first_check())
             && row.schedule().is_none()
             && failing_checks(&row).is_none()
             && lost_provider(&row).is_none()
@@ -231,11 +232,16 @@ impl<'a> Forest<'a> {
 
     pub(super) fn frequent_restarts(&self, at: usize) -> Option<Verdict> {
         let Node { row, parent, .. } = &self.nodes[at];
+        let failing = || {
+            row.keeps_failing(self.now)
+                .then(|| Verdict::new(Degraded, sentence("It keeps failing", cause(row))))
+        };
+
         // The `limit` of a supervisor counts the restarts of its children, not its own.
         let own = row.limit.filter(|_| row.kind != Kind::Supervisor);
-        let limit = own.or_else(|| self.nodes[(*parent)?].row.limit)?;
+        let Some(limit) = own.or_else(|| self.nodes[(*parent)?].row.limit) else { return failing() };
         let many = limit.intensity.clamp(MIN_RESTARTS, MANY_RESTARTS);
-        let is_recent = row.age(self.now) < STABLE_AFTER;
+        let is_recent = row.age(self.now) < row.proof.map_or(STABLE_AFTER, |proof| proof.uptime);
         // The restarts that came before an operator's repair are still counted, but they have ended.
         let is_repaired = match row.cause() {
             Some(Cause::Started { .. } | Cause::Restarted { .. } | Cause::Applied { .. }) => true,
@@ -245,14 +251,16 @@ impl<'a> Forest<'a> {
             _ => false,
         };
 
-        (limit.used >= many && row.restarts >= many && is_recent && !is_repaired).then(|| {
-            let period = span(Duration::from_secs(limit.period.into()));
-            let used = limit.used;
-            let allowed = limit.intensity;
-            let text =
-                format!("It restarts often ({used} restarts so far; the limit is {allowed} in {period})");
-            Verdict::new(Degraded, sentence(&text, cause(row)))
-        })
+        (limit.used >= many && row.restarts >= many && is_recent && !is_repaired)
+            .then(|| {
+                let period = span(Duration::from_secs(limit.period.into()));
+                let used = limit.used;
+                let allowed = limit.intensity;
+                let text =
+                    format!("It restarts often ({used} restarts so far; the limit is {allowed} in {period})");
+                Verdict::new(Degraded, sentence(&text, cause(row)))
+            })
+            .or_else(failing)
     }
 
     /// Returns the verdict for a waiting child. If it waits for a failed or stopped sibling, it stays down
@@ -274,9 +282,22 @@ impl<'a> Forest<'a> {
         let path = &self.nodes[direct].row.path;
         match condition {
             Failed => Verdict::new(Failed, format!("It cannot start because {path} has failed.")),
+            Stopped if self.is_stranded(at) => {
+                let exit = self.nodes[at].row.exit.as_deref().unwrap_or_default();
+                Verdict::new(
+                    Failed,
+                    sentence(&format!("It has crashed, and cannot start because {path} is stopped"), exit),
+                )
+            }
             Stopped => Verdict::new(Stopped, format!("It cannot start because {path} is stopped.")),
             _ => Verdict::new(Starting, format!("It is waiting for {path}.")),
         }
+    }
+
+    /// Returns whether a child waits for a dependency after an exit which that dependency does not explain.
+    pub(super) fn is_stranded(&self, at: usize) -> bool {
+        let row = &self.nodes[at].row;
+        row.state == State::Waiting && row.has_failed_by_itself && self.nearest_hold(at).is_none()
     }
 
     /// Returns the condition of a node during the first pass, which may not have reached that node yet.
@@ -441,6 +462,7 @@ impl<'a> Forest<'a> {
                 Failed => "has failed",
                 Stopped => "is stopped",
                 Degraded if dependency.is_held(&path) => "is held and does not work",
+                Degraded if failing_checks(&self.nodes[other].row).is_some() => "is unhealthy",
                 _ => continue,
             };
 

@@ -49,6 +49,10 @@ fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
         return Some(format!("is a scheduled job{news}"));
     }
 
+    if let Some(dependency) = row.protection.as_ref().and_then(|it| it.drained_for.as_ref()) {
+        return Some(format!("is running, but stays drained until {dependency} is up again"));
+    }
+
     let Some(health) = row.health.as_ref().filter(|_| row.state == State::Up) else {
         return describe_blocker(known, row);
     };
@@ -171,10 +175,11 @@ fn describe_blocker(known: &Present<'_>, row: &ChildState) -> Option<String> {
         }
         State::Waiting => {
             if let Some(other) = &row.waits_for {
-                return Some(format!(
-                    "has not started: it is waiting for {other}, which is {}",
-                    state(other)
-                ));
+                let is_running =
+                    known.row(other).is_some_and(|other| other.state == State::Up && other.health.is_some());
+                let state = if is_running { "not passing its health check" } else { state(other) };
+                let what = if row.has_failed_by_itself { "has crashed" } else { "has not started" };
+                return Some(format!("{what}: it is waiting for {other}, which is {state}"));
             }
 
             let before = known.rows.iter().take_while(|other| other.path != row.path);

@@ -8,7 +8,7 @@ use super::answer::{describe_hold, nearest_hold, state_name};
 use super::{Chain, Present, list_names};
 use crate::record::condition::Condition;
 use crate::record::format::{about, clock, from_rfc3339, is_within, leaf, parent, span};
-use crate::record::state::ChildState;
+use crate::record::state::{Cause, ChildState};
 use crate::record::typed::{Event, Restart, RestartReason};
 use crate::record::view::{Exhausted, Kind, Limit, State};
 
@@ -27,6 +27,9 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
     let mut text = format!("{}{lasts}", state_name(row.state));
     if let Some(health) = &row.health {
         text.push_str(&format!(", health checks passed: {}", health.now().words(known.zone)));
+    }
+    if let Some(protection) = row.protection.as_ref().filter(|it| it.drained) {
+        text.extend(protection.clauses().iter().map(|clause| format!("; {clause}")));
     }
     if let Some(busy) = row.busy() {
         text.push_str(&format!("; {busy}"));
@@ -94,6 +97,12 @@ pub(super) fn next(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     let Some(path) = path_to_start(known, row) else { return forecast(known, chain) };
 
+    if let Some(Cause::WaitingFor { path }) =
+        row.cause().filter(|_| row.has_failed_by_itself && path == row.path)
+    {
+        return Some(format!("it starts again with its dependency: run woodward start {path}"));
+    }
+
     let repair = format!("fix the cause, then run woodward start {path}");
     Some(match forecast(known, chain).filter(|_| row.job.is_some()) {
         Some(schedule) => format!("{schedule}; to repeat the failed run, {repair}"),
@@ -125,7 +134,12 @@ fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
         });
     }
 
-    if matches!(row.state, State::Parked | State::Stopped | State::Done) {
+    // The absence of an external service or a device counts toward no limit.
+    let is_external = matches!(
+        row.cause(),
+        Some(Cause::DeviceMissing { .. } | Cause::ExternalDown | Cause::ExternalStopped)
+    );
+    if is_external || matches!(row.state, State::Parked | State::Stopped | State::Done) {
         return None;
     }
 

@@ -295,7 +295,8 @@ impl Dependencies {
                 .is_none_or(|above| above.split(['=', ' ', '\n']).any(|it| it == unit.get("Requisite")))
         };
 
-        let outage = DependencyOutage { since, blocks_start: down.iter().any(is_sibling) };
+        let outage =
+            DependencyOutage { since, blocks_start: down.iter().any(is_sibling), is_unhealthy: false };
         DependencyState { down: Some(outage), doubt }
     }
 }

@@ -18,7 +18,15 @@ impl World {
         let time = Duration::from_millis(self.random.next() % 1500);
         let flag = self.random.chance(70);
 
-        let input = match self.random.below(19) {
+        let kind = self.random.below(19);
+        if kind == 12 {
+            // The check passes again at once, because the world expects a quiet tree to be up.
+            self.feed_engine(Input::Checking(generation));
+            self.feed_engine(Input::Checked { generation, has_passed: false });
+            self.feed_engine(Input::Checked { generation, has_passed: true });
+        }
+
+        let input = match kind {
             0..6 => return self.run_job(&job),
             6 | 7 => Input::CancelJobRun(job.into()),
             8 if !flag => Input::CancelRoll(self.guarded.first().copied().unwrap_or(generation)),

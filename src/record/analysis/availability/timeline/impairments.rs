@@ -56,6 +56,42 @@ impl TimelineBuilder {
         }
     }
 
+    /// Counts as downtime the runs that an event shows to have done no work, and a run that was cut short. It
+    /// follows the other effects of the event.
+    pub(super) fn note_lost_work(&mut self, fact: &FactLine, meaning: Meaning<'_>) {
+        if fact.has_kind(EventKind::JobFailed) && matches!(fact.event(), Event::JobFailed { cut: true, .. }) {
+            return self.lose_run(fact, "its run was cut short");
+        }
+        if !matches!(meaning, Meaning::Ready | Meaning::Failure(_) | Meaning::Impaired) {
+            return;
+        }
+        let Some(time) = fact.marks().down_ms else { return };
+
+        if meaning == Meaning::Ready {
+            self.impair(&fact.path, Impairment::Unhealthy, self.at);
+        }
+        let since = self.at.saturating_sub(time);
+        let Some(track) = self.tracks.get_mut(&fact.path).filter(|track| track.condition == Condition::Down)
+        else {
+            return;
+        };
+
+        while let Some(last) = track.spans.last_mut().filter(|last| last.until > since) {
+            match last.condition {
+                Condition::Down => track.cause = last.cause.clone(),
+                Condition::Up if last.from < since => {
+                    last.until = since;
+                    track.since = since;
+                    return;
+                }
+                Condition::Up => {}
+                _ => return,
+            }
+            track.since = last.from;
+            track.spans.pop();
+        }
+    }
+
     fn impair(&mut self, path: &str, impairment: Impairment, since: u64) {
         let (condition, cause) = match self.hold_on(path) {
             Some(hold) => (Condition::Planned, hold),

@@ -32,6 +32,7 @@ use crate::record::fact::FactLine;
 use crate::record::format::{is_within, leaf};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{Command, Failure, Meaning};
+use crate::record::state;
 use crate::record::typed::ProblemEntry;
 use impairments::Impairment;
 
@@ -120,6 +121,8 @@ pub(super) struct TimelineBuilder {
     /// For each root cause, the other children that have gone down because of it. Some may be up again.
     followers: HashMap<String, HashSet<String>>,
     jobs: HashSet<String>,
+    /// The paths with a saved stop. They stay in their tree although a new daemon has no event about them.
+    saved_stops: HashSet<String>,
     /// The trees that have ended, so that their state is known without a daemon.
     ended_trees: HashSet<String>,
     gap: Option<Gap>,
@@ -208,6 +211,7 @@ impl TimelineBuilder {
             held: HashMap::new(),
             followers: HashMap::new(),
             jobs: HashSet::new(),
+            saved_stops: HashSet::new(),
             ended_trees: HashSet::new(),
             gap: None,
             boot: None,
@@ -230,6 +234,7 @@ impl TimelineBuilder {
             held: self.held.clone(),
             followers: self.followers.clone(),
             jobs: self.jobs.clone(),
+            saved_stops: self.saved_stops.clone(),
             ended_trees: self.ended_trees.clone(),
             boot: self.boot.clone(),
             no_cause: self.no_cause.clone(),
@@ -248,6 +253,7 @@ impl TimelineBuilder {
 
         let meaning = fact.meaning();
         self.note_impairment(fact, meaning);
+        self.note_saved_stop(fact, meaning);
 
         match meaning {
             Meaning::DaemonStart { follows } => self.daemon_started(before, fact, follows),
@@ -259,6 +265,18 @@ impl TimelineBuilder {
             Meaning::ProviderStopped => self.mark_planned(&fact.path, &new_cause(&fact.path, &fact.text)),
             meaning if fact.incident != 0 || meaning == Meaning::Evicted => self.on_change(fact, meaning),
             _ => {}
+        }
+        self.note_lost_work(fact, meaning);
+    }
+
+    fn note_saved_stop(&mut self, fact: &FactLine, meaning: Meaning<'_>) {
+        if matches!(meaning, Meaning::Starting | Meaning::Changed(ByApply::Stopped)) {
+            self.saved_stops.remove(&fact.path);
+        } else if fact.has_kind(EventKind::Saved) || meaning == Meaning::Command(Command::Stop) {
+            let cause = fact.standing(0).and_then(|standing| standing.cause);
+            if matches!(cause, Some(state::Cause::Stopped { saved: true, .. })) {
+                self.saved_stops.insert(fact.path.clone());
+            }
         }
     }
 
@@ -549,7 +567,8 @@ impl TimelineBuilder {
     fn remove_unmentioned(&mut self, root: &str) {
         let Some(gap) = self.gap else { return };
         for (path, track) in &mut self.tracks {
-            if !track.mentioned && is_within(path, root) {
+            let is_stopped = || ChildPath::new(path).with_ancestors().any(|it| self.saved_stops.contains(it));
+            if !track.mentioned && is_within(path, root) && !is_stopped() {
                 track.set(gap.from, Condition::Absent, self.no_cause.clone());
             }
         }

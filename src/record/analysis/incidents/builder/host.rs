@@ -66,17 +66,10 @@ impl Builder {
         }
 
         let lasts = LASTING.iter().any(|(problem, _)| *problem == kind);
-        if !is_notable(fact, lasts) {
-            return;
+        if kind == EventKind::JobDue {
+            self.host.remove(&(EventKind::JobMissed, fact.path.clone()));
         }
-
-        let key = (kind, subject.to_owned());
-        let repeats = |draft: &Draft| {
-            draft.down > 0
-                || draft.incident.cause == fact.text && fact.at.saturating_sub(draft.changed) <= QUIET_TIME
-        };
-        if let Some(&number) = self.host.get(&key).filter(|number| repeats(&self.drafts[**number])) {
-            self.drafts[number].changed = fact.at;
+        if !is_notable(fact, lasts) || self.charge_miss(fact) {
             return;
         }
 
@@ -85,6 +78,18 @@ impl Builder {
             Event::JobMissed { .. } => Kind::Failure,
             _ => Kind::Host,
         };
+
+        let key = (kind, subject.to_owned());
+        let repeats = |draft: &Draft| {
+            draft.down > 0
+                || kind == EventKind::JobMissed && draft.incident.kind == origin
+                || draft.incident.cause == fact.text && fact.at.saturating_sub(draft.changed) <= QUIET_TIME
+        };
+        if let Some(&number) = self.host.get(&key).filter(|number| repeats(&self.drafts[**number])) {
+            self.drafts[number].changed = fact.at;
+            return;
+        }
+
         let number = self.begin(fact, origin, fact.text.clone());
         // State that could not be saved for one service has no event that ends it.
         if lasts && (fact.path.is_empty() || kind != EventKind::NotKept) {

@@ -132,6 +132,8 @@ impl Builder {
         }
 
         match fact.meaning() {
+            // The service is back only when it passes the check that its earlier runs have failed.
+            Meaning::Ready if fact.marks().down_ms.is_some() => {}
             Meaning::DaemonStart { follows } => self.daemon_started(&fact, follows),
             Meaning::Starting => {
                 self.removed.remove(&fact.path);
@@ -167,7 +169,10 @@ impl Builder {
             Meaning::Changed(change) => self.changed_by_apply(&fact, change),
 
             Meaning::Impaired => self.begin_impairment(&fact),
-            Meaning::Restored => self.end_impairment(&fact),
+            Meaning::Restored => {
+                self.end_impairment(&fact);
+                self.release(&fact.path, fact.at, Outcome::Recovered);
+            }
             Meaning::ProblemOpened(problem) => self.open_problem(&fact, problem),
             Meaning::ProblemClosed { until } => self.close_problem(&fact.path, until, Outcome::Recovered),
             Meaning::Other if fact.has_kind(EventKind::GroupDown) => self.give_up_on(&fact),
@@ -352,7 +357,7 @@ impl Builder {
             Some(&number) if Some(number) == from => self.drafts[number].last_number.1,
             number => number.copied(),
         };
-        let Some(into) = into else { return };
+        let Some(into) = self.incident_of_unhealthy(fact).or(into) else { return };
 
         self.affect(into, &fact.path);
         let Some(from) = from else { return };
@@ -496,7 +501,8 @@ impl Builder {
             let is_own_failure = draft.incident.kind == Kind::Failure && draft.incident.path == path;
             let is_down = rows.get(path.as_str()).is_some_and(|row| match row.state {
                 _ if row.schedule().is_some() => row.job_failure().is_some() || row.pid.is_some(),
-                State::Up | State::Done => false,
+                State::Up => row.failing_since.is_some() && row.awaits_first_check(),
+                State::Done => false,
                 State::Stopped => {
                     is_own_failure
                         || row.held.is_some()

@@ -28,6 +28,23 @@ impl Builder {
         self.latest.insert(fact.path.clone(), number);
     }
 
+    /// Returns the incident of the dependency that an event blames, if that runs and fails its health check.
+    pub(super) fn incident_of_unhealthy(&self, blame: &FactLine) -> Option<usize> {
+        let Event::DependencyDown { dependency } = blame.event() else { return None };
+        self.impaired.get(dependency).or(self.problems.get(dependency)).copied()
+    }
+
+    /// Adds a missed run to the incident of the dependency that has caused it. Returns whether there is one.
+    pub(super) fn charge_miss(&mut self, miss: &FactLine) -> bool {
+        let Event::JobMissed { dependency: Some(dependency), .. } = miss.event() else { return false };
+        let known =
+            self.down.get(dependency).or(self.impaired.get(dependency)).or(self.problems.get(dependency));
+        let Some(&number) = known else { return false };
+
+        self.affect(number, &miss.path);
+        true
+    }
+
     pub(super) fn end_impairment(&mut self, fact: &FactLine) {
         if let Some(number) = self.impaired.remove(&fact.path) {
             self.drafts[number].settle_one(fact.at, Outcome::Recovered);

@@ -1,0 +1,63 @@
+//! Finds the problems that belong to one incident, which gets one alert and one recovery.
+//!
+//! The rules for rows already make one problem of a root cause and what it keeps down. These are the problems
+//! that stay separate in the list, because programs look for their kinds.
+
+use std::ops::Bound;
+
+use super::tracker::{FLAP_WINDOW, Problem, Tracker};
+use crate::plan::ChildPath;
+use crate::record::condition::ProblemKind::{
+    self, BusyExpired, BusyOverdue, GroupBroken, HistoryLost, JobFailed, JournalLost, NotKept, OutputLost,
+    StoreAway, TermOver, TreeEnded,
+};
+use crate::record::format::{is_within, range_within};
+
+/// What a full disk causes.
+const STORAGE: [ProblemKind; 4] = [HistoryLost, JournalLost, OutputLost, NotKept];
+/// The keys of events, of the host and of the cluster sort before this, and paths after it.
+const FIRST_PATH: &str = ",";
+
+/// Returns whether `later` can be a consequence of `earlier`, or of its cause.
+fn follows(earlier: &Problem, later: &Problem) -> bool {
+    match (&earlier.fault.kind, &later.fault.kind) {
+        (TreeEnded, _) | (_, TreeEnded) => false,
+        (one, other) if STORAGE.contains(one) => STORAGE.contains(other),
+        (StoreAway | TermOver, other) => matches!(other, StoreAway | TermOver | GroupBroken),
+        (_, GroupBroken) => earlier.has_group_given_up && is_within(&earlier.fault.path, &later.fault.path),
+        // A run that was announced as lost is the job's last run when its supervisor is back.
+        (JobFailed, JobFailed) if earlier.is_event => {
+            !later.is_event && earlier.fault.path == later.fault.path
+        }
+        (JobFailed | BusyOverdue, BusyExpired) => !earlier.is_event && earlier.fault.path == later.fault.path,
+        // Lost work is news whatever else is wrong with a service.
+        (BusyExpired, _) | (_, BusyExpired) => false,
+        _ => {
+            let is_of_row =
+                |it: &Problem| it.fault.cluster.is_none() && !it.fault.path.is_empty() && !it.is_event;
+            is_of_row(earlier) && is_of_row(later) && earlier.fault.culprit == later.fault.culprit
+        }
+    }
+}
+
+impl Tracker {
+    /// Yields the other problems and events of the incident of `problem`, with their keys.
+    pub(super) fn related<'a>(
+        &'a self,
+        problem: &'a Problem,
+    ) -> impl Iterator<Item = (&'a String, &'a Problem)> {
+        let pathless = self.problems.range::<str, _>((Bound::Unbounded, Bound::Excluded(FIRST_PATH)));
+        let above = ChildPath::new(&problem.fault.culprit).with_ancestors();
+        let below =
+            (problem.fault.kind == GroupBroken).then(|| range_within(&self.problems, &problem.fault.path));
+
+        let candidates = pathless
+            .chain(above.filter_map(|path| self.problems.get_key_value(path)))
+            .chain(below.into_iter().flatten());
+        candidates.filter(move |(_, other)| {
+            !std::ptr::eq(*other, problem)
+                && other.opened.abs_diff(problem.opened) < FLAP_WINDOW
+                && (follows(other, problem) || follows(problem, other))
+        })
+    }
+}
