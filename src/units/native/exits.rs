@@ -64,7 +64,7 @@ pub fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
     unit.set(Section::Service, "ExecStopPost", format!("-{command}"), "restart", rule);
 }
 
-/// Adds the line that closes a service's sockets after a final exit, so that no client starts it again.
+/// Adds the line that closes a service's sockets after a stop or a final exit, so that no client starts it again.
 pub fn add_socket_closing(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
     let node = &layout.nodes[at];
     let (Some(parent), Some(_)) = (node.parent, unit.values(Section::Service, "Sockets").next()) else {
@@ -79,13 +79,10 @@ pub fn add_socket_closing(layout: &Layout<'_>, at: NodeIndex, options: &Options,
             patterns = vec!["lives=success:*".to_owned(), "final=*".to_owned()];
         }
     }
-    if !patterns.is_empty() && patterns.iter().all(|pattern| pattern.starts_with("lives=")) {
-        return;
-    }
 
     let words = format!("%n {}", escape::words(patterns.iter().map(String::as_str)));
     let command = gate::verb("unlisten", &layout.nodes[parent], &words, options);
-    let rule = "the sockets close when the service exits and is not restarted";
+    let rule = "the sockets close when the service is stopped, or exits and is not restarted";
     unit.set(Section::Service, "ExecStopPost", format!("-{command}"), "listen", rule);
 }
 

@@ -32,6 +32,10 @@ const SKIP: u8 = 1;
 const BACKGROUND: &str = "--restart-in-background";
 /// The flag of a service that starts on demand.
 const LAZY: &str = "--lazy";
+/// The flag of a child that only an operator starts.
+const MANUAL: &str = "--manual";
+/// The flag of a service whose manual start is on trial only until it is ready, as in OTP.
+const UNTIL_READY: &str = "--trial-until-ready";
 
 /// The arguments of the admission command that follow the unit's name.
 pub(crate) struct Admission {
@@ -42,6 +46,8 @@ pub(crate) struct Admission {
     pub skip: u8,
     pub restarts_in_background: bool,
     pub is_lazy: bool,
+    pub is_manual: bool,
+    pub has_trial_until_ready: bool,
 }
 
 impl Admission {
@@ -50,7 +56,7 @@ impl Admission {
         let mut waits = Vec::new();
         let mut skip = SKIP;
         let (flags, words): (Vec<&str>, Vec<&str>) =
-            words.partition(|word| [followers::FLAG, BACKGROUND, LAZY].contains(word));
+            words.partition(|word| [followers::FLAG, BACKGROUND, LAZY, MANUAL, UNTIL_READY].contains(word));
 
         for word in words {
             let status = word.strip_prefix("--skip-status=").or_else(|| word.strip_prefix("skip="));
@@ -67,6 +73,8 @@ impl Admission {
             skip,
             restarts_in_background: flags.contains(&BACKGROUND),
             is_lazy: flags.contains(&LAZY),
+            is_manual: flags.contains(&MANUAL),
+            has_trial_until_ready: flags.contains(&UNTIL_READY),
         })
     }
 }
@@ -83,9 +91,12 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
     words.extend(waits.iter().map(|wait| escape::word(&wait.to_string())));
     words.extend(restarts_in_background(layout, at).then(|| BACKGROUND.to_owned()));
     words.extend(layout.nodes[at].lazy.then(|| LAZY.to_owned()));
+    let is_instance = layout.is_template(at);
+    words.extend((layout.nodes[at].is_manual() || is_instance).then(|| MANUAL.to_owned()));
     words.extend((!followers::followed(layout, at).is_empty()).then(|| followers::FLAG.to_owned()));
     if let NodeKind::Worker(worker) | NodeKind::Template(worker) = layout.nodes[at].kind {
         words.extend(skip_option(worker));
+        words.extend((!supervisor.contains_failures || is_instance).then(|| UNTIL_READY.to_owned()));
     }
 
     let command = verb("admit", above, &words.join(" "), options);

@@ -102,7 +102,7 @@ fn the_admission_command_carries_the_restart_settings() {
         let unit = units.iter().find(|unit| unit.name == "t-a.service").unwrap();
         let found: Vec<&str> = unit.values(Section::Service, "ExecCondition").collect();
         let asked = "+/usr/bin/woodward units admit %t/woodward-units/t %n";
-        assert_eq!(found, [format!("{asked}{words}")], "{keys}");
+        assert_eq!(found, [format!("{asked}{words} --trial-until-ready")], "{keys}");
     };
     check("", " --intensity=1 --period=5s");
     check("restart = \"temporary\"", "");

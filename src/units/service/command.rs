@@ -105,7 +105,10 @@ impl Writer<'_> {
                     )
                 }
                 Scope::User => {
-                    let script = format!("{SCRIPT_PATH}; : > {}", self.started_marker());
+                    let script = format!(
+                        "case $SERVICE_RESULT:$EXIT_CODE in exec-condition:*|success:) ;; *) : > {};; esac",
+                        self.started_marker()
+                    );
                     escape::command("-", &[SHELL, "-c", &script])
                 }
             };

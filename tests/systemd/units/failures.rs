@@ -50,7 +50,12 @@ fn a_missing_directory_parks_its_service_or_makes_the_tree_give_up() {
     bed.sh("mkdir /run/release; systemctl start t-a");
     assert_eq!(bed.sh("systemctl is-active t-a t.retry@t-a"), "active\ninactive");
 
-    bed.sh("rmdir /run/release; systemctl start t-b");
+    // A manual start counts toward no supervisor. Its exit status is the deviation `setup-failure-succeeds`.
+    assert_eq!(bed.sh("rmdir /run/release; systemctl start t-b; echo $?"), "0");
+    bed.wait("systemctl -q is-failed t.retry@t-b");
+    assert_eq!(bed.sh("systemctl is-active t"), "active");
+
+    bed.sh("sed -i /autostart/d /proof/t.toml; systemctl stop t; woodward units install /proof/t.toml; systemctl start t");
     bed.wait("systemctl -q is-failed t && grep -qx 'tree_ended t' /run/alerts");
 }
 
@@ -83,10 +88,14 @@ fn a_job_does_not_run_while_its_dependency_is_down_whatever_its_success_statuses
     let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"touch /run/ran\"\nafter = [\"db\"]\n\
                schedule = \"2099-01-01 00:00\"\nsuccess_exit_status = [1, 3]";
     let mut bed = Bed::with_tree("", &format!("order = \"dependencies\"\n{}{job}", service("db", "")), "");
-    let run_job = "systemctl start t-job; test -e /run/ran && echo ran";
+    let run_job = "systemctl start t-job 2>/dev/null; echo $?; test -e /run/ran && echo ran";
 
-    assert_eq!(bed.sh(&format!("systemctl start t.target; systemctl stop t-db; {run_job}")), "");
-    assert_eq!(bed.sh(&format!("systemctl start t-db; {run_job}")), "ran");
+    assert_eq!(bed.sh(&format!("systemctl start t.target; systemctl stop t-db; {run_job}")), "1");
+    bed.wait("woodward status | grep -q 'missed a run: t-db.service was down'");
+    bed.wait("[ $(systemctl is-active t-job) = inactive ]");
+
+    assert_eq!(bed.sh(&format!("systemctl start t-db; {run_job}")), "0\nran");
+    bed.wait("woodward status t/job | grep -q 'last run succeeded'");
 }
 
 #[test]

@@ -286,9 +286,8 @@ impl TreeUnderTest {
             // A difference of two workers is one of their order.
             found.retain(|difference| difference.paths.len() == 1);
         }
-        // woodward parks a service whose manual start fails, and the units retry it.
-        if matches!(incident, Incident::Start(_)) && woodward.failed().is_some() {
-            *self.verdict.deviations.entry("manual-start-counts").or_default() += 1;
+        // A start of the root unit begins a new run of the tree, but `woodward start` continues the daemon's run.
+        if matches!(incident, Incident::Start(path) if *path == self.case.id) && woodward.failed().is_some() {
             self.diverged = true;
             self.story.require_reset();
         }

@@ -62,8 +62,8 @@ fn a_follower_stops_before_a_planned_stop_and_returns_with_its_dependency() {
     let status = bed.sh("woodward status");
     assert!(status.contains("cannot start because t/notify is stopped"), "{status}");
 
-    // This is the deviation `stop-while-waiting`. The stopped `alarm` does not keep the follower down.
-    bed.sh("systemctl stop t-app t-alarm");
+    // The stopped `alarm` does not keep the follower down.
+    bed.sh("systemctl stop t-alarm");
     assert_eq!(trace_of(&mut bed, "systemctl start t-notify", "+gui"), "-alarm +notify +app +gui");
 
     // A follower that an operator has stopped stays down.
@@ -72,6 +72,12 @@ fn a_follower_stops_before_a_planned_stop_and_returns_with_its_dependency() {
     assert_eq!(trace_of(&mut bed, &signal("KILL", "manager"), "+manager"), "+manager");
 
     assert_eq!(trace_of(&mut bed, "systemctl start t-alarm t-app", "+gui"), "+alarm +app +gui");
+
+    // So does one that is stopped while it waits.
+    assert_eq!(trace_of(&mut bed, "systemctl stop t-notify", "-notify"), "-gui -app -notify");
+    assert_eq!(trace_of(&mut bed, "systemctl stop t-app; systemctl start t-notify", "+notify"), "+notify");
+    assert_eq!(trace_of(&mut bed, "systemctl start t-app", "+gui"), "+app +gui");
+
     assert!(trace_of(&mut bed, "systemctl stop t", "-manager").starts_with("-gui -app "));
     assert_eq!(
         bed.sh(

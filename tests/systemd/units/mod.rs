@@ -24,6 +24,7 @@ mod field;
 mod followers;
 mod incident;
 mod keys;
+mod operator;
 mod output;
 mod process;
 pub mod random_tree;

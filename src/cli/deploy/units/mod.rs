@@ -177,7 +177,7 @@ pub fn run(args: Args) -> ExitCode {
         UnitsCommand::Failed(args) => return admission::failed(&args),
         UnitsCommand::Ended(args) => return admission::ended(&args),
         UnitsCommand::Close(args) => return admission::close(&args),
-        UnitsCommand::Needs(args) => return admission::needs(&args),
+        UnitsCommand::Needs(args) => return admission::runs::needs(&args),
         UnitsCommand::Unlink(args) => return admission::following::unlink(&args),
         UnitsCommand::Follow(args) => return admission::following::follow(&args),
         UnitsCommand::Retry(args) => return admission::launch::retry(&args),

@@ -284,15 +284,24 @@ impl Account {
         let (Some(member), Some(look)) = (self.members.get(name), looks.get(name)) else {
             return Origin::Request;
         };
-        let is_new = |other: &ChildRecord| other.last_crash > member.crashes_seen;
 
-        if is_new(member) || member.has_new_crash(look, true) {
+        if member.last_crash > member.crashes_seen || member.has_new_crash(look, true) {
             Origin::Crash
-        } else if look.with.iter().filter_map(|with| self.members.get(with)).any(is_new) {
+        } else if !self.crashed_siblings(member, look).is_empty() {
             Origin::Group
         } else {
             Origin::Request
         }
+    }
+
+    /// Returns the members of a child's restart group that have crashed since it last asked to start. A crash
+    /// does not concern a child that was already parked.
+    fn crashed_siblings(&self, member: &ChildRecord, look: &Look) -> Vec<&ChildRecord> {
+        let concerns = |other: &&ChildRecord| {
+            other.last_crash > member.crashes_seen && (!member.parked || look.down >= other.crashed_at)
+        };
+
+        look.with.iter().filter_map(|with| self.members.get(with)).filter(concerns).collect()
     }
 
     /// Records that a child which had to wait for its dependencies starts now.
@@ -311,9 +320,7 @@ impl Account {
         };
 
         let own = member.last_crash > member.crashes_seen;
-        let others: Vec<&ChildRecord> = (look.with.iter().filter_map(|with| self.members.get(with)))
-            .filter(|other| other.last_crash > member.crashes_seen)
-            .collect();
+        let others = self.crashed_siblings(member, look);
         // A child that was already down was not stopped by this crash.
         let along = others.iter().any(|other| look.down >= other.crashed_at);
         let waits =
@@ -642,6 +649,21 @@ mod tests {
         let by_hand = unit_states(&[("a", unit_state(Restart::Permanent, 0, &[], (1000, 1999, 2000)))]);
         account.notice("a", &by_hand, Time(5000));
         assert_eq!(account.answer("a", &by_hand, Time(5000)).0, Answer::Start(Time(5000)));
+    }
+
+    #[test]
+    fn a_manual_start_unparks_a_child_whose_sibling_has_crashed_since() {
+        let mut account = account(&["a", "b"], "limit=0/10s,park");
+        account.agree("a", "intensity=9/10s".parse().unwrap());
+        let b = |restarts| unit_state(Restart::Permanent, restarts, &["a"], (1000, 1999, 2000));
+        account.notice("b", &unit_states(&[("b", b(1))]), Time(2001));
+        assert_eq!(account.answer("b", &unit_states(&[("b", b(1))]), Time(2001)).0, Answer::Park);
+
+        let looks =
+            unit_states(&[("a", unit_state(Restart::Permanent, 1, &[], (1000, 2999, 3000))), ("b", b(0))]);
+        account.notice("a", &looks, Time(3001));
+        assert_eq!(account.origin("b", &looks), Origin::Request);
+        assert_eq!(account.answer("b", &looks, Time(5000)).0, Answer::Start(Time(5000)));
     }
 
     #[test]

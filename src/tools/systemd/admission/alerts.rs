@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use super::{Args, SYSTEMD_RUN, Supervisor, env_var, has_run_failed, outlast_stop_timeout};
+use super::{Args, Supervisor, env_var, has_run_failed, outlast_stop_timeout, transient_name};
 use crate::alert::monitor::finding::{Advice, Finding, Survey};
 use crate::alert::monitor::{Attachment, Monitor, Options};
 use crate::alert::{Alerter, ChannelStatus};
@@ -22,7 +22,6 @@ use crate::tools::systemd::installed::{Installed, Node, Role, exits};
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::tools::systemd::this_program;
 use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::values::fnv1a;
 
 /// The interval at which the unit's state is queried while its problem is open.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
@@ -60,6 +59,7 @@ pub(crate) fn parked(args: &Args) -> ExitCode {
         let result = format!("{} {status}", env_var("SERVICE_RESULT"));
         let why = format!("it is not restarted after this failure ({})", result.trim());
         supervisor.note_parked(unit, &why);
+        supervisor.watch_for_stop(unit);
         supervisor.alert(unit, &why);
     }
 
@@ -222,7 +222,7 @@ impl Supervisor {
     fn start_alerts(&self, unit: &str, reason: &str, once: bool) {
         // A transient unit cannot be an instance, and its name must not be too long.
         let name = if unit.contains('@') || unit.len() > 200 {
-            format!("woodward-alert-{:016x}.service", fnv1a(unit.bytes()))
+            format!("{}.service", transient_name("alert", unit))
         } else {
             format!("woodward-alert-{unit}")
         };
@@ -230,9 +230,8 @@ impl Supervisor {
             return;
         }
 
-        let mut command = Command::new(SYSTEMD_RUN);
-        command.args(self.scope_flag()).args(["--quiet", "--collect"]);
-        command.args([format!("--unit={name}"), format!("--description=Alerts about {unit}")]);
+        let mut command = self.transient_unit(&name);
+        command.arg(format!("--description=Alerts about {unit}"));
         command.arg(if once { "--service-type=oneshot" } else { "--no-block" });
         command.arg(this_program()).args(["units", "alert"]).arg(&self.state_dir).arg(unit);
         command.arg(format!("--reason={reason}")).args(once.then_some("--once"));
@@ -258,6 +257,7 @@ impl Supervisor {
             "failed" if is_supervisor_down && self.is_essential(unit) => Condition::Failed,
             _ if is_supervisor_down => Condition::Stopped,
             "active" | "reloading" => Condition::Healthy,
+            "failed" | "inactive" if self.was_stopped(unit) => Condition::Stopped,
             "failed" => Condition::Failed,
             "inactive" if self.has_failed_launch(unit) || self.is_parked(unit) => Condition::Failed,
             "inactive" => Condition::Stopped,

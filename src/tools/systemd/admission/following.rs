@@ -128,6 +128,7 @@ impl<'a> Follower<'a> {
         // running is not a new run, and one that has just stopped waiting does not seem to be gone.
         let was_waiting = supervisor.is_waiting(self.unit);
         let standing = match self.standing(&supervisor.run_of(self.unit)) {
+            Standing::Exited if supervisor.was_stopped(self.unit) => Standing::Gone,
             Standing::Exited | Standing::Gone if was_waiting => Standing::Waiting,
             standing => standing,
         };
@@ -157,10 +158,13 @@ impl<'a> Follower<'a> {
             (Standing::Exited, Supply::Starting(other) | Supply::Overdue(other) | Supply::Down(other)) => {
                 supervisor.note_waiting(self.unit, other);
             }
-            (Standing::Waiting, Supply::Starting(_) | Supply::Overdue(_)) => {}
+            (Standing::Waiting, Supply::Starting(_) | Supply::Overdue(_)) => {
+                supervisor.watch_for_stop(self.unit)
+            }
             (Standing::Waiting, Supply::Down(dependency)) => {
                 // The dependency's next admission finds this note, unless it has happened in the meantime.
                 supervisor.note_waiting(self.unit, dependency);
+                supervisor.watch_for_stop(self.unit);
                 return self.supply(lost) != Supply::Down(dependency);
             }
         }
@@ -233,6 +237,7 @@ impl<'a> Follower<'a> {
     fn stop_for(&self, dependency: &str, lost: Time, words: &[&str]) {
         print_stderr(format_args!("{} stops with {dependency}", self.unit));
         self.supervisor.keep_down_below(self.unit, lost);
+        self.supervisor.forget_stop(self.unit);
         self.supervisor.note_waiting(self.unit, dependency);
         self.stop_outdated_followers();
         self.run(words);
@@ -304,6 +309,13 @@ impl Supervisor {
             open.extend(waits.into_iter().map(|wait| wait.unit).filter(|name| seen.insert(name.clone())));
         }
         false
+    }
+
+    /// Returns the dependencies of a follower that restarts for them. One that was stopped while it waited does not.
+    pub(super) fn followed_by_outdated(&self, unit: &str) -> Option<Vec<String>> {
+        let (_, followed) = self.read_outdated(unit)?;
+
+        (!self.was_stopped(unit)).then_some(followed)
     }
 
     fn forget_outdated(&self, unit: &str) {

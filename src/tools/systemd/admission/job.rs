@@ -3,6 +3,8 @@
 //! systemd queues a start behind the start *job* of every unit in its `After=`, and that includes all earlier
 //! siblings. So a restart that waits cancels its own job. Its unit stays *activating*, and the units that do
 //! depend on it [wait](super::waiting) in their own admission.
+//!
+//! systemd calls a skipped start a success. Cancelling its job makes `systemctl start` fail, without failing the unit.
 
 use super::Supervisor;
 use crate::tools::systemd::systemctl::UnitProperties;
@@ -45,6 +47,11 @@ impl<'a> StartJob<'a> {
         }
     }
 
+    /// Makes a `systemctl` command that waits for this start fail.
+    pub(super) fn fail(supervisor: &Supervisor, unit: &str) {
+        StartJob::new(supervisor, unit, true).cancel();
+    }
+
     /// Queues the starts of a supervisor's children again, when the wait is over.
     pub(super) fn resume(&self) {
         if self.is_cancelled && self.is_of_anchor() {
@@ -78,6 +85,25 @@ impl Supervisor {
         };
 
         text.lines().filter_map(parse).collect()
+    }
+
+    /// Returns the type of a unit's job, such as `start`.
+    pub(super) fn job_kind(&self, unit: &str) -> Option<String> {
+        self.jobs().into_iter().find(|job| job.unit == unit).map(|job| job.kind)
+    }
+
+    /// Makes a pending start of the tree's target fail, because a part of the tree stays down.
+    pub(super) fn fail_start_of_target(&self) {
+        let mut jobs = self.jobs();
+        jobs.retain(|job| job.kind == "start" && job.unit.ends_with(".target"));
+        if jobs.is_empty() {
+            return;
+        }
+
+        let root = std::iter::successors(self.parent(), Supervisor::parent).last();
+        let stem = root.as_ref().unwrap_or(self).unit.trim_end_matches(".service");
+        let own = jobs.iter().find(|job| job.unit.strip_suffix(".target") == Some(stem));
+        self.systemctl(&["cancel"], own.map(|job| &job.id).as_slice());
     }
 
     /// Returns the services and targets below an anchor, each supervisor before its children.

@@ -75,6 +75,7 @@ impl Supervisor {
             let exited = Time(run.number("ActiveExitTimestampMonotonic") / 1000);
 
             match run.get("ActiveState") {
+                _ if self.was_stopped(unit) => fs::write(note(into, unit), "")?,
                 _ if is_new || run.has_job() || self.is_waiting(unit) || self.has_failed_launch(unit) => {}
                 _ if self.is_parked(unit) => {}
                 "active" => self.of_anchor(unit).write_notes(&note(into, unit), lost)?,

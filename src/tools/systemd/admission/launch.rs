@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use woodward_engine::account::{Answer, Terms};
+use woodward_engine::account::{Answer, Origin, Terms};
 
-use super::{Args, Supervisor, describe_limit, fail_first_start, sleep_until_signal};
+use super::{Args, LockedBudget, Supervisor, describe_limit, fail_first_start, sleep_until_signal};
 use crate::os::clock;
 use crate::record::state::{Cause, LastRun};
 use crate::tools::systemd::systemctl::UnitProperties;
@@ -56,12 +56,14 @@ pub(crate) fn retry(args: &Args) -> ExitCode {
         state = wait_for_launch(&root, &unit);
     }
 
+    let mut is_own_attempt = false;
     while let Some(reason) = failure_of(&root, &state, (unit != *trigger).then_some(trigger.as_str())) {
         print_stderr(format_args!("cannot start {unit}: {reason}"));
-        if !wait_for_next_attempt(&unit, &state, &reason) {
+        if !wait_for_next_attempt(&unit, &state, &reason, is_own_attempt) {
             return ExitCode::FAILURE;
         }
 
+        is_own_attempt = true;
         root.systemctl(&["start", "--no-block"], &[&unit]);
         state = wait_for_launch(&root, &unit);
     }
@@ -138,32 +140,35 @@ pub(super) fn arguments_of(state: &UnitProperties, key: &str, command: &str) -> 
 }
 
 /// Handles one failure as the admission would, and returns whether the unit is to be started again.
-fn wait_for_next_attempt(unit: &str, state: &UnitProperties, reason: &str) -> bool {
+fn wait_for_next_attempt(unit: &str, state: &UnitProperties, reason: &str, is_own_attempt: bool) -> bool {
     // A job has no admission, and runs again at its next due time.
     if let Some(call) = arguments_of(state, "ExecStopPost", "ran") {
         let cause = Cause::StartFailed { detail: reason.to_owned() };
         Supervisor::from_state_dir(&call.state).record_run(unit, LastRun::Failed { cause });
     }
     let Some(call) = arguments_of(state, "ExecCondition", "admit") else { return false };
-    let Ok(Admission { terms, .. }) = Admission::parse(call.words.iter().skip(1).map(String::as_str)) else {
-        return false;
-    };
+    let Ok(settings) = Admission::parse(call.words.iter().skip(1).map(String::as_str)) else { return false };
+    let terms = &settings.terms;
     let supervisor = Supervisor::from_state_dir(&call.state);
 
-    let is_new_release = supervisor.is_trial_due(unit);
-    supervisor.begin_trial(unit, &terms);
-    supervisor.note_failed_launch(unit, &terms, reason);
+    let is_manual = !is_own_attempt && supervisor.is_launch_manual(unit, &settings);
+    if is_manual {
+        supervisor.begin_manual_trial(unit, &settings);
+    }
+    let begins_trial = is_manual || supervisor.is_trial_due(unit);
+    supervisor.begin_trial(unit, terms);
+    supervisor.note_failed_launch(unit, terms, reason);
     if arguments_of(state, "ExecStopPost", "failed").is_some_and(|call| fail_first_start(&call)) {
         return false;
     }
 
     let retry_after = terms.limit.as_ref().and_then(|limit| limit.retry_after);
-    if is_new_release || state.get("Restart") == "no" {
+    if begins_trial || state.get("Restart") == "no" {
         supervisor.park(unit, reason, retry_after);
         return false;
     }
 
-    let limit = describe_limit(&terms);
+    let limit = describe_limit(terms);
     match supervisor.count_failed_launch(unit) {
         Answer::Start(at) => {
             sleep_until_signal(at.since(clock::now()).max(SHORTEST_PAUSE), None);
@@ -207,6 +212,22 @@ impl Supervisor {
         }
     }
 
+    /// Returns whether an operator has requested a start that has not reached its admission.
+    fn is_launch_manual(&self, unit: &str, settings: &Admission) -> bool {
+        let is_explained = self.take_request_of_helper(unit, settings);
+        self.forget_stop(unit);
+
+        let Some(LockedBudget { account, .. }) = &self.lock_budget() else { return false };
+        if account.started_at(unit).is_none() {
+            return self.is_first_start_manual(settings);
+        }
+
+        let looks = self.query_states(account.names());
+        let mut account = account.clone();
+        account.notice(unit, &looks, clock::now());
+        !is_explained && account.origin(unit, &looks) == Origin::Request
+    }
+
     fn note_failed_launch(&self, unit: &str, terms: &Terms, reason: &str) {
         let Some(mut book) = self.lock_budget() else { return };
         if book.account.started_at(unit).is_some() {
@@ -229,6 +250,7 @@ impl Supervisor {
         let mut states = self.query_states([unit].into_iter());
         states.values_mut().for_each(|state| state.restarts = state.restarts.max(1));
 
+        self.review_trials(&mut book.account, &states, now);
         book.account.notice(unit, &states, now);
         let (answer, _) = book.account.answer(unit, &states, now);
         book.save();

@@ -5,10 +5,10 @@
 //! | `ExecCondition=` of a child | `admit` | Exits 0 to start (after any backoff and [`waiting`]), 1 to skip, 255 to fail. |
 //! | `ExecCondition=` of the root | `claim` | Fails the start if the tree already runs ([`root`]). |
 //! | `ExecStopPost=` of a job | `ran` | Records the result of a run, and sends alerts if it has failed ([`runs`]). |
-//! | `ExecCondition=` of a job | `needs` | Skips a run while another unit is down. |
+//! | `ExecCondition=` of a job | `needs` | Skips a run while another unit is down, and records that. |
 //! | `OnSuccess=` | `retry` | Takes the place of an `admit` that systemd could not execute ([`launch`]). |
 //! | `ExecStopPost=` | `parked` | Sends [`alerts`] after a failure that causes no restart. |
-//! | `ExecStopPost=` | `unlisten` | Closes the [`sockets`] after a final exit. |
+//! | `ExecStopPost=` | `unlisten` | Closes the [`sockets`] after a stop or a final exit. |
 //! | `ExecStartPost=` | `up` | Records that the unit became ready. |
 //! | `ExecStopPost=` | `failed` | Makes the supervisor give up if a first start failed. |
 //! | `ExecStopPost=` | `ended` | Stops the supervisor or the tree after a final exit. |
@@ -35,6 +35,7 @@ pub(crate) mod root;
 pub(crate) mod runs;
 pub(crate) mod sockets;
 mod start;
+pub(crate) mod stops;
 pub(crate) mod trial;
 pub(crate) mod waiting;
 
@@ -60,10 +61,11 @@ use crate::os::clock;
 use crate::os::sidecar::Manager;
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::units::Scope;
-use crate::units::native::gate::{Admission, GAVE_UP};
+use crate::units::native::gate::GAVE_UP;
 use crate::units::service::COPIES_PREFIX;
 use crate::util::report::{print_stderr, print_stderr_raw};
 use crate::util::sort::{CollectMap, StableSort};
+use crate::util::values::fnv1a;
 pub use start::admit;
 
 /// Tools are called by their absolute paths, because `PATH` here is the service's.
@@ -76,6 +78,8 @@ const REASON_FILE: &str = "why";
 const FAILED: u8 = 255;
 /// The longest wait for the stop that fails a unit. The stop normally arrives much sooner.
 const STOP_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How often a unit in backoff looks for an operator's start. Hundreds of units can do so at once.
+const BACKOFF_POLL: Duration = Duration::from_secs(5);
 /// The margin added to each extension of systemd's start timeout.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 
@@ -97,19 +101,6 @@ fn describe_limit(terms: &Terms) -> String {
     let period = crate::util::values::durations::show(Duration::from_secs(period.into()));
 
     format!("more than {intensity} restart{} within {period}", if intensity == 1 { "" } else { "s" })
-}
-
-/// Runs `units needs`: skips the run of a job unless the unit in the last argument is active.
-pub(crate) fn needs(args: &Args) -> ExitCode {
-    let Some((other, options)) = args.words.split_last() else { return ExitCode::from(FAILED) };
-    let state = Supervisor::from_state_dir(&args.state).property_of(other, "ActiveState");
-    if ["active", "reloading"].contains(&&*state) {
-        return ExitCode::SUCCESS;
-    }
-
-    print_stderr(format_args!("the run is skipped: {other} is down"));
-    let admission = Admission::parse(options.iter().map(String::as_str));
-    ExitCode::from(admission.map_or(FAILED, |admission| admission.skip))
 }
 
 /// Runs `units up`: records that a unit became ready. If that completes its supervisor's startup, records
@@ -224,6 +215,7 @@ pub fn close(args: &Args) -> ExitCode {
 
     if !closing {
         supervisor.remove_environment_copies();
+        supervisor.note_restart_of_tree();
         if supervisor.is_stopped_alone() {
             supervisor.close_sockets_below();
         }
@@ -252,11 +244,14 @@ pub fn close(args: &Args) -> ExitCode {
             supervisor.parent().filter(|_| env_var("SERVICE_RESULT") != "success" && !is_restarted)
         {
             parent.note_parked(&supervisor.unit, why);
+            parent.watch_for_stop(&supervisor.unit);
         }
         supervisor.alert_if_left_down(why, says("reboot"));
         let retry = args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
         let retry = retry.and_then(|time| time.parse().ok()).map(Duration::from_millis);
-        supervisor.schedule_retry(&supervisor.unit, retry);
+        if let Some(after) = retry {
+            supervisor.parent().as_ref().unwrap_or(&supervisor).schedule_retry(&supervisor.unit, after);
+        }
         if says("reboot") {
             supervisor.systemctl::<String>(&["reboot", "--no-block"], &[]);
         }
@@ -362,20 +357,6 @@ impl Supervisor {
         self.systemctl(&["kill", "--kill-whom=main", &signal], &[&self.unit]);
     }
 
-    /// Starts `unit` after the delay with a transient timer. Stopping the unit's supervisor cancels the
-    /// timer.
-    fn schedule_retry(&self, unit: &str, after: Option<Duration>) {
-        let Some(after) = after else { return };
-        let above =
-            if unit == self.unit { self.parent().map(|above| above.unit) } else { Some(self.unit.clone()) };
-        let mut command = Command::new(SYSTEMD_RUN);
-        command.args(self.scope_flag()).args(["--quiet", "--collect", "--timer-property=AccuracySec=100ms"]);
-        command.args(above.map(|above| format!("--timer-property=PartOf={above}")));
-        command.arg(format!("--on-active={}ms", after.as_millis()));
-        command.args([SYSTEMCTL]).args(self.scope_flag()).args(["--no-block", "start", unit]);
-        self.run(&mut command);
-    }
-
     /// Records the pool instances that systemd will restart along with the supervisor. Those starts must be
     /// skipped, because instances are only started manually.
     fn record_instances_to_skip(&self, started: &[String]) {
@@ -419,7 +400,7 @@ impl Supervisor {
 
     /// Returns whether systemd was asked to stop or restart a unit.
     fn is_being_stopped(&self, unit: &str) -> bool {
-        self.jobs().iter().any(|job| job.unit == unit && ["stop", "restart"].contains(&&*job.kind))
+        matches!(self.job_kind(unit).as_deref(), Some("stop" | "restart"))
     }
 
     /// Returns whether this supervisor is being stopped, but not restarted, while its parent keeps running.
@@ -508,6 +489,13 @@ impl Supervisor {
         let runtime = std::env::var_os("XDG_RUNTIME_DIR");
         let environment = runtime.filter(|_| self.user_scope).map(|dir| ("XDG_RUNTIME_DIR", dir));
         command.env_clear().envs(environment)
+    }
+
+    /// Returns a `systemd-run` command for a transient unit that is unloaded when it has finished.
+    fn transient_unit(&self, name: &str) -> Command {
+        let mut command = Command::new(SYSTEMD_RUN);
+        command.args(self.scope_flag()).args(["--quiet", "--collect", &format!("--unit={name}")]);
+        command
     }
 
     fn scope(&self) -> Scope {
@@ -603,6 +591,11 @@ fn is_final(words: &[String], end: &str) -> bool {
         || judged.find(|(_, pattern)| fits(pattern)).is_some_and(|(key, _)| key == "final")
 }
 
+/// Returns the name, without its type, of a transient unit that serves `unit`.
+fn transient_name(purpose: &str, unit: &str) -> String {
+    format!("woodward-{purpose}-{:016x}", fnv1a(unit.bytes()))
+}
+
 fn env_var(name: &str) -> String {
     std::env::var(name).unwrap_or_default()
 }
@@ -632,13 +625,15 @@ fn sleep_until_signal(time: Duration, signals: Option<&SignalFd>) -> bool {
 }
 
 /// Waits out the backoff before a restart. Being stopped during the wait is not a failure.
-fn wait_for_backoff(until: Time, tries: u32, signals: Option<&SignalFd>) {
+fn wait_for_backoff(until: Time, tries: u32, signals: Option<&SignalFd>, meanwhile: &dyn Fn()) {
     let left = until.since(clock::now());
     if left.is_zero() {
         return;
     }
     extend_start_timeout(left, &format!("restart {tries} in {}", crate::util::values::durations::show(left)));
-    sleep_until_signal(left, signals);
+    while !sleep_until_signal(until.since(clock::now()).min(BACKOFF_POLL), signals) && clock::now() < until {
+        meanwhile();
+    }
     extend_start_timeout(TIMEOUT_MARGIN, "");
 }
 

@@ -1,12 +1,14 @@
 //! Remembers which children are parked. `systemctl reset-failed` makes systemd forget that.
 //!
 //! The file `SUPERVISOR/UNIT.parked` has the reason. It exists until the unit's next admission.
+//! `SUPERVISOR/UNIT.retried` shows that a start comes from the timer of `retry_after`, and not from an operator.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::Supervisor;
+use super::{SYSTEMCTL, Supervisor, transient_name};
+use crate::os::clock;
 use crate::units::native::guards::PARKED;
 use crate::util::report::print_stderr;
 
@@ -24,9 +26,12 @@ impl Supervisor {
     pub(super) fn park(&self, unit: &str, why: &str, retry_after: Option<Duration>) {
         print_stderr(format_args!("{unit} stays down: {why}"));
         self.note_parked(unit, why);
+        self.watch_for_stop(unit);
         self.close_sockets(&[unit]);
 
-        self.schedule_retry(unit, retry_after);
+        if let Some(after) = retry_after {
+            self.schedule_retry(unit, after);
+        }
         self.alert(unit, why);
         self.stop_tree_if_essential(unit);
     }
@@ -41,8 +46,43 @@ impl Supervisor {
         file(&self.state_dir, unit).exists()
     }
 
-    pub(super) fn forget_parked(&self, unit: &str) {
-        // Usually there is no such file.
-        let _ = fs::remove_file(file(&self.state_dir, unit));
+    /// Ends the parking of a child that starts again, and returns whether it was parked.
+    pub(super) fn forget_parked(&self, unit: &str) -> bool {
+        let was_parked = fs::remove_file(file(&self.state_dir, unit)).is_ok();
+        if was_parked {
+            self.cancel_retry(unit);
+        }
+        was_parked
+    }
+
+    /// Starts a child, or this supervisor if it is the root, after a delay. Stopping the unit or its supervisor
+    /// cancels the timer.
+    pub(super) fn schedule_retry(&self, unit: &str, after: Duration) {
+        // The units of the last retry may still be loaded, so each retry has a name of its own.
+        let mut command =
+            self.transient_unit(&format!("{}-{}", transient_name("retry", unit), clock::now().0));
+        command.arg(format!("--description=Retry of {unit}"));
+        command.arg(format!("--on-active={}ms", after.as_millis()));
+        command.args(["--timer-property=AccuracySec=100ms", &format!("--timer-property=PartOf={unit}")]);
+
+        if unit != self.unit {
+            command.arg(format!("--timer-property=PartOf={}", self.unit));
+            command.args(["/bin/sh", "-c", r#"true >"$0"; exec "$@""#]).arg(self.retried_file(unit));
+        }
+        command.arg(SYSTEMCTL).args(self.scope_flag()).args(["--no-block", "start", unit]);
+        self.run(&mut command);
+    }
+
+    pub(super) fn cancel_retry(&self, unit: &str) {
+        self.systemctl(&["stop", "--no-block"], &[format!("{}-*.timer", transient_name("retry", unit))]);
+    }
+
+    /// Returns whether the timer has requested this start of a child.
+    pub(super) fn take_retried(&self, unit: &str) -> bool {
+        fs::remove_file(self.retried_file(unit)).is_ok()
+    }
+
+    fn retried_file(&self, unit: &str) -> PathBuf {
+        self.state_dir.join(format!("{unit}.retried"))
     }
 }

@@ -9,6 +9,9 @@ use crate::tools::systemd::claim::take_for_unit;
 pub(crate) fn claim(args: &Args) -> ExitCode {
     let [unit, tree] = &args.words[..] else { return ExitCode::from(FAILED) };
     let root = Supervisor::from_state_dir(&args.state);
+    root.cancel_retry(unit);
+    root.take_restart_of_tree();
+
     let Err(refusal) = take_for_unit(root.scope(), tree, unit, false) else { return ExitCode::SUCCESS };
     refusal.report();
 

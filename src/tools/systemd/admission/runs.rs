@@ -7,13 +7,33 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::{Args, Supervisor, env_var, has_run_failed, outlast_stop_timeout};
-use crate::os::clock;
+use super::job::StartJob;
+use super::{Args, FAILED, Supervisor, env_var, has_run_failed, outlast_stop_timeout};
+use crate::os::{clock, sidecar};
 use crate::record::format::rfc3339;
 use crate::record::state::{Cause, JobState, LastRun};
 use crate::tools::systemd::installed::exits::cause_of;
+use crate::units::native::gate::Admission;
 use crate::util::atomic_file;
 use crate::util::report::print_stderr;
+
+/// Runs `units needs`: skips the run of a job unless the unit in the last argument is active.
+pub(crate) fn needs(args: &Args) -> ExitCode {
+    let Some((other, options)) = args.words.split_last() else { return ExitCode::from(FAILED) };
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    if ["active", "reloading"].contains(&&*supervisor.property_of(other, "ActiveState")) {
+        return ExitCode::SUCCESS;
+    }
+
+    print_stderr(format_args!("the run is skipped: {other} is down"));
+    if let Some(unit) = sidecar::own_unit() {
+        supervisor.update_job(&unit, |job| job.missed = Some(format!("missed a run: {other} was down")));
+        StartJob::fail(&supervisor, &unit);
+    }
+
+    let admission = Admission::parse(options.iter().map(String::as_str));
+    ExitCode::from(admission.map_or(FAILED, |admission| admission.skip))
+}
 
 /// Runs `units ran`, the last command of each run of a job.
 pub(crate) fn ran(args: &Args) -> ExitCode {
@@ -61,20 +81,26 @@ impl Supervisor {
     }
 
     pub(super) fn record_run(&self, unit: &str, run: LastRun) {
+        self.update_job(unit, |job| {
+            if run == LastRun::Succeeded {
+                job.last_success = Some(rfc3339(clock::wall()));
+            }
+            (job.last_run, job.missed) = (Some(run.clone()), None);
+        });
+
+        if let LastRun::Failed { cause } = &run {
+            self.alert(unit, &cause.to_string());
+        }
+    }
+
+    fn update_job(&self, unit: &str, change: impl FnOnce(&mut JobState)) {
         let Some(directory) = self.state_dir.parent() else { return };
         let mut job = recorded(directory, unit).unwrap_or_default();
-        if run == LastRun::Succeeded {
-            job.last_success = Some(rfc3339(clock::wall()));
-        }
-        job.last_run = Some(run);
+        change(&mut job);
 
         let bytes = serde_json::to_vec(&job).unwrap_or_default();
         if let Err(error) = atomic_file::replace_unsynced(&file(directory, unit), bytes, 0o644) {
             print_stderr(format_args!("cannot record the result of {unit}: {error}"));
-        }
-
-        if let Some(LastRun::Failed { cause }) = &job.last_run {
-            self.alert(unit, &cause.to_string());
         }
     }
 }

@@ -12,23 +12,34 @@ use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
 /// A unit that starts this soon after it became inactive was started by a client that was already waiting.
 const AT_ONCE: Duration = Duration::from_millis(50);
 
-/// Runs `units unlisten`: closes the sockets of a service that has exited and will not be restarted.
+/// Runs `units unlisten`: closes the sockets of a service that an operator stops, or that has exited and will
+/// not be restarted.
 pub(crate) fn unlisten(args: &Args) -> ExitCode {
     let Some((unit, patterns)) = args.words.split_first() else { return ExitCode::SUCCESS };
     let [result, code, status] = ["SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"].map(env_var);
-    if result == "exec-condition" || !is_final(patterns, &format!("{result}:{code}:{status}")) {
+    if result == "exec-condition" {
         return ExitCode::SUCCESS;
     }
 
     outlast_stop_timeout();
     let supervisor = Supervisor::from_state_dir(&args.state);
-    if !supervisor.is_being_stopped(unit) {
+    let stays_down = match supervisor.job_kind(unit).as_deref() {
+        Some("stop") => !supervisor.is_waiting(unit) && supervisor.keeps_running(),
+        Some("restart") => false,
+        _ => is_final(patterns, &format!("{result}:{code}:{status}")),
+    };
+    if stays_down {
         supervisor.close_sockets(&[unit]);
     }
     ExitCode::SUCCESS
 }
 
 impl Supervisor {
+    /// Returns whether this supervisor neither stops nor gives up. Otherwise its anchor decides about the sockets.
+    fn keeps_running(&self) -> bool {
+        self.lock_budget().is_some_and(|book| !book.account.over) && !self.is_being_stopped(&self.unit)
+    }
+
     /// Closes the sockets of these services, without stopping the services.
     pub(super) fn close_sockets(&self, services: &[&str]) {
         self.systemctl(&["stop", "--job-mode=ignore-dependencies"], &self.sockets_of(services));

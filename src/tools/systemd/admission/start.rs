@@ -35,10 +35,11 @@ pub fn admit(args: &Args) -> ExitCode {
         }
     };
 
-    let status =
-        Start { supervisor, unit, settings, signals, was_waiting: supervisor.is_waiting(unit) }.decide();
+    let was_waiting = supervisor.is_waiting(unit);
+    let status = Start { supervisor, unit, settings, signals, was_waiting, is_manual: false }.decide();
     if status == ExitCode::SUCCESS {
         supervisor.hand_down_notes(unit);
+        supervisor.hand_down_trial(unit);
         supervisor.resume_following(unit, words);
     }
     status
@@ -52,6 +53,8 @@ struct Start<'a> {
     signals: Option<SignalFd>,
     /// Whether the last start was skipped for a sibling.
     was_waiting: bool,
+    /// Whether an operator has requested the start.
+    is_manual: bool,
 }
 
 impl Start<'_> {
@@ -62,8 +65,10 @@ impl Start<'_> {
         }
 
         supervisor.relax_waits(unit, &mut self.settings.waits);
+        let is_explained = supervisor.take_request_of_helper(unit, &self.settings);
+        let was_stopped = supervisor.was_stopped(unit);
         supervisor.forget_waiting(unit);
-        supervisor.forget_parked(unit);
+        supervisor.forget_stop(unit);
         supervisor.forget_failed_launch(unit);
         supervisor.start_waiters(unit);
 
@@ -76,8 +81,9 @@ impl Start<'_> {
         }
 
         if book.account.started_at(unit).is_some() && !supervisor.is_trial_due(unit) {
-            return self.again(book);
+            return self.again(book, is_explained);
         }
+        self.is_manual = supervisor.is_first_start_manual(&self.settings) || was_stopped;
         // A unit that has only waited must stay unknown to the budget, so that its next start is its first.
         drop(book);
         self.first()
@@ -92,9 +98,13 @@ impl Start<'_> {
             self.settings.waits.retain(|wait| !supervisor.has_been_up(&wait.unit));
         }
 
+        if self.is_manual {
+            supervisor.begin_manual_trial(unit, &self.settings);
+        }
+
         match self.wait_for_siblings(&mut StartJob::new(supervisor, unit, false)) {
             Outcome::Start => {}
-            Outcome::Skip => return self.skipped(),
+            Outcome::Skip => return self.skipped_for_sibling(),
             Outcome::Stopped => return ExitCode::SUCCESS,
         }
 
@@ -112,12 +122,13 @@ impl Start<'_> {
         // restart count.
         let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
         let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
-        wait_for_backoff(until, restarts, self.signals.as_ref());
+        wait_for_backoff(until, restarts, self.signals.as_ref(), &|| {});
         ExitCode::SUCCESS
     }
 
-    /// Counts the crashes since the last admission, and carries out the budget's answer.
-    fn again(mut self, mut book: LockedBudget) -> ExitCode {
+    /// Counts the crashes since the last admission, and carries out the budget's answer. The start
+    /// `is_explained` if a helper or a client may have requested it.
+    fn again(mut self, mut book: LockedBudget, is_explained: bool) -> ExitCode {
         let (supervisor, unit) = (self.supervisor, self.unit);
         let account = &mut book.account;
         let last_start = account.started_at(unit).unwrap_or_default();
@@ -134,6 +145,10 @@ impl Start<'_> {
         let (answer, stopped) = account.answer(unit, &looks, now);
         with.extend(stopped);
         let (tries, is_over) = (account.tries(unit), account.over);
+        self.is_manual = origin == Origin::Request && !is_explained;
+        if self.is_manual {
+            supervisor.begin_manual_trial(unit, &self.settings);
+        }
         book.save();
         // Release the lock, because the units started below need it too.
         drop(book);
@@ -162,7 +177,8 @@ impl Start<'_> {
                 self.skipped()
             }
             Answer::Park => {
-                let why = if supervisor.is_on_trial(unit) { "it failed after an apply" } else { &limit };
+                let on_trial = "it failed after an apply or a manual start";
+                let why = if supervisor.is_on_trial(unit) { on_trial } else { &limit };
                 supervisor.park(
                     unit,
                     why,
@@ -254,11 +270,17 @@ impl Start<'_> {
         if at > clock::now() || self.settings.restarts_in_background {
             job.cancel();
         }
-        wait_for_backoff(at, tries, self.signals.as_ref());
+        let take_operators_start = || {
+            // systemd merges a start into this one. A restart ends the backoff of the whole group.
+            if job.is_cancelled && self.supervisor.job_kind(self.unit).as_deref() == Some("start") {
+                self.supervisor.systemctl(&["restart", "--no-block"], &[self.unit]);
+            }
+        };
+        wait_for_backoff(at, tries, self.signals.as_ref(), &take_operators_start);
 
         match self.wait_for_siblings(&mut job) {
             Outcome::Start => {}
-            Outcome::Skip => return self.skipped(),
+            Outcome::Skip => return self.skipped_for_sibling(),
             Outcome::Stopped => return ExitCode::SUCCESS,
         }
 
@@ -284,8 +306,18 @@ impl Start<'_> {
         self.was_waiting && !self.supervisor.sockets_of(&[self.unit]).is_empty()
     }
 
+    fn skipped_for_sibling(&self) -> ExitCode {
+        self.supervisor.fail_start_of_target();
+        self.skipped()
+    }
+
     /// Skips the start. Only an anchor has a state directory.
     fn skipped(&self) -> ExitCode {
+        // A start of a unit that waits already may be an operator's too.
+        if self.is_manual || self.was_waiting {
+            StartJob::fail(self.supervisor, self.unit);
+        }
+
         let own = self.supervisor.of_anchor(self.unit);
         if own.state_dir.exists() {
             own.close_sockets_below();

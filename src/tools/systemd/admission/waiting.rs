@@ -23,7 +23,7 @@ use nix::sys::signalfd::SignalFd;
 use woodward_engine::Time;
 
 use super::job::StartJob;
-use super::{Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, sleep_until_signal};
+use super::{Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, sleep_until_signal, stops};
 use crate::os::clock;
 use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
 use crate::units::native::waits::{Rule, Wait};
@@ -83,7 +83,12 @@ impl UnitState {
 
 /// Returns whether `unit` is down, or on its way down, until `sibling` is back.
 pub(crate) fn has_note(state_dir: &Path, unit: &str, sibling: &str) -> bool {
-    waiting_file(state_dir, unit).exists() && waiters_dir(state_dir, sibling).join(unit).exists()
+    is_waiting(state_dir, unit) && waiters_dir(state_dir, sibling).join(unit).exists()
+}
+
+/// Returns whether the start of `unit` was skipped, and no operator has stopped it since.
+pub(crate) fn is_waiting(state_dir: &Path, unit: &str) -> bool {
+    waiting_file(state_dir, unit).exists() && !stops::was_stopped(state_dir, unit)
 }
 
 fn waiting_file(state_dir: &Path, unit: &str) -> PathBuf {
@@ -125,6 +130,7 @@ impl Supervisor {
             };
 
             if state == Sibling::Down && !lingers {
+                self.watch_for_stop(unit);
                 self.note_waiting(unit, sibling);
                 // The sibling may have been admitted before the note was there.
                 if self.first_unready(waits) == Some((sibling, Sibling::Down)) {
@@ -136,6 +142,11 @@ impl Supervisor {
             }
 
             job.cancel();
+            // systemd merges an operator's start into this one, where it would wait for ever.
+            if lingers && self.job_kind(unit).as_deref() == Some("start") {
+                self.fail_start_of_target();
+                StartJob::fail(self, unit);
+            }
             extend_start_timeout(TIMEOUT_MARGIN, &format!("waiting for {sibling}"));
             if sleep_until_signal(interval, signals) {
                 // Any other signal must not let the service start early.
@@ -206,7 +217,7 @@ impl Supervisor {
     }
 
     pub(super) fn is_waiting(&self, unit: &str) -> bool {
-        waiting_file(&self.state_dir, unit).exists()
+        is_waiting(&self.state_dir, unit)
     }
 
     /// Returns the first sibling that is not ready, with its state.

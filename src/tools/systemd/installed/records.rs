@@ -10,7 +10,8 @@ use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent, rfc3339};
 use crate::record::state::{Cause, ChildState, LastRun, Moment, STEADY_AFTER, Wanted};
 use crate::record::view::{Kind, State, blank};
-use crate::tools::systemd::admission::{kept_down, launch, parking, waiting};
+use crate::tools::systemd::admission::{kept_down, launch, parking, stops, waiting};
+use crate::tools::systemd::ready::health;
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::util::report::{Code, Failure};
 
@@ -84,6 +85,12 @@ impl Installed {
                 (child.row.state, child.row.manual) = (State::Parked, false);
                 child.wanted = Wanted::Running;
                 child.set_cause(Some(Cause::Ended { detail }));
+            }
+
+            if child.state == State::Parked && stops::was_stopped(&directory, &node.unit) {
+                (child.row.state, child.row.manual) = (State::Stopped, true);
+                child.wanted = Wanted::Down;
+                child.set_cause(Some(Cause::Manual));
             }
 
             let above = parent(&node.path).filter(|_| child.state == State::Stopped);
@@ -242,7 +249,7 @@ impl Installed {
         }
 
         let directory = runtime_directory(self.scope).join(&node.state_directory);
-        if !directory.join(format!("{}.waiting", node.unit)).exists() {
+        if !waiting::is_waiting(&directory, &node.unit) {
             return None;
         }
 
@@ -283,6 +290,8 @@ fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
     row.generation = unit.number("InactiveExitTimestampMonotonic") / 1000;
     row.restarts = unit.get("NRestarts").parse().unwrap_or_default();
     row.status_text = Some(unit.get("StatusText").to_owned()).filter(|text| !text.is_empty());
+    row.health =
+        health::failing_checks(unit.get("StatusText")).filter(|_| state == State::Up).map(Into::into);
     row.manual = cause == Some(Cause::Manual);
 
     let mut child = ChildState::new(row);

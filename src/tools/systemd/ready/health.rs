@@ -30,6 +30,7 @@ use super::probe::{Prober, probe_once};
 use crate::os::{clock, pressure, sidecar};
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::{Check, Health};
+use crate::record::view;
 use crate::runtime::health::outage::DependencyOutage;
 use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
 use crate::runtime::health::{LATE_AFTER, describe_failure};
@@ -48,6 +49,14 @@ const PING_INTERVAL: Duration = Duration::from_secs(2);
 const FAILING_PREFIX: &str = "not well: ";
 
 type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), NotReady>> + 'a>>;
+
+/// Returns the results of a service whose status text shows that its last check has failed. systemd keeps no
+/// earlier results.
+pub(crate) fn failing_checks(status: &str) -> Option<view::Health> {
+    let failure = view::Failure { at: String::new(), text: status.strip_prefix(FAILING_PREFIX)?.to_owned() };
+
+    Some(view::Health { asked: 1, last_failure: Some(failure), ..view::Health::default() })
+}
 
 /// Runs health checks until the main process exits.
 pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {

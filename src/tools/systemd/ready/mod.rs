@@ -12,7 +12,7 @@
 //! they do in a tree. The modules [`probe`] and [`health`] report their results to systemd.
 
 mod device;
-mod health;
+pub(crate) mod health;
 mod probe;
 mod secrets;
 

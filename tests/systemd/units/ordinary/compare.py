@@ -54,8 +54,9 @@ class Comparison:
         self.held: Child | None = None
         self.last_victim: Child | None = None
         self.requested = -float(TRIAL)
-        # The services for which only one side has queued a client, because only its socket was open.
-        self.queued: set[Child] = set()
+        # The services that an operator has stopped, and those that may be parked after a trial.
+        self.stopped: set[Child] = set()
+        self.tried: set[Child] = set()
 
         for child in self.root.children:
             if child.id[0] == "m" and self.random.random() < 0.4:
@@ -83,7 +84,7 @@ class Comparison:
         outcome: Outcome = {}
         for child in self.workers():
             pid, (old, lines) = side.pid(child), self.before.get((side, child), (None, 0))
-            log = [word for word in side.log(child)[lines:] if word != "served" or child not in self.queued]
+            log = side.log(child)[lines:]
 
             if child.id[0] == "j":
                 outcome[f"{child.id} has run"] = bool(side.log(child))
@@ -100,9 +101,11 @@ class Comparison:
         return outcome
 
     def has_defined_sockets(self, child: Child) -> bool:
-        """The sides differ in which sockets stay open during a wait or a stop; see docs/reference/unit-deviations.md."""
+        """Returns false where the deviation `sockets-while-down` applies."""
         state = self.states.get(child.path, "down")
-        return state in ["up", "parked", "backoff"] or self.states.get(self.root.id) == "parked"
+        if state == "parked":
+            return child not in self.tried
+        return state in ["up", "backoff"] or child in self.stopped or self.states.get(self.root.id) == "parked"
 
     def is_at_rest(self, states: dict[str, str]) -> bool:
         held = self.held.path if self.held else ""
@@ -138,19 +141,10 @@ class Comparison:
 
     def check_trial(self, native: dict[str, str]) -> None:
         """Ends the comparison if a trial explains the difference."""
-        # woodward parks a one-shot at its first failure after a manual start, and the units retry it.
-        one_shots = [child.path for child in self.workers() if child.id[0] == "m"]
-        is_manual = self.steps[-1] in ["start", "restart"]
-        if is_manual and native == self.states and any(native.get(path) == "parked" for path in one_shots):
-            raise Deviated("manual-start-counts")
-
         for victim in self.on_trial:
-            if "apply" in self.steps and "listen" in victim.keys and self.states.get(victim.path) == "parked":
-                raise Deviated("sockets that stay open after a failed apply")
-            if [self.states.get(victim.path), self.states.get(self.root.id)] == ["parked", "up"]:
-                if "limit" not in victim.keys:
-                    raise Deviated("manual-start-counts")
-            elif "apply" in self.steps and [native.get(victim.path), native.get(self.root.id)] == ["parked", "up"]:
+            if (self.states.get(victim.path) == "parked") != (native.get(victim.path) == "parked"):
+                raise Deviated("a trial that has ended on only one side")
+            if self.states.get(self.root.id) != native.get(self.root.id):
                 raise Deviated("a trial that has ended on only one side")
 
     def wait(self, what: str, condition: Callable[[Side], bool]) -> None:
@@ -172,6 +166,7 @@ class Comparison:
         """Makes these services exit, unless they have exited already."""
         if time.monotonic() < self.requested + TRIAL:
             self.on_trial += victims
+            self.tried.update(victims)
 
         for victim in victims:
             for side in self.sides:
@@ -185,10 +180,15 @@ class Comparison:
 
     def request(self, verb: str, child: Child, is_exact: bool = True) -> None:
         self.begin(verb, child)
+        self.stopped.discard(child)
         with ThreadPoolExecutor() as pool:
             native, woodward = pool.map(lambda side: side.command(verb, child), self.sides)
         if native and not woodward:
             raise Different(f"only the native command has failed: {native}")
+
+        # The start of a supervisor does not wait for its children, which is the deviation `start-does-not-wait`.
+        if woodward and not native and not child.children:
+            raise Different(f"only woodward's command has failed: {woodward}")
 
         self.settle(is_exact)
         if verb in ["start", "restart", "apply"]:
@@ -221,15 +221,15 @@ class Comparison:
 
     def send_clients(self) -> bool:
         served = [child for child in self.workers() if "listen" in child.keys and child is not self.held]
-        served = [child for child in served if "autostart" not in child.keys]
+        served = [child for child in served if "autostart" not in child.keys and self.has_defined_sockets(child)]
         if not served:
             return False
 
         self.begin("clients")
         for child in served:
             native, woodward = (side.connect(child) for side in self.sides)
-            if native != woodward and not self.has_defined_sockets(child):
-                self.queued.add(child)
+            if native != woodward:
+                raise Different(f"only one side accepts a client of {child.id}")
         self.settle()
         return True
 
@@ -248,7 +248,7 @@ class Comparison:
         self.crash_one()
         self.held = None
         if self.states[self.root.id] == "up" and self.states[child.path] == "backoff":
-            self.request("restart", child)
+            self.request(self.random.choice(["restart", "start"]), child)
         return True
 
     def overlap_outage(self) -> bool:
@@ -296,6 +296,49 @@ class Comparison:
         self.begin("cascade", *dependents(child))
         self.signal(dependents(child), signal.SIGUSR2)
         self.settle()
+
+        waiting = [it for it in dependents(child) if child.id in it.keys["after"] and "listen" not in it.keys]
+        waiting = [it for it in waiting if self.states[it.path] not in ["up", "parked"]]
+        verb = self.random.choice(["start", "restart", "stop"])
+        if waiting:
+            self.request(verb, waiting[0])
+        self.request("start", child)
+        if waiting and verb == "stop":
+            self.request("start", waiting[0])
+        return True
+
+    def flat_services(self) -> list[Child]:
+        """Returns the running services whose stop affects no restart group."""
+        if not self.is_whole() or self.root.keys["strategy"] != "one_for_one":
+            return []
+        return [child for child in self.running() if child.parent is self.root and child.id[0] in "wb"]
+
+    def make_typo(self) -> bool:
+        """Restarts a service with a broken configuration, works on the parked service, and repairs it."""
+        if not (chosen := self.flat_services()):
+            return False
+        child = self.random.choice(chosen)
+
+        self.tried.add(child)
+        for side in self.sides:
+            side.of(child, "broken").touch()
+        self.request("restart", child)
+        self.request(self.random.choice(["start", "restart", "stop"]), child)
+
+        for side in self.sides:
+            side.of(child, "broken").unlink()
+        self.request("start", child)
+        return True
+
+    def stop_and_start(self) -> bool:
+        """Stops a service, and sends it a client before it starts again."""
+        if not (chosen := self.flat_services()):
+            return False
+        child = max(chosen, key=lambda it: "listen" in it.keys)
+
+        self.request("stop", child)
+        self.stopped.add(child)
+        self.send_clients()
         self.request("start", child)
         return True
 
@@ -364,6 +407,7 @@ class Comparison:
 
         actions = [self.crash_one] * 4 + [self.send_clients, self.overlap_backoff, self.overlap_outage] * 2
         actions += [self.lose_dependency] * 3 + [self.restart, self.reload, self.tidy_up, self.repair, self.deploy]
+        actions += [self.make_typo, self.make_typo, self.stop_and_start]
         while len(self.steps) <= STEPS:
             if self.states[self.root.id] != "up":
                 self.request("start", self.root)

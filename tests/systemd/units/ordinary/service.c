@@ -1,7 +1,7 @@
 /* The program of every service and hook in the ordinary random trees.
  *
  *   service DIR NAME serve HOST PORT [WORD]   Becomes ready after a moment, and then answers probes and clients.
- *   service DIR NAME once                     Exits at once, with a failure if DIR/NAME.broken exists.
+ *   service DIR NAME once                     Exits at once. Both fail instead if DIR/NAME.broken exists.
  *   service DIR NAME note WORD                Appends WORD to DIR/NAME.log, as a hook.
  *   service DIR NAME check                    Succeeds if the service is ready and healthy.
  *
@@ -173,9 +173,9 @@ int main(int count, char **words) {
 
     unlink(file_of(name, "ready"));
     describe(count > 6 ? words[6] : "first", mask);
+    if (access(file_of(name, "broken"), F_OK) == 0) return note("start"), 1;
     if (!strcmp(words[3], "once")) {
         note("start");
-        if (access(file_of(name, "broken"), F_OK) == 0) return 1;
         return create("ready", 0) < 0;
     }
 

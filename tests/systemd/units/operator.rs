@@ -1,0 +1,113 @@
+//! Tests that `systemctl start`, `stop` and `restart` have the effect of woodward's commands when something is wrong.
+
+use super::bed::Bed;
+
+/// Returns a service that cannot start while `/run/ID.typo` exists.
+fn service(table: &str, id: &str, keys: &str) -> String {
+    format!(
+        "[[{table}]]\nid = '{id}'\nbefore_start = 'test ! -e /run/{id}.typo'\ncommand = 'sleep infinity'\n{keys}\n"
+    )
+}
+
+fn status_of(bed: &mut Bed, command: &str) -> String {
+    bed.sh(&format!("systemctl {command} 2>/dev/null; echo $?"))
+}
+
+fn wait_for_rest(bed: &mut Bed) {
+    bed.wait("[ -z \"$(systemctl list-jobs --no-legend; systemctl list-units --no-legend --state=activating,deactivating)\" ]");
+}
+
+#[test]
+fn a_failed_manual_start_parks_the_service_and_counts_toward_no_supervisor() {
+    let tree = [
+        "intensity = 0\n",
+        &service("child", "db", ""),
+        &service("child", "proxy", ""),
+        &service("child", "tool", "autostart = false"),
+        "[[child]]\nid = 's'\nintensity = 0\n",
+        &service("child.child", "inner", ""),
+    ];
+    let mut bed = Bed::with_tree("", &tree.concat(), "");
+    let database = bed.sh("systemctl start t.target; systemctl show -P MainPID t-db");
+
+    bed.sh("touch /run/proxy.typo /run/tool.typo /run/inner.typo");
+    assert_eq!(status_of(&mut bed, "restart t-proxy"), "1");
+    assert_eq!(status_of(&mut bed, "start t-tool"), "1");
+    bed.sh("systemctl restart t-s");
+    wait_for_rest(&mut bed);
+    assert_eq!(
+        bed.sh("systemctl is-active t-proxy t-tool t-s t-s-inner | xargs"),
+        "failed failed active failed"
+    );
+    assert_eq!(bed.sh("systemctl show -P MainPID t-db"), database);
+
+    bed.sh("systemctl restart t");
+    wait_for_rest(&mut bed);
+    assert_eq!(bed.sh("systemctl is-active t t-db t-proxy | xargs"), "active active failed");
+}
+
+#[test]
+fn a_start_without_its_dependency_fails_and_a_stop_ends_the_wait() {
+    let tree = [
+        "order = 'dependencies'\n",
+        &service("child", "db", "limit.intensity = 0"),
+        &service("child", "web", "after = ['db']"),
+        &service("child", "mail", "after = ['db']"),
+    ];
+    let mut bed = Bed::with_tree("touch /run/db.typo", &tree.concat(), "");
+
+    assert_eq!(status_of(&mut bed, "start t.target"), "1");
+    wait_for_rest(&mut bed);
+    assert_eq!(status_of(&mut bed, "start t-web"), "1");
+    wait_for_rest(&mut bed);
+
+    assert_eq!(status_of(&mut bed, "stop t-mail; rm /run/db.typo; systemctl start t-db"), "0");
+    bed.wait("systemctl -q is-active t-web");
+    wait_for_rest(&mut bed);
+    assert_eq!(bed.sh("systemctl is-active t-mail"), "inactive");
+    assert_eq!(status_of(&mut bed, "start t.target"), "0");
+}
+
+#[test]
+fn a_stopped_service_has_no_retry_and_no_socket() {
+    let parks = "limit = { intensity = 0, retry_after = '1h' }";
+    let tree = [
+        service("child", "a", parks),
+        service("child", "b", parks),
+        service("child", "c", "listen = [{ unix = '/run/c' }]"),
+    ];
+    let mut bed = Bed::with_tree("", &tree.concat(), "");
+    let timers = "$(systemctl list-units --no-legend 'woodward-retry-*.timer' | wc -l)";
+
+    bed.sh("systemctl start t.target; systemctl kill -s KILL t-a t-b");
+    bed.wait(&format!("[ {timers} = 2 ]"));
+    wait_for_rest(&mut bed);
+    bed.sh("systemctl stop t-a t-c; systemctl start t-b");
+    bed.wait(&format!("[ {timers} = 0 ] && [ ! -e /run/c ]"));
+
+    bed.sh("woodward units apply /proof/t.toml");
+    assert_eq!(bed.sh("systemctl is-active t-a t-b t-c | xargs"), "failed active inactive");
+}
+
+#[test]
+fn a_start_ends_a_backoff() {
+    let backoff = "backoff = { immediate = 0, first = '1h', max = '1h' }";
+    let mut bed = Bed::with_tree("", &service("child", "a", backoff), "");
+    bed.sh("systemctl start t.target; systemctl kill -s KILL t-a");
+    bed.wait("systemctl show -P StatusText t-a | grep -q '^restart '");
+
+    assert_eq!(bed.sh("systemctl start t-a && systemctl is-active t-a"), "active");
+}
+
+#[test]
+fn a_service_whose_check_only_reports_a_failure_is_degraded() {
+    let health =
+        "health = { exec = 'test ! -e /run/away', every = '200ms', timeout = '1m', action = 'report' }";
+    let mut bed = Bed::with_tree("", &service("child", "a", health), "");
+    let is = |condition| format!("woodward metrics | grep -q 'path=\"t/a\".*condition=\"{condition}\"}} 1'");
+
+    bed.sh("systemctl start t.target; touch /run/away");
+    bed.wait(&is("degraded"));
+    bed.sh("rm /run/away");
+    bed.wait(&is("healthy"));
+}
