@@ -64,6 +64,13 @@ const WATCHDOG: Pitfall = Pitfall {
             sends WATCHDOG=1, it is killed after every interval.",
     remedy: "use Type=notify if the program supports sd_notify; otherwise remove WatchdogSec=",
 };
+const WRAPPER_REPLACED: Pitfall = Pitfall {
+    name: "wrapper-replaced",
+    level: Level::Warning,
+    means: "A drop-in replaces an ExecStart= that runs woodward ready. The service loses its probes, and with \
+            Type=notify its start hangs.",
+    remedy: "change `command` in the tree file, or repeat the original line up to its `--`",
+};
 const STOPS_AT_ONCE: Pitfall = Pitfall {
     name: "stop-runs-at-once",
     level: Level::Warning,
@@ -122,6 +129,7 @@ pub const ALL: &[&Pitfall] = &[
     &SHELL,
     &SIMPLE,
     &WATCHDOG,
+    &WRAPPER_REPLACED,
     &STOPS_AT_ONCE,
     &VAR_RUN,
     &BARE_PROGRAM,
@@ -246,6 +254,14 @@ fn check_start(findings: &mut Findings<'_>, at: usize, service: &Service) {
     {
         let message = format!("{own} runs ExecStop= as soon as ExecStart= has finished");
         findings.report_at_key(&STOPS_AT_ONCE, at, ("Service", "ExecStop"), message);
+    }
+
+    let is_wrapped = |line: &Assignment| line.value.contains("woodward ready ");
+    if loaded.all("Service", "ExecStart").any(is_wrapped)
+        && !loaded.many("Service", "ExecStart").into_iter().any(is_wrapped)
+    {
+        let message = format!("{own} no longer runs its readiness probe or its health check");
+        findings.report_at_key(&WRAPPER_REPLACED, at, ("Service", "ExecStart"), message);
     }
 
     let watchdog = loaded.last("Service", "WatchdogSec").and_then(|a| values::span(&a.value));

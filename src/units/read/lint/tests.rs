@@ -253,6 +253,14 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             "s.service:4:16 dollar-taken-from-shell",
             s("ExecStop=sh -c 'for f in *; do rm $${f}; done'"),
         ),
+        (
+            252,
+            plain(
+                "[Service]\nType=notify\nExecStart=/bin/woodward ready --log=up -- a\nExecStart=\nExecStart=/bin/b",
+            ),
+            "s.service:5:11 wrapper-replaced",
+            plain("[Service]\nType=notify\nExecStart=/bin/woodward ready --log=up -- /bin/b"),
+        ),
         (252, s("ExecStop=date +%%Y%M"), "s.service:4:15 percent", s("ExecStop=date +%%Y%%M")),
         (252, s("ExecStop=/bin/a >/b"), "s.service:4:17 shell-syntax", s("ExecStop=/bin/sh -c '/bin/a >/b'")),
         (
