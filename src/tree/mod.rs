@@ -97,6 +97,10 @@ pub struct Options {
     /// The directory that the tree file will be in when it runs, if that differs from its current one. It
     /// determines `${dir}`.
     pub dir: Option<PathBuf>,
+    /// Whether the tree is read to generate units. systemd then enforces the resource limits, so the cgroup
+    /// controllers of this process do not matter.
+    #[doc(hidden)]
+    pub is_for_units: bool,
 }
 
 impl Options {
@@ -113,6 +117,7 @@ impl Options {
             strict: false,
             files: Files::default(),
             dir: None,
+            is_for_units: false,
         }
     }
 }
@@ -207,6 +212,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
     let scope = vars.new_scope();
     let tree = syntax::layers::read_tree(&mut vars, path, scope, None);
     let mut reader = Reader::new(vars, options.environment.clone());
+    reader.is_for_units = options.is_for_units;
     reader.written = (record == Record::Written).then(Vec::new);
     reader.child_keys = (record == Record::Unformatted).then(Vec::new);
 

@@ -1,148 +1,157 @@
 //! All deviations, including those that the released [`Deviation`] has no variant for.
 //!
-//! The additional deviations follow from the plan alone, and are reported for the supervisor whose children
-//! have them. They depend on how the programs behave, so they do not fail `--strict`.
+//! The additional deviations follow from the plan alone. They depend on how the programs or the operators behave,
+//! so they do not fail `--strict`.
 
 use std::collections::BTreeSet;
 
-use woodward_engine::spec::{Kind, Restart, Strategy, Supervisor};
+use woodward_engine::spec::{Child, Kind, Restart, Strategy, Supervisor};
 
+use super::native::retry::SUFFIX;
 use super::{Deviation, Options, Rendering};
 use crate::plan::{Plan, WorkerPlan};
 
-/// A difference between a tree and its native units.
+/// The names of former deviations, which `--accept` still allows.
+const RETIRED: [&str; 2] = ["manual-start-counts", "stop-while-waiting"];
+
+pub(super) const DEPENDENTS_COUNT: &str = "dependents-count";
+pub(super) const TRANSIENT_STAYS_DOWN: &str = "transient-stays-down";
+
+/// How much attention a deviation gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AnyDeviation {
-    /// A deviation that is found while the units are rendered.
-    Rendered(Deviation),
-    /// The units cannot charge a failure to a dependency that the failure also stops.
-    DependentsCount,
-    /// systemd does not put a manual start on trial.
-    ManualStartCounts,
-    /// systemd does not know when a service is busy.
-    NoBusy,
-    /// With `KillMode=mixed`, systemd sends the stop signal to no process but the main one.
-    LeftoversKilled,
-    /// No daemon looks for problems.
-    FewerAlerts,
-    /// systemd ignores the stop of a unit that is inactive.
-    StopWhileWaiting,
-    /// The children of an anchor start after it, so its start cannot wait for them.
-    StartDoesNotWait,
-    /// An anchor is active before its children start, so giving up is never a failed start.
-    TransientStaysDown,
+pub(crate) enum Weight {
+    /// `auto` avoids it.
+    Major,
+    /// Every report lists it.
+    Notable,
+    /// Only `--all-deviations` lists it, because it is harmless or most trees have it.
+    Common,
 }
 
-use AnyDeviation::{
-    DependentsCount, FewerAlerts, LeftoversKilled, ManualStartCounts, NoBusy, Rendered, StartDoesNotWait,
-    StopWhileWaiting, TransientStaysDown,
-};
+/// A deviation that follows from the plan.
+struct Planned {
+    name: &'static str,
+    weight: Weight,
+    means: &'static str,
+    /// Returns the supervisors whose children have the deviation.
+    paths: fn(&Plan, &Rendering) -> Vec<String>,
+}
 
-impl AnyDeviation {
-    /// Returns all deviations.
-    pub(crate) fn all() -> impl Iterator<Item = AnyDeviation> {
-        Deviation::ALL.iter().copied().map(Rendered).chain([
-            DependentsCount,
-            ManualStartCounts,
-            NoBusy,
-            LeftoversKilled,
-            FewerAlerts,
-            StopWhileWaiting,
-            StartDoesNotWait,
-            TransientStaysDown,
-        ])
-    }
+const PLANNED: &[Planned] = &[
+    Planned {
+        name: "no-busy",
+        weight: Weight::Major,
+        means: "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`",
+        paths: |plan, _| with_worker(plan, |worker| worker.busy.is_some()),
+    },
+    Planned {
+        name: DEPENDENTS_COUNT,
+        weight: Weight::Notable,
+        means: "under `one_for_all`, a child that exits while a dependency is down counts toward the restart limit",
+        paths: |plan, _| counted_dependents(plan),
+    },
+    Planned {
+        name: TRANSIENT_STAYS_DOWN,
+        weight: Weight::Notable,
+        means: "a `transient` supervisor that gives up during its start stays down, and its parent does not treat that as a failed start",
+        paths: |plan, _| transient_supervisors(plan),
+    },
+    Planned {
+        name: "restart-stops-first",
+        weight: Weight::Notable,
+        means: "while a dependency is down, systemctl restart stops the service before it fails; woodward would refuse",
+        paths: |plan, _| with_child(plan, |child| !child.after.is_empty()),
+    },
+    Planned {
+        name: "setup-failure-succeeds",
+        weight: Weight::Notable,
+        means: "if a service's user, directory or credential is missing, systemctl start exits with 0; check with woodward is-up",
+        paths: |plan, rendering| {
+            let can_fail = rendering.units.iter().any(|unit| unit.name.ends_with(SUFFIX));
+            can_fail.then(|| plan.tree.id.to_string()).into_iter().collect()
+        },
+    },
+    Planned {
+        name: "fewer-alerts",
+        weight: Weight::Notable,
+        means: "a health check with `action = \"report\"` shows in woodward status and the metrics, but sends no alert",
+        paths: |plan, _| with_worker(plan, |worker| worker.probing().reports_only),
+    },
+    Planned {
+        name: "fewer-alerts",
+        weight: Weight::Common,
+        means: "alerts report only parked services, failed jobs and supervisors that stay down after giving up",
+        paths: |plan, _| vec![plan.tree.id.to_string()],
+    },
+    Planned {
+        name: "start-does-not-wait",
+        weight: Weight::Common,
+        means: "systemctl start returns as soon as the unit itself is ready; to wait for more, use woodward is-up --wait",
+        paths: |plan, _| vec![plan.tree.id.to_string()],
+    },
+    Planned {
+        name: "leftovers-killed",
+        weight: Weight::Common,
+        means: "processes that a main process leaves during a stop are killed without the stop signal; behind a launcher such as npm, set `stop.kill = \"group\"`",
+        paths: |plan, _| with_worker(plan, WorkerPlan::signals_leftovers),
+    },
+    Planned {
+        name: "hook-rules",
+        weight: Weight::Common,
+        means: "hooks follow systemd's rules for exit statuses and for when `after_stop` runs",
+        paths: |plan, _| {
+            with_worker(plan, |it| {
+                [&it.before_start, &it.after_ready, &it.after_stop].iter().any(|it| !it.is_empty())
+            })
+        },
+    },
+    Planned {
+        name: "sockets-while-down",
+        weight: Weight::Common,
+        means: "while a service waits or has failed its trial, its sockets may be open where woodward closes them, or the reverse",
+        paths: |plan, _| with_worker(plan, |worker| !worker.listen.is_empty()),
+    },
+    Planned {
+        name: "late-blame",
+        weight: Weight::Common,
+        means: "the first crash within 10 minutes after the restart of a dependency is not counted, even if a signal has caused it",
+        paths: |plan, _| with_child(plan, |child| !child.after.is_empty()),
+    },
+    Planned {
+        name: "follower-rules",
+        weight: Weight::Common,
+        means: "children with `restart_with` follow their dependency in transactions of their own, so systemctl does not wait for them",
+        paths: |plan, _| with_child(plan, |child| !child.restart_with().is_empty()),
+    },
+    Planned {
+        name: "apply-restarts-temporary",
+        weight: Weight::Common,
+        means: "units apply restarts a running `temporary` service that has changed",
+        paths: |plan, _| with_child(plan, |child| child.restart == Restart::Temporary),
+    },
+];
 
-    /// Returns the name used on the command line and in reports.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Rendered(deviation) => deviation.name(),
-            DependentsCount => "dependents-count",
-            ManualStartCounts => "manual-start-counts",
-            NoBusy => "no-busy",
-            FewerAlerts => "fewer-alerts",
-            StopWhileWaiting => "stop-while-waiting",
-            LeftoversKilled => "leftovers-killed",
-            StartDoesNotWait => "start-does-not-wait",
-            TransientStaysDown => "transient-stays-down",
-        }
-    }
+/// Returns the names that `--accept` allows.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    let rendered = Deviation::ALL.iter().map(|deviation| deviation.name());
+    let planned = PLANNED.chunk_by(|one, next| one.name == next.name).map(|alike| alike[0].name);
 
-    fn means(self) -> &'static str {
-        match self {
-            Rendered(deviation) => deviation.means(),
-            DependentsCount => {
-                "under `one_for_all`, a child that exits while a dependency is down counts toward the restart limit"
-            }
-            ManualStartCounts => {
-                "a service that fails after systemctl start or restart is not parked, and its restarts count toward the restart limit"
-            }
-            FewerAlerts => {
-                "alerts report only parked services and supervisors that stay down after giving up"
-            }
-            StopWhileWaiting => {
-                "a child that was stopped with a dependency in its `restart_with` returns with it, even after systemctl stop"
-            }
-            StartDoesNotWait => {
-                "systemctl start of a supervisor returns before its children are up; to wait, start the tree's target"
-            }
-            TransientStaysDown => {
-                "a `transient` supervisor that gives up during its start stays down, and its parent does not treat that as a failed start"
-            }
-            NoBusy => {
-                "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`"
-            }
-            LeftoversKilled => {
-                "processes that a main process leaves during a stop are killed without the stop signal; behind a launcher such as npm, set `stop.kill = \"group\"`"
-            }
-        }
-    }
-
-    /// Returns whether the options accept this deviation.
-    pub(crate) fn is_accepted(self, options: &Options) -> bool {
-        matches!(self, Rendered(deviation) if options.accepted.contains(&deviation))
-    }
-
-    /// Returns whether `auto` avoids this deviation.
-    pub(super) fn is_heavy(self) -> bool {
-        match self {
-            Rendered(deviation) => deviation.is_heavy(),
-            NoBusy => true,
-            DependentsCount | ManualStartCounts | LeftoversKilled | FewerAlerts | StopWhileWaiting
-            | StartDoesNotWait | TransientStaysDown => false,
-        }
-    }
+    rendered.chain(planned).chain(RETIRED)
 }
 
 /// An occurrence of a deviation in a tree.
 #[derive(Debug)]
 pub(crate) struct Occurrence<'a> {
-    pub deviation: AnyDeviation,
+    pub name: &'static str,
+    pub weight: Weight,
     pub path: String,
     /// The effect at this path.
     pub text: &'a str,
 }
 
 impl Occurrence<'_> {
-    /// Returns whether most trees have this deviation, so that it says nothing about this one.
-    pub(crate) fn is_common(&self) -> bool {
-        match self.deviation {
-            // No crash restarts the root, so its parked children stay down.
-            Rendered(Deviation::ParkingDoesNotLast) => self.path.matches('/').count() == 1,
-            Rendered(deviation) => matches!(
-                deviation,
-                Deviation::StopDoesNotLast
-                    | Deviation::StartReachesBelow
-                    | Deviation::NoDevStdout
-                    | Deviation::FailedAfterStop
-                    | Deviation::WaitsForParked
-            ),
-            other => matches!(other, ManualStartCounts | LeftoversKilled | FewerAlerts | StartDoesNotWait),
-        }
-    }
-
-    fn at(path: &str, deviation: AnyDeviation) -> Occurrence<'static> {
-        Occurrence { deviation, path: path.to_owned(), text: deviation.means() }
+    pub(crate) fn is_accepted(&self, options: &Options) -> bool {
+        options.accepted.iter().any(|deviation| deviation.name() == self.name)
     }
 }
 
@@ -152,82 +161,79 @@ pub(crate) fn find<'a>(
     rendering: &'a Rendering,
     is_native: impl Fn(&str) -> bool,
 ) -> Vec<Occurrence<'a>> {
-    let mut planned = vec![Occurrence::at(&plan.tree.id, ManualStartCounts)];
-    find_in_supervisor(&plan.tree.root, &plan.tree.id, &mut planned);
-    planned.extend(
-        supervisors_of(plan, |worker| worker.busy.is_some()).map(|path| Occurrence::at(path, NoBusy)),
-    );
-    planned.extend(
-        supervisors_of(plan, WorkerPlan::signals_leftovers).map(|path| Occurrence::at(path, LeftoversKilled)),
-    );
-    planned.extend(counted_dependents(plan).iter().map(|path| Occurrence::at(path, DependentsCount)));
-    planned.extend(transient_supervisors(plan).iter().map(|path| Occurrence::at(path, TransientStaysDown)));
-    planned.push(Occurrence::at(&plan.tree.id, FewerAlerts));
-    planned.push(Occurrence::at(&plan.tree.id, StartDoesNotWait));
-    planned.retain(|found| is_native(&found.path));
+    let mut all = Vec::new();
+    for found in &rendering.deviations {
+        let weight = weight_of(found.deviation, &found.path);
+        all.push(Occurrence {
+            name: found.deviation.name(),
+            weight,
+            path: found.path.clone(),
+            text: &found.text,
+        });
+    }
 
-    let rendered = rendering.deviations.iter().map(|found| Occurrence {
-        deviation: Rendered(found.deviation),
-        path: found.path.clone(),
-        text: &found.text,
-    });
-    rendered.chain(planned).collect()
+    for &Planned { name, weight, means, paths } in PLANNED {
+        let paths = paths(plan, rendering).into_iter().filter(|path| is_native(path));
+        all.extend(paths.map(|path| Occurrence { name, weight, path, text: means }));
+    }
+    all
+}
+
+fn weight_of(deviation: Deviation, path: &str) -> Weight {
+    match deviation {
+        _ if deviation.is_heavy() => Weight::Major,
+        // No crash restarts the root, so its parked children stay down.
+        Deviation::ParkingDoesNotLast if path.matches('/').count() == 1 => Weight::Common,
+        Deviation::StartReachesBelow
+        | Deviation::NoDevStdout
+        | Deviation::FailedAfterStop
+        | Deviation::WaitsForParked
+        | Deviation::TimePerCommand
+        | Deviation::OwnVariables
+        | Deviation::LeftoversAsked => Weight::Common,
+        _ => Weight::Notable,
+    }
 }
 
 /// Returns the supervisors whose children have a dependency that `native::waits::suspects` leaves out.
 pub(super) fn counted_dependents(plan: &Plan) -> Vec<String> {
-    fn find(supervisor: &Supervisor, path: &str, into: &mut Vec<String>) {
-        let children = supervisor.list();
-        let has_dependencies = children.iter().any(|child| !child.after.is_empty());
+    supervisors(plan, &|supervisor, _| {
+        let has_dependencies = supervisor.list().iter().any(|child| !child.after.is_empty());
 
-        if supervisor.contains_failures && supervisor.strategy == Strategy::OneForAll && has_dependencies {
-            into.push(path.to_owned());
-        }
-        for child in children {
-            if let Kind::Supervisor(below) = &child.kind {
-                find(below, &format!("{path}/{}", child.id), into);
-            }
-        }
-    }
-
-    let mut found = Vec::new();
-    find(&plan.tree.root, &plan.tree.id, &mut found);
-    found
+        supervisor.contains_failures && supervisor.strategy == Strategy::OneForAll && has_dependencies
+    })
 }
 
 /// Returns the paths of the supervisors whose restart type is `transient`.
 pub(super) fn transient_supervisors(plan: &Plan) -> Vec<String> {
-    fn find(supervisor: &Supervisor, path: &str, into: &mut Vec<String>) {
-        for child in supervisor.list() {
-            let Kind::Supervisor(below) = &child.kind else { continue };
-            let path = format!("{path}/{}", child.id);
+    supervisors(plan, &|_, restart| restart == Restart::Transient)
+}
 
-            into.extend((child.restart == Restart::Transient).then(|| path.clone()));
-            find(below, &path, into);
-        }
-    }
-
-    let mut found = Vec::new();
-    find(&plan.tree.root, &plan.tree.id, &mut found);
-    found
+/// Returns the paths of the supervisors that have a matching child.
+fn with_child(plan: &Plan, matches: fn(&Child) -> bool) -> Vec<String> {
+    supervisors(plan, &|supervisor, _| supervisor.list().iter().any(matches))
 }
 
 /// Returns the paths of the supervisors that have a matching worker.
-fn supervisors_of(plan: &Plan, matches: fn(&WorkerPlan) -> bool) -> impl Iterator<Item = &str> {
+fn with_worker(plan: &Plan, matches: fn(&WorkerPlan) -> bool) -> Vec<String> {
     let workers = plan.workers.iter().filter(|worker| matches(worker));
     let paths: BTreeSet<&str> = workers.filter_map(|worker| Some(worker.path.rsplit_once('/')?.0)).collect();
-    paths.into_iter()
+
+    paths.into_iter().map(str::to_owned).collect()
 }
 
-/// Adds the deviations that follow from the settings of supervisors.
-fn find_in_supervisor(supervisor: &Supervisor, path: &str, into: &mut Vec<Occurrence<'_>>) {
-    if supervisor.list().iter().any(|child| !child.restart_with().is_empty()) {
-        into.push(Occurrence::at(path, StopWhileWaiting));
-    }
+/// Returns the paths of the supervisors that match with their restart type, in tree order.
+fn supervisors(plan: &Plan, matches: &dyn Fn(&Supervisor, Restart) -> bool) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut open = vec![(&plan.tree.root, Restart::Permanent, plan.tree.id.to_string())];
 
-    for child in supervisor.list() {
-        if let Kind::Supervisor(below) = &child.kind {
-            find_in_supervisor(below, &format!("{path}/{}", child.id), into);
+    while let Some((supervisor, restart, path)) = open.pop() {
+        for child in supervisor.list().iter().rev() {
+            if let Kind::Supervisor(below) = &child.kind {
+                open.push((below, child.restart, format!("{path}/{}", child.id)));
+            }
         }
+        found.extend(matches(supervisor, restart).then_some(path));
     }
+    found
 }

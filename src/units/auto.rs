@@ -16,8 +16,10 @@ use std::collections::BTreeMap;
 
 use woodward_engine::spec::{Child, Children, Kind, Ready, Restart, Supervisor, Worker};
 
-use super::all_deviations::{self, AnyDeviation, Occurrence};
-use super::{Choice, Error, Mode, Options, Rendering, Section, Unit, escape, native, refuse, supervised};
+use super::all_deviations::{self, Occurrence, Weight};
+use super::{
+    Choice, Deviation, Error, Mode, Options, Rendering, Section, Unit, escape, native, refuse, supervised,
+};
 use crate::plan::{Plan, Probe, WorkerPlan, cut};
 use crate::util::sort::{CollectMap, StableSort};
 
@@ -135,7 +137,7 @@ fn with_stand_ins(plan: &Plan, reasons: &Reasons, options: &Options) -> Plan {
 fn needing_supervision(shown: &Plan, rendering: &Rendering, options: &Options) -> Reasons {
     let mut all: BTreeMap<String, Vec<Occurrence<'_>>> = BTreeMap::new();
     for found in all_deviations::find(shown, rendering, |_| true) {
-        if found.deviation.is_heavy() && !found.deviation.is_accepted(options) {
+        if found.weight == Weight::Major && !found.is_accepted(options) {
             all.entry(enclosing_supervisor(shown, &found.path)).or_default().push(found);
         }
     }
@@ -146,8 +148,8 @@ fn needing_supervision(shown: &Plan, rendering: &Rendering, options: &Options) -
 /// Formats a reason: the first deviation in full, and the others by name.
 fn format_reason(all: &[Occurrence<'_>]) -> String {
     let Some(first) = all.first() else { return String::new() };
-    let mut others: Vec<&str> = all.iter().map(|d| d.deviation.name()).collect();
-    others.retain(|name| *name != first.deviation.name());
+    let mut others: Vec<&str> = all.iter().map(|d| d.name).collect();
+    others.retain(|name| *name != first.name);
     others.stable_sort();
     others.dedup();
     let also = if others.is_empty() {
@@ -155,12 +157,7 @@ fn format_reason(all: &[Occurrence<'_>]) -> String {
     } else {
         format!("; further deviations: {}", others.join(", "))
     };
-    format!(
-        "with plain units, {} would have the deviation {} ({}){also}",
-        first.path,
-        first.deviation.name(),
-        first.text
-    )
+    format!("with plain units, {} would have the deviation {} ({}){also}", first.path, first.name, first.text)
 }
 
 /// Returns the supervisor to supervise on behalf of `path`: the path itself, or a worker's parent.
@@ -251,12 +248,12 @@ fn finish(
 /// Lists the names of the deviations of a supervisor and its direct children.
 fn deviation_names(path: &str, all: &[Occurrence<'_>]) -> String {
     let is_of_child = |found: &Occurrence<'_>| {
-        matches!(found.deviation, AnyDeviation::Rendered(_))
+        Deviation::named(found.name).is_some()
             && found.path.rsplit_once('/').is_some_and(|(above, _)| above == path)
     };
     let own = all.iter().filter(|found| found.path == path || is_of_child(found));
 
-    let mut names: Vec<&str> = own.map(|found| found.deviation.name()).collect();
+    let mut names: Vec<&str> = own.map(|found| found.name).collect();
     names.stable_sort();
     names.dedup();
     names.join(", ")
@@ -297,7 +294,7 @@ fn restart_of(plan: &Plan, path: &str) -> Restart {
 mod tests {
     use super::*;
     use crate::tree;
-    use crate::units::{Deviates, Deviation, names};
+    use crate::units::{Deviates, names};
 
     const TREE: &str = r#"
         id = "t"

@@ -195,10 +195,10 @@ impl Deviation {
                 "Manually stopping a service also stops the services that would restart with it."
             }
             Deviation::StopDoesNotLast => {
-                "A manually stopped child starts again when a supervisor above it restarts."
+                "A manually stopped child starts again when a supervisor above it restarts or the host boots, even after `systemctl disable`."
             }
             Deviation::StartReachesBelow => {
-                "Manually starting a running supervisor also starts its stopped children."
+                "Manually starting a running supervisor also starts its stopped children, but may leave parked services further below it down."
             }
             Deviation::ParkingDoesNotLast => {
                 "A parked child starts again when a supervisor above it restarts."
@@ -241,7 +241,7 @@ impl Deviation {
                 "If a service has several sockets, they are passed in no particular order."
             }
             Deviation::SocketStarts => {
-                "The sockets of a manually stopped service stay open, and a connection starts the service."
+                "Stopping a service that has no process, such as an idle `lazy` one, leaves its sockets open, and a connection starts it."
             }
             Deviation::FileWins => {
                 "No unit has this deviation: `environment` always overrides environment files. `--accept` allows the name."
@@ -315,7 +315,7 @@ impl Deviation {
         )
     }
 
-    /// Returns whether the deviation shows only if a program behaves in a way that the tree file does not
+    /// Returns whether the deviation shows only if a program or an operator behaves in a way that the tree file does not
     /// reveal. It is reported, but does not fail `--strict`.
     pub(crate) fn depends_on_program(self) -> bool {
         matches!(
@@ -325,6 +325,7 @@ impl Deviation {
                 | Deviation::FailedOneShotRunsAgain
                 | Deviation::WaitsForParked
                 | Deviation::LogOpenedByService
+                | Deviation::SocketStarts
         )
     }
 

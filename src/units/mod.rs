@@ -23,6 +23,7 @@ pub(crate) mod fuzz;
 mod hardening;
 pub mod manifest;
 pub mod model;
+pub(crate) mod modes;
 pub mod names;
 pub mod native;
 mod probe_options;
@@ -127,7 +128,7 @@ pub fn generate(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
 
 /// Like [`generate`], but in auto mode the subtrees in `supervised` stay supervised, and those in
 /// `unproved` become so. Each is given by its path, with the reason.
-pub(crate) fn generate_keeping(
+fn generate_keeping(
     plan: &Plan,
     options: &Options,
     supervised: BTreeMap<String, String>,

@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Mode;
-use super::all_deviations::{self, AnyDeviation};
+use super::all_deviations::{self, DEPENDENTS_COUNT, TRANSIENT_STAYS_DOWN};
 use super::auto::enclosing_supervisor;
 use crate::plan::Plan;
 use crate::tree::{TreeKeys, UnprovedKey};
@@ -16,13 +15,12 @@ pub(crate) fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTre
     found.extend(all_deviations::counted_dependents(plan).into_iter().map(|path| UnprovedKey {
         path,
         key: "after".to_owned(),
-        deviation: Some(AnyDeviation::DependentsCount.name()),
+        deviation: Some(DEPENDENTS_COUNT),
     }));
-    let transient = AnyDeviation::TransientStaysDown.name();
     found.extend(all_deviations::transient_supervisors(plan).into_iter().map(|path| UnprovedKey {
         path,
         key: "restart".to_owned(),
-        deviation: Some(transient),
+        deviation: Some(TRANSIENT_STAYS_DOWN),
     }));
     found.retain(|key| key.deviation.is_none_or(|name| !accepted.iter().any(|it| it == name)));
 
@@ -30,7 +28,7 @@ pub(crate) fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTre
     for key in &found {
         // A transient supervisor would stay down as a supervised unit too, so woodward must run its parent.
         let supervisor = match key.path.rsplit_once('/') {
-            Some((parent, _)) if key.deviation == Some(transient) => parent.to_owned(),
+            Some((parent, _)) if key.deviation == Some(TRANSIENT_STAYS_DOWN) => parent.to_owned(),
             _ => enclosing_supervisor(plan, &key.path),
         };
         by_supervisor.entry(supervisor).or_default().push(key);
@@ -41,20 +39,6 @@ pub(crate) fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTre
         reasons.insert(path, format_reason(&keys));
     }
     reasons
-}
-
-/// Removes the supervisors that are native in the `installed` unit files, because an installed tree keeps its mode.
-pub(crate) fn keep_native<'t>(
-    unproved: &mut BTreeMap<String, String>,
-    installed: impl Iterator<Item = &'t str>,
-) {
-    let supervised = format!("Mode={}", Mode::Supervised.name());
-
-    for text in installed.filter(|text| text.lines().all(|line| line != supervised)) {
-        if let Some(path) = text.lines().rev().find_map(|line| line.strip_prefix("Path=")) {
-            unproved.remove(path);
-        }
-    }
 }
 
 /// Formats a reason: the first key in full, and the others by name.

@@ -43,10 +43,10 @@ pub fn units(
             "the sockets are passed in no particular order, so the service must identify them by LISTEN_FDNAMES",
         );
     }
-    if !plan.listen.is_empty() && !plan.lazy {
+    if plan.lazy {
         deviates(
             Deviation::SocketStarts,
-            "after systemctl stop, the sockets stay open and a connection starts the service again",
+            "systemctl stop of this service while it is idle leaves its sockets open, so stop those too",
         );
     }
 
@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(unit.values(Section::Service, "Sockets").collect::<Vec<_>>(), names);
         assert_eq!(sockets[0].values(Section::Socket, "ListenStream").collect::<Vec<_>>(), ["[::]:80"]);
         let named: Vec<Deviation> = deviations.iter().map(|deviates| deviates.deviation).collect();
-        assert_eq!(named, [Deviation::SocketOrder, Deviation::SocketStarts]);
+        assert_eq!(named, [Deviation::SocketOrder]);
         let alone = WorkerPlan { listen: vec![web.clone()], ..plan };
         assert_eq!(name("t-a@.service", &alone, &web), "t-a@.socket");
     }

@@ -361,3 +361,42 @@ fn an_essential_service_that_cannot_start_stops_its_tree_unless_it_is_on_trial()
         assert_eq!(host.pid("1000 100"), db, "{keys}");
     }
 }
+
+#[test]
+fn a_package_changes_the_mode_only_on_request() {
+    let host = Host::with(TREE);
+    host.upgrade(0, "");
+    let database = host.pid("1000 100");
+
+    host.exits(0, "echo 'cpu_weight = 200' >>t.toml");
+    host.upgrade(0, "");
+    host.exits(0, "echo 'console = true' >>t.toml");
+    let output = host.upgrade(1, "");
+    assert!(output.contains("--mode native"), "{output}");
+    assert_eq!(host.0.sh("systemctl show -P MainPID t-db"), database);
+
+    host.upgrade(0, "--mode auto");
+    host.exits(0, "sed -i /console/d t.toml");
+    let output = host.upgrade(1, "");
+    assert!(output.contains("--mode supervised"), "{output}");
+}
+
+#[test]
+fn an_apply_explains_a_rename_and_a_lack_of_permission() {
+    let host = Host::with(TREE);
+    host.exits(0, "chmod a+rx . && chmod a+r t.toml");
+    let as_nobody = "setpriv --reuid=nobody --regid=daemon --clear-groups woodward units";
+    let output = host.exits(77, &format!("{as_nobody} apply t.toml"));
+    assert!(output.contains("--user-scope") && !output.contains("nothing changes"), "{output}");
+
+    host.exits(0, "sed -i 's/^id = \"db\"/&\\nmemory_max = \"1G\"/' t.toml");
+    let generate = "generate t.toml --host elsewhere 2>/dev/null";
+    assert_eq!(host.exits(0, &format!("{as_nobody} {generate}")), host.units(0, generate));
+
+    host.prints(0, "apply t.toml", "only files change");
+    host.exits(0, "mkdir /etc/systemd/system/t-db.service.d; sed -i 's/\"db\"/\"store\"/' t.toml");
+    host.prints(0, "apply t.toml", "t-db.service.d no longer applies");
+
+    host.exits(0, "sed -i '1s/t/u/' t.toml");
+    host.prints(1, "apply t.toml", "is installed as t");
+}

@@ -247,8 +247,8 @@ fn a_unit_that_contains_a_secret_is_readable_only_by_its_owner() {
 fn the_deviations_of_most_trees_are_listed_only_on_request() {
     let fixture = Fixture::new("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\nstdin = \"inherit\"");
 
-    let output = fixture.check("generate", &[], 0, &["inherit:", "--all-deviations"]);
-    assert_eq!(output.matches("affects:").count(), 1, "{output}");
+    let output = fixture.check("generate", &[], 0, &["inherit:", "stop-does-not-last:", "--all-deviations"]);
+    assert_eq!(output.matches("affects:").count(), 2, "{output}");
     fixture.check("generate", &["--all-deviations"], 0, &["inherit:", "no-dev-stdout:", "fewer-alerts:"]);
 }
 

@@ -17,10 +17,10 @@ use crate::plan::{KillMode, WorkerPlan};
 use crate::safe_path;
 use crate::tree::expansion::expand::{Level, PlannedChild};
 use crate::tree::expansion::variables::Mode;
+use crate::tree::sandbox;
 use crate::tree::service::environment;
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Table, Value};
-use crate::tree::{resources, sandbox};
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
 use crate::util::input::hang;
@@ -185,7 +185,9 @@ pub fn worker(
     let dollar = |value: &&Value| value.text().is_some_and(has_shell_variable);
     let written = listed.first().and_then(Value::text).unwrap_or_default();
     let shell = shell || plan.container.is_some() && command_line::is_shell(written);
-    if let Some(element) = listed.iter().find(dollar).filter(|_| !shell) {
+    // An imported command is wrapped in `woodward units exec`, which expands the variables.
+    let is_wrapped = plan.command.get(1..3).is_some_and(|words| words == ["units", "exec"]);
+    if let Some(element) = listed.iter().find(dollar).filter(|_| !shell && !is_wrapped) {
         let text = element.text().unwrap_or_default();
         report
             .warning(element.span, format!("{text} is passed literally: the command does not run in a shell"))
@@ -201,7 +203,6 @@ pub fn worker(
         report.warning(span, message).hint(format!("run it in the foreground: {instead}"));
     }
 
-    resources::advise(report, settings, plan);
     sandbox::advise(report, settings, plan, mode == Mode::Template);
     if mode != Mode::Template {
         check_host(report, programs, settings, plan);

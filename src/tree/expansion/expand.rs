@@ -49,6 +49,8 @@ pub struct Reader {
     pub has_init_step: bool,
     /// The names in `after` that are not siblings. They are looked up in the rest of the tree at the end.
     pub unknown_siblings: Vec<rules::UnknownSibling>,
+    /// See [`crate::tree::Options::is_for_units`].
+    pub is_for_units: bool,
     /// The environment of woodward.
     pub own_environment: BTreeMap<String, String>,
     /// The keys of every child, for an apply. It is `None` if the caller does not need them.
@@ -124,6 +126,7 @@ impl Reader {
             written: None,
             sockets: Vec::new(),
             has_init_step: false,
+            is_for_units: false,
             unknown_siblings: Vec::new(),
             child_keys: None,
             programs: Programs::default(),

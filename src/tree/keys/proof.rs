@@ -1,7 +1,7 @@
 //! The column that says whether a key is known to work in native systemd units.
 //!
 //! `tests/systemd/units` runs random trees under woodward and under systemd, and compares the outcomes. Its test
-//! `keys` checks that those trees use exactly the keys that are marked as proved here.
+//! `keys` checks that those trees use exactly the keys that are marked as proved here, and tests each directive.
 
 use super::Key;
 
@@ -15,6 +15,8 @@ pub enum Proof {
     Equal,
     /// Like `Equal`, but only for these keywords.
     EqualFor(&'static [&'static str]),
+    /// The key becomes one directive and takes no part in restart decisions, so one test under systemd covers it.
+    Directive,
     /// The key has no effect on a running service, or is resolved when the tree is read.
     Unneeded,
     /// The outcome differs, as the deviation with this name describes.
@@ -24,6 +26,10 @@ pub enum Proof {
 impl Key {
     pub(super) const fn proved(self) -> Key {
         self.proof(Proof::Equal)
+    }
+
+    pub(super) const fn directive(self) -> Key {
+        self.proof(Proof::Directive)
     }
 
     pub(super) const fn proof(self, proof: Proof) -> Key {

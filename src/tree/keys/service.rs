@@ -165,6 +165,7 @@ pub const WORKER: &[Key] = &[
         "Secrets that the service receives as files in $CREDENTIALS_DIRECTORY. Maps each name to the \
          absolute path of the file that contains the secret.",
     ).path(PathUse::Guarded)
+    .directive()
     .means(Apply::Restart, Unit::InFile, Container::Conflicts)
     .sample("{ key = '/etc/passwd' }"),
 ];
@@ -275,6 +276,7 @@ pub const INHERITED: &[Key] = &[
         .means(Apply::Restart, Unit::InFile, Container::NotDocker)
         .sample("7"),
     key("cpu_affinity", Kind::Cpus, "", "The CPUs on which the service may run, such as \"2-3,6\".")
+        .directive()
         .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CPUSET))
         .sample("'0'"),
     key(
@@ -283,6 +285,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "The CPU scheduling policy. fifo and rr are real-time policies.",
     )
+    .directive()
     .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
     .sample("'batch'"),
     key(
@@ -291,6 +294,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "The priority under a real-time policy, from 1 (lowest, and the default) to 99.",
     )
+    .directive()
     .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
     .sample("7")
     .needs("cpu_scheduling_policy = 'fifo'"),
@@ -300,6 +304,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Whether new processes and threads of the service lose its real-time policy and negative nice value.",
     )
+    .directive()
     .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
     .sample("true"),
     key(
@@ -308,6 +313,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "The I/O scheduling class.",
     )
+    .directive()
     .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
     .sample("'idle'"),
     key(
@@ -316,6 +322,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "The I/O priority within the class, from 0 (highest) to 7. Default: 4.",
     )
+    .directive()
     .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
     .sample("7"),
     key(
@@ -482,9 +489,11 @@ pub const INHERITED: &[Key] = &[
         "",
         "Memory limit for all processes of the service. Above it, the kernel kills processes.",
     )
+    .directive()
     .means(Apply::Limit, Unit::InFile, Container::OnHost)
     .sample("'7G'"),
     key("memory_high", Kind::SizeOrInfinity, "", "Memory use above which the service is throttled.")
+        .directive()
         .means(Apply::Limit, Unit::InFile, Container::OnHost)
         .sample("'7G'"),
     key(
@@ -493,12 +502,15 @@ pub const INHERITED: &[Key] = &[
         "",
         "Relative share of CPU time under load. Other services have 100 by default.",
     )
+    .directive()
     .means(Apply::Limit, Unit::InFile, Container::OnHost)
     .sample("7"),
     key("cpu_quota", Kind::Percent, "", "CPU limit, in percent of one CPU: \"150%\".")
+        .directive()
         .means(Apply::Limit, Unit::InFile, Container::OnHost)
         .sample("'70%'"),
     key("tasks_max", Kind::CountOrInfinity, "", "The maximum number of processes and threads.")
+        .directive()
         .means(Apply::Limit, Unit::InFile, Container::OnHost)
         .sample("700"),
     key(
@@ -507,6 +519,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Relative share of disk I/O under load. Other services have 100 by default.",
     )
+    .directive()
     .means(Apply::Limit, Unit::InFile, Container::OnHost)
     .sample("7"),
     key(
@@ -533,6 +546,7 @@ pub const INHERITED: &[Key] = &[
         .sample("true"),
     key("read_only_paths", Kind::Strings, "", "Paths below which the service cannot write.")
         .path(PathUse::AsService)
+        .directive()
         .means(Apply::Restart, Unit::InFile, Container::Refused(USE_MOUNTS))
         .sample("['/usr']"),
     key(

@@ -238,21 +238,21 @@ const fn rlimit(name: &'static str, about: &'static str) -> Key {
 
 /// Keys of `limits`.
 pub const LIMITS: &[Key] = &[
-    rlimit("as", "Address space, bytes."),
+    rlimit("as", "Address space, bytes.").directive(),
     rlimit("core", "Core files, bytes.").proved(),
-    rlimit("cpu", "CPU time, seconds."),
-    rlimit("data", "Data segment, bytes."),
-    rlimit("fsize", "Files written, bytes."),
-    rlimit("locks", "File locks."),
+    rlimit("cpu", "CPU time, seconds.").directive(),
+    rlimit("data", "Data segment, bytes.").directive(),
+    rlimit("fsize", "Files written, bytes.").directive(),
+    rlimit("locks", "File locks.").directive(),
     rlimit("memlock", "Locked memory, bytes.").proved(),
-    rlimit("msgqueue", "Message queues, bytes."),
-    rlimit("nice", "The lowest nice value allowed, written as 20 minus that value."),
+    rlimit("msgqueue", "Message queues, bytes.").directive(),
+    rlimit("nice", "The lowest nice value allowed, written as 20 minus that value.").directive(),
     rlimit("nofile", "Open files.").proved(),
     rlimit("nproc", "Processes of the user.").proved(),
-    rlimit("rss", "Resident memory, bytes."),
-    rlimit("rtprio", "Real-time priority."),
-    rlimit("rttime", "Real-time CPU time, microseconds."),
-    rlimit("sigpending", "Queued signals."),
+    rlimit("rss", "Resident memory, bytes.").directive(),
+    rlimit("rtprio", "Real-time priority.").directive(),
+    rlimit("rttime", "Real-time CPU time, microseconds.").directive(),
+    rlimit("sigpending", "Queued signals.").directive(),
     rlimit("stack", "Stack, bytes.").proved(),
 ];
 

@@ -140,7 +140,10 @@ pub fn worker(
         }
     } else {
         sockets::worker(reader, own, &settings, &plan, mode);
-        plan.identity.limits.extend(resources::substitutes(&plan));
+        if !reader.is_for_units {
+            plan.identity.limits.extend(resources::substitutes(&plan));
+            resources::advise(&mut reader.vars.report, &settings, &plan);
+        }
         advice::worker(&mut reader.vars.report, &mut reader.programs, own, &settings, &plan, mode);
         scheduling::check(&mut reader.vars.report, own, &settings, &plan);
         paths::advise(&mut reader.vars, own, &settings, &plan);

@@ -134,7 +134,7 @@ impl ChildKeys {
             let is_default = entry.typed.to_string() == default_text(key, self.otp);
 
             let (name, deviation) = match (key.proof, &entry.typed, tables) {
-                (_, TypedValue::Off, _) | (Proof::Unneeded, ..) => continue,
+                (_, TypedValue::Off, _) | (Proof::Unneeded | Proof::Directive, ..) => continue,
                 _ if is_default => continue,
                 (Proof::Differs(deviation), ..) => (name, Some(deviation)),
                 (Proof::None, ..) if !matches!(key.kind, Kind::Table(_) | Kind::Tables(_)) => (name, None),

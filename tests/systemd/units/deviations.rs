@@ -48,30 +48,40 @@ fn script(text: &str, keys: &str) -> String {
 fn every_deviation_has_a_row_and_a_test() {
     let readme = fs::read_to_string(repository("docs/reference/unit-deviations.md")).expect("it is there");
     let tests = fs::read_to_string(repository("tests/systemd/units/deviations.rs")).expect("it is there");
-    for deviation in Deviation::ALL {
+    let current = Deviation::ALL.iter().filter(|deviation| **deviation != Deviation::FileWins);
+    for deviation in current.clone() {
         let test = format!("deviation_{}", deviation.name().replace('-', "_"));
         let row = format!("| `{}` | {} |", deviation.name(), deviation.means());
         assert!(readme.contains(&row), "docs/reference/unit-deviations.md has no row\n{row}");
         assert!(tests.contains(&format!("fn {test}()")), "no test {test}");
     }
-    let tested_elsewhere =
-        ["no-busy", "fewer-alerts", "stop-while-waiting", "start-does-not-wait", "transient-stays-down"];
+    let tested_elsewhere = [
+        "no-busy",
+        "fewer-alerts",
+        "start-does-not-wait",
+        "transient-stays-down",
+        "setup-failure-succeeds",
+        "hook-rules",
+        "sockets-while-down",
+        "late-blame",
+        "follower-rules",
+        "apply-restarts-temporary",
+    ];
     for name in WITHOUT_VARIANT.into_iter().chain(tested_elsewhere) {
         assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");
     }
-    let rows = Deviation::ALL.len() + WITHOUT_VARIANT.len() + tested_elsewhere.len();
+    let rows = current.count() + WITHOUT_VARIANT.len() + tested_elsewhere.len();
     // The page also has a table of systemd's settings, whose names are capitalized.
     let found = readme.split("\n| `").skip(1).filter(|row| row.starts_with(char::is_lowercase));
     assert_eq!(found.count(), rows, "a row names no deviation");
 }
 
 /// The deviations that only the command line reports, because `Deviation` cannot gain variants.
-const WITHOUT_VARIANT: [&str; 3] = ["dependents-count", "manual-start-counts", "leftovers-killed"];
+const WITHOUT_VARIANT: [&str; 3] = ["dependents-count", "restart-stops-first", "leftovers-killed"];
 
-/// Returns a tree that tolerates no restart, in which `b` depends on `a` and fails to start if `/run/typo` exists.
+/// Returns a tree that tolerates no restart, in which `b` depends on `a`.
 fn without_restarts() -> String {
-    let b = "[[child]]\nid = \"b\"\nafter = [\"a\"]\nbackoff = false\n\
-             command = [\"sh\", \"-c\", \"[ ! -e /run/typo ] && exec sleep infinity\"]\n";
+    let b = sleeper("b", "after = [\"a\"]");
     format!(
         "id = \"t\"\norder = \"dependencies\"\nintensity = 0\n{}{b}{}",
         sleeper("a", ""),
@@ -101,6 +111,12 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
     assert_eq!(reported(&tree, "supervised"), [false; 3]);
     assert_eq!(reported(&format!("semantics = \"otp\"\n{tree}"), "native"), [false, true, true]);
     bed.client_ok(&["units", "generate", "t.toml", "--accept", &WITHOUT_VARIANT.join(",")]);
+    bed.client_ok(&[
+        "units",
+        "generate",
+        "t.toml",
+        "--accept=manual-start-counts,stop-while-waiting,file-wins",
+    ]);
 }
 
 #[test]
@@ -122,11 +138,11 @@ fn deviation_start_does_not_wait() {
 }
 
 #[test]
-fn deviation_manual_start_counts() {
+fn deviation_restart_stops_first() {
     let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &without_restarts());
-    bed.wait("systemctl -q is-active t-b && systemctl -q is-active t-c");
-    bed.sh("touch /run/typo; systemctl restart t-b 2>/dev/null; true");
-    bed.wait("! systemctl -q is-active t-c");
+    bed.wait("systemctl -q is-active t-b");
+    assert_eq!(bed.sh("systemctl stop t-a; systemctl restart t-b 2>/dev/null; echo $?"), "1");
+    bed.wait("! systemctl -q is-active t-b");
 }
 
 #[test]
@@ -450,11 +466,10 @@ fn deviation_socket_order() {
 
 #[test]
 fn deviation_socket_starts() {
-    let tree = script("exec sleep infinity", "listen = [{ name = \"a\", unix = \"/run/a\" }]");
+    let tree = script("exec sleep infinity", "listen = [{ name = \"a\", unix = \"/run/a\", lazy = true }]");
     let mut bed = start_with_deviation(Deviation::SocketStarts, "t/a", &tree);
-    bed.wait(RUNS);
+    bed.wait("systemctl -q is-active t-a.socket");
     bed.sh("systemctl stop t-a.service");
-    bed.wait(STOPPED);
     bed.sh("python3 -c 'import socket; socket.socket(socket.AF_UNIX).connect(\"/run/a\")'");
     bed.wait(RUNS);
 }

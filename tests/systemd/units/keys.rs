@@ -14,6 +14,39 @@ use crate::support::random::Random;
 /// The keywords that each key is used with. A key is identified by its dotted name and its description.
 type Used = BTreeMap<(String, &'static str), BTreeSet<String>>;
 
+/// The keys that become one directive, and what systemd shows for them.
+const DIRECTIVES: &[(&str, &str)] = &[
+    ("memory_max = '64M'", "MemoryMax=67108864"),
+    ("memory_high = '32M'", "MemoryHigh=33554432"),
+    ("cpu_weight = 200", "CPUWeight=200"),
+    ("cpu_quota = '50%'", "CPUQuotaPerSecUSec=500ms"),
+    ("tasks_max = 77", "TasksMax=77"),
+    ("io_weight = 300", "IOWeight=300"),
+    ("cpu_affinity = '0'", "CPUAffinity=0"),
+    ("cpu_scheduling_policy = 'batch'", "CPUSchedulingPolicy=3"),
+    ("cpu_scheduling_reset_on_fork = true", "CPUSchedulingResetOnFork=yes"),
+    ("io_scheduling_class = 'best-effort'", "IOSchedulingClass=2"),
+    ("io_scheduling_priority = 6", "IOSchedulingPriority=6"),
+    ("read_only_paths = ['/srv']", "ReadOnlyPaths=/srv"),
+    ("credentials = { key = '/etc/passwd' }", ""),
+    ("limits.as = 4000000001", "LimitAS=4000000001"),
+    ("limits.cpu = 1002", "LimitCPU=1002"),
+    ("limits.data = 4000000003", "LimitDATA=4000000003"),
+    ("limits.fsize = 1000004", "LimitFSIZE=1000004"),
+    ("limits.locks = 105", "LimitLOCKS=105"),
+    ("limits.msgqueue = 1006", "LimitMSGQUEUE=1006"),
+    ("limits.nice = 0", "LimitNICE=0"),
+    ("limits.rss = 4000000007", "LimitRSS=4000000007"),
+    ("limits.rtprio = 0", "LimitRTPRIO=0"),
+    ("limits.rttime = 1008", "LimitRTTIME=1008"),
+    ("limits.sigpending = 109", "LimitSIGPENDING=109"),
+    // A test system may lack real-time scheduling, so this service is not started.
+    (
+        "[[child]]\nid = 'b'\ncommand = 'true'\nautostart = false\ncpu_scheduling_policy = 'rr'\ncpu_scheduling_priority = 7",
+        "CPUSchedulingPriority=7",
+    ),
+];
+
 /// Returns the texts of the first trees of each generator.
 fn random_trees() -> Vec<String> {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
@@ -61,6 +94,11 @@ fn complaint(key: &Key, words: Option<&BTreeSet<String>>) -> Option<String> {
     match (key.proof, words) {
         (Proof::Equal | Proof::EqualFor(_), None) => {
             Some("is marked as proved, but no tree has it".to_owned())
+        }
+        (Proof::Directive, _)
+            if !DIRECTIVES.iter().any(|(keys, _)| keys.contains(&format!("{} =", key.name))) =>
+        {
+            Some("is marked as a directive, but is not in DIRECTIVES".to_owned())
         }
         (Proof::None, Some(_)) if !is_table => Some("is exercised, so mark it as proved".to_owned()),
         (Proof::EqualFor(proved), Some(words)) => {
@@ -122,10 +160,11 @@ fn auto_supervises_the_smallest_subtree_with_a_key_that_is_not_proved() {
     };
 
     check("user = 'nobody'\nstdin = 'null'\nconsole = false\nready.tcp = '127.0.0.1:7'", &[], &[]);
-    let reason = "t/s: `tasks_max` of t/s/a is not proved to work in plain units";
-    check("tasks_max = 9", &[], &[reason]);
-    check("tasks_max = 9\nready.fd = 3", &[], &[&format!("{reason}; further keys: ready.fd")]);
-    check("tasks_max = 9", &["--mode=native"], &[]);
+    let reason = "t/s: `stdin` of t/s/a is not proved to work in plain units";
+    check("tasks_max = 9", &[], &[]);
+    check("stdin = 'open'", &[], &[reason]);
+    check("stdin = 'open'\nready.fd = 3", &[], &[&format!("{reason}; further keys: ready.fd")]);
+    check("stdin = 'open'", &["--mode=native"], &[]);
     check("output = 'raw'", &[], &["t/s: `output = \"raw\"` of t/s/a is not proved to work in plain units"]);
 
     let limited = "log_rate_limit.lines = 9";
@@ -170,10 +209,49 @@ fn the_acs_trees_stay_native() {
 }
 
 #[test]
-fn an_installed_native_tree_stays_native_with_a_key_that_is_not_proved() {
-    let mut bed =
-        super::bed::Bed::with_tree("", "[[child]]\nid = 'a'\ncommand = 'sleep infinity'\n", "--now");
+fn a_key_that_becomes_one_directive_works_in_native_units() {
+    let keys: Vec<&str> = DIRECTIVES.iter().map(|(keys, _)| *keys).collect();
+    let script =
+        "cmp $CREDENTIALS_DIRECTORY/key /etc/passwd && ! touch /srv/a && echo ready; exec sleep infinity";
+    let tree = format!(
+        "[[child]]\nid = 'a'\ncommand = ['sh', '-c', '{script}']\nready.log = 'ready'\n{}",
+        keys.join("\n")
+    );
+    let mut bed = super::bed::Bed::with_tree("", &tree, "--now");
 
-    let output = bed.sh("echo 'cpu_weight = 50' >>/proof/t.toml; woodward units apply /proof/t.toml");
-    assert_eq!(bed.sh("systemctl show -P CPUWeight t-a"), "50", "{output}");
+    let shown = bed.sh("systemctl show t-a t-b");
+    for (keys, property) in DIRECTIVES {
+        assert!(shown.lines().any(|line| line == *property), "{keys}: {shown}");
+    }
+
+    let kernel =
+        bed.sh("pid=$(systemctl show -P MainPID t-a); cat /proc/$pid/limits; chrt -p $pid; ionice -p $pid");
+    for text in ["4000000001", "4000000003", "SCHED_BATCH|SCHED_RESET_ON_FORK", "best-effort: prio 6"] {
+        assert!(kernel.contains(text), "{text}: {kernel}");
+    }
+}
+
+#[test]
+fn units_in_a_directory_keep_their_mode() {
+    let bed = Bed::new();
+    let generate = |keys: &str, flags: &[&str]| {
+        bed.write("t.toml", &nested(keys));
+        supervised(&bed, "t.toml", &[&["-o", "units"], flags].concat()).len()
+    };
+
+    assert_eq!(generate("", &[]), 0);
+    assert_eq!(generate("stdin = 'open'", &[]), 0);
+    bed.client_ok(&["units", "check", "t.toml", "--systemd=252", "-o", "units"]);
+
+    bed.write("t.toml", &nested("console = true"));
+    let mut refused = Command::new(crate::support::bed::program());
+    refused.current_dir(bed.path()).args(["units", "generate", "t.toml", "--systemd=252", "-o", "units"]);
+    let refused = refused.output().expect("the program starts");
+    assert_eq!(refused.status.code(), Some(78));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--mode"), "{refused:?}");
+
+    assert_eq!(generate("console = true", &["--mode=auto"]), 1);
+    assert_eq!(generate("", &[]), 1);
+    assert_eq!(generate("", &["--mode=native"]), 0);
+    assert_eq!(generate("console = true", &[]), 0);
 }

@@ -65,6 +65,11 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         print_stderr("warning: systemd is not running, so only the files are considered");
     }
     update.check(&manager, args.now && !args.dry_run)?;
+    update.check_id(&place)?;
+    if !args.dry_run {
+        update.check_permitted(&place)?;
+    }
+    update.warn_about_drop_ins(&place);
 
     let extent = if args.now { Extent::StoppedTree } else { Extent::Running };
     let mut change = Change::predict(update.request(extent))?;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::render_args::{RenderArgs, supervised_subtree};
+use super::render_args::RenderArgs;
 use crate::cli::develop::check::read_tree;
 use crate::daemon::trees::variable;
 use crate::tools::systemd::search_path::UnitSelection;
@@ -17,6 +17,7 @@ use crate::tree::WrittenKey;
 use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::explain::{Explained, Origin, explain};
 use crate::units::model::Why;
+use crate::units::modes::supervised_subtree;
 use crate::units::read::{Loaded, UnitGraph};
 use crate::units::{self, manifest, names};
 use crate::util::report::{self, Code, Failure, print_stderr};

@@ -14,7 +14,7 @@ use crate::util::report::{self, Code, Failure};
 ///
 /// Differences in behavior (deviations) are listed by name on standard error.
 /// Manually written or edited files and drop-ins are left unchanged. Units that are
-/// no longer in the tree are removed.
+/// no longer in the tree are removed. The tree keeps the mode that it has in DIR.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub struct Args {
     /// Overwrite manually edited units
     #[arg(long)]
     force: bool,
-    /// Also list the deviations that most trees have
+    /// Also list the harmless and common deviations
     #[arg(long)]
     all_deviations: bool,
     /// Print the report as a JSON object
@@ -41,7 +41,10 @@ pub struct Args {
 
 /// Runs `woodward units generate`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let rendered = args.asked.render()?;
+    let rendered = match &args.output {
+        Some(dir) => args.asked.render_as_installed(&UnitDir::open_read_only(dir)?)?,
+        None => args.asked.render()?,
+    };
     let mut report = Report::new(&rendered);
     report.lists_common = args.all_deviations || args.asked.strict;
     if let Some(refused) = strict_failure(&rendered, args.asked.strict) {

@@ -58,6 +58,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let Update { rendered, files, steps, .. } = &update;
     let mut report = Report::new(rendered);
     update.check(&manager, args.now)?;
+    update.check_permitted(&place)?;
     if let Some(refused) = strict_failure(rendered, update.asked.strict) {
         report.print(rendered, args.json)?;
         return Err(refused);

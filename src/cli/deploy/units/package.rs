@@ -111,6 +111,7 @@ pub fn run(mut args: Args) -> Result<Code, Failure> {
         packaged,
         timeout: args.upgrade_timeout.unwrap_or(super::switch::DEFAULT_TIMEOUT),
         install_directory: there,
+        may_change_mode: args.asked.mode.is_some(),
     };
     let (code, files) = build(package, &rendered, &args.output)?;
     report::print(&files);

@@ -1,21 +1,22 @@
 //! The command-line arguments shared by all commands that render a tree as units.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::options::Dropped;
 use crate::cli::develop::check::read_tree_with_keys;
 use crate::daemon::trees::variable;
 use crate::plan::files::add_digest_variable;
+use crate::tools::systemd::search_path::overridden_units;
 use crate::tools::systemd::systemctl::{self, Manager};
 use crate::tools::systemd::unit_dir::UnitDir;
 use crate::tools::systemd::{Rendered, program, this_program};
 use crate::tree::named_files::Hashing;
 use crate::tree::packaged::Packaged;
 use crate::tree::{self};
-use crate::units::all_deviations::AnyDeviation;
+use crate::units::all_deviations;
+use crate::units::modes::Modes;
 use crate::units::template::{self, Instances};
-use crate::units::{self, Deviation, Mode, Options, Release, Scope};
+use crate::units::{self, Deviation, Mode, Options, Release, Scope, names};
 use crate::util::diagnostic::Severity;
 use crate::util::report::{Code, Failure};
 use crate::util::sort::{CollectMap, StableSort};
@@ -28,11 +29,11 @@ pub struct RenderArgs {
     pub tree: PathBuf,
     /// Kind of units: native, supervised or auto
     ///
-    /// native generates plain units that need no woodward daemon. supervised generates one unit that
-    /// runs `woodward run`. auto uses native for each subtree whose keys are all proved to work in
-    /// plain units, and supervised for the others.
+    /// native generates a unit for each service, and needs no woodward daemon. supervised generates one
+    /// unit that runs `woodward run`. auto uses native for each subtree whose keys are all proved to
+    /// work in native units, and supervised for the others.
     ///
-    /// The default is auto. Installed units keep their mode unless this option is given.
+    /// The default is auto. Existing units keep their mode unless this option is given.
     #[arg(long, value_name = "MODE", value_parser = mode)]
     pub mode: Option<Mode>,
     /// Target systemd release [default: this host's]
@@ -96,14 +97,16 @@ impl RenderArgs {
     /// Renders the tree for a comparison with `dir`: as `units apply` would if that is systemd's directory,
     /// and otherwise as `units generate` would.
     pub fn render_for_comparison(&self, dir: &Path) -> Result<Rendered, Failure> {
-        let is_installed =
-            Manager::new(self.scope(), None).unit_directory().is_ok_and(|own| own == absolute(dir));
-        if !is_installed {
-            return self.render();
+        let place = UnitDir::open_read_only(dir)?;
+        if !self.is_systemds(dir) {
+            return self.render_as_installed(&place);
         }
 
-        let place = UnitDir::open_read_only(dir)?;
         self.with_kept_options(&place, &Dropped::default(), false)?.render_as_installed(&place)
+    }
+
+    fn is_systemds(&self, dir: &Path) -> bool {
+        Manager::new(self.scope(), None).unit_directory().is_ok_and(|own| own == absolute(dir))
     }
 
     /// Returns the systemd instance that the units are for.
@@ -149,18 +152,29 @@ impl RenderArgs {
         packaged.mark(&mut plan.workers);
 
         let mut options = self.render_options(how);
-        let mut supervised = BTreeMap::new();
-        let mut unproved = units::proof::missing(&plan, &keys, &self.accept);
-        if let Some((place, owned)) =
-            installed.and_then(|place| Some((place, place.manifest().trees.get(&*plan.tree.id)?)))
-        {
-            options.mode = mode(&owned.mode).unwrap_or_default();
-            let texts: Vec<String> = owned.files.keys().map(|file| place.read_text(file)).collect();
-            supervised.extend(texts.iter().filter_map(|text| supervised_subtree(text)));
-            units::proof::keep_native(&mut unproved, texts.iter().map(String::as_str));
+        let mut modes = Modes::default();
+        if let Some(place) = installed {
+            let tree = &*plan.tree.id;
+            let mut texts = place.texts(tree);
+            if texts.is_empty() && self.is_systemds(place.dir()) {
+                let root = format!("{}.service", names::stem(&options.prefix, tree));
+                texts = overridden_units(self.scope(), place.dir(), tree, &root).unwrap_or_default().1;
+            }
+
+            modes = Modes::of(texts.values().map(String::as_str));
+            let owned = place.manifest().trees.get(tree);
+            options.mode = owned.and_then(|owned| mode(&owned.mode).ok()).unwrap_or_default();
         }
-        let rendering = units::generate_keeping(&plan, &options, supervised, &unproved)
+
+        let rendering = modes
+            .render(&plan, &options, units::proof::missing(&plan, &keys, &self.accept))
             .map_err(|error| Failure::new(Code::Config, error.to_string()))?;
+        modes.check_kept(&rendering).map_err(|error| {
+            Failure::new(Code::Config, error).hint(
+                "nothing was written; use --mode auto to change the mode, which restarts the services, or keep native units with --accept or --mode native",
+            )
+        })?;
+
         let mut warnings = reading.diagnostics;
         if self.host.is_some() || self.dir.is_some() {
             warnings.retain(|warning| warning.severity != Severity::Host);
@@ -184,6 +198,7 @@ impl RenderArgs {
             environment: self.env.iter().filter_map(given).collect_map(),
             host: self.host.clone().unwrap_or_else(|| here.host.clone()),
             dir: self.dir.clone(),
+            is_for_units: true,
             ..tree::Options::default()
         }
     }
@@ -206,13 +221,6 @@ impl RenderArgs {
     }
 }
 
-/// Returns the path of the subtree and the reason for its mode, if `text` is that of a supervised unit.
-pub fn supervised_subtree(text: &str) -> Option<(String, String)> {
-    let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key));
-    value("Mode=").filter(|mode| *mode == Mode::Supervised.name())?;
-    Some((value("Path=")?.to_owned(), value("Reason=").unwrap_or_default().replace("%%", "%")))
-}
-
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
 }
@@ -228,7 +236,7 @@ fn mode(text: &str) -> Result<Mode, String> {
 }
 
 fn deviation(text: &str) -> Result<String, String> {
-    let names = || AnyDeviation::all().map(AnyDeviation::name);
+    let names = all_deviations::names;
     if names().any(|name| name == text) { Ok(text.to_owned()) } else { Err(one_of(names())) }
 }
 

@@ -33,7 +33,7 @@ pub struct Report {
     pub misfits: Vec<Misfit>,
     /// The changes to the output directory, or null if no files were written or compared.
     pub files: Option<Files>,
-    /// Whether the text form also lists the deviations that most trees have.
+    /// Whether the text form also lists the common deviations.
     #[serde(skip)]
     pub lists_common: bool,
 }
@@ -91,7 +91,7 @@ pub struct Deviation {
     pub text: String,
     /// Whether the deviation was allowed with `--accept`.
     pub accepted: bool,
-    /// Whether most trees have this deviation.
+    /// Whether the deviation is harmless, or most trees have it.
     pub common: bool,
 }
 
@@ -136,11 +136,11 @@ impl Report {
             deviations: all_deviations::find(plan, rendering, is_native)
                 .into_iter()
                 .map(|found| Deviation {
-                    common: found.is_common(),
+                    common: found.weight == all_deviations::Weight::Common,
+                    accepted: found.is_accepted(options),
                     path: found.path,
-                    name: found.deviation.name(),
+                    name: found.name,
                     text: found.text.to_owned(),
-                    accepted: found.deviation.is_accepted(options),
                 })
                 .collect(),
             misfits: rendered
@@ -241,7 +241,7 @@ impl Report {
             out += &wrap_indented(&format!("affects: {}", paths.join(", ")), 4);
         }
         if !self.lists_common && self.deviations.iter().any(|found| found.common) {
-            out += "  For the deviations that most trees have, use units generate --all-deviations.\n";
+            out += "  For the harmless and common deviations, use units generate --all-deviations.\n";
         }
 
         for Misfit { unit, key, value } in &self.misfits {

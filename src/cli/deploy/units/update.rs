@@ -1,14 +1,16 @@
 //! What `units install` and `units apply` have in common before they change anything.
 
+use std::path::Path;
+
 use super::change::{Extent, Request};
 use super::options::Dropped;
 use super::render_args::RenderArgs;
+use crate::daemon::trees::literal_tree_id;
 use crate::tools::systemd::Rendered;
-use crate::tools::systemd::installed::{Installed, Role, UnitTexts, instances};
+use crate::tools::systemd::installed::{Installed, UnitTexts, instances};
 use crate::tools::systemd::search_path::overridden_units;
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::unit_dir::UnitDir;
-use crate::units::Mode;
 use crate::units::forecast::pools;
 use crate::units::manifest::{self, File, Step, What};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -66,13 +68,59 @@ impl Update {
         Ok(Update { asked, rendered, files, steps, old, variables })
     }
 
+    /// Fails if this user cannot write the units.
+    pub(super) fn check_permitted(&self, place: &UnitDir) -> Result<(), Failure> {
+        if self.steps.iter().all(|step| step.what == What::Same) {
+            return Ok(());
+        }
+
+        place.check_writable().map_err(|failure| match failure.code {
+            Code::NotPermitted if !self.asked.user_scope => {
+                failure.hint("run the command as root, or add --user-scope for units of your own")
+            }
+            _ => failure,
+        })
+    }
+
+    /// Fails if the tree file is installed under another id, whose services would keep running beside the new ones.
+    pub(super) fn check_id(&self, place: &UnitDir) -> Result<(), Failure> {
+        let trees = &place.manifest().trees;
+        let tree = &*self.rendered.plan.tree.id;
+        if trees.contains_key(tree) || literal_tree_id(&self.asked.tree).is_none() {
+            return Ok(());
+        }
+
+        let source = &self.rendered.options.source;
+        let Some((old, _)) = trees.iter().find(|(_, owned)| Path::new(&owned.source) == source) else {
+            return Ok(());
+        };
+        let scope = if self.asked.user_scope { " --user-scope" } else { "" };
+        let error = format!("cannot apply {tree}: {} is installed as {old}", source.display());
+        Err(Failure::new(Code::Failed, error).hint(format!(
+            "nothing was written; to rename the tree, run woodward units remove{scope} {old}, which stops it, and then units install"
+        )))
+    }
+
+    /// Warns about the drop-ins of the units that are no longer in the tree.
+    pub(super) fn warn_about_drop_ins(&self, place: &UnitDir) {
+        let removed = self.steps.iter().filter(|step| step.what == What::Removed);
+        let directories = removed.map(|step| place.dir().join(format!("{}.d", step.name)));
+
+        for directory in directories.filter(|directory| directory.is_dir()) {
+            print_stderr(format_args!(
+                "warning: {} no longer applies to any unit; if its service was renamed, rename it too",
+                directory.display()
+            ));
+        }
+    }
+
     /// Returns the name of the unit that starts the tree.
     pub(super) fn root(&self) -> &str {
         self.files.first().map_or("", |file| &file.name)
     }
 
     /// Fails if the tree cannot be started although the command `starts` it, or if the update would stop
-    /// running services as a side effect of new names or a new mode.
+    /// running services as a side effect of new names.
     pub(super) fn check(&self, manager: &Manager, starts: bool) -> Result<(), Failure> {
         let tree = &self.rendered.plan.tree.id;
         let root = self.root();
@@ -98,18 +146,6 @@ impl Update {
             return Err(Failure::new(Code::Failed, error).hint(format!(
                 "nothing was written; a second copy needs another `id`; to rename the units, first run systemctl{scope} stop {running}"
             )));
-        }
-
-        let is_native =
-            |path: &str| installed.nodes.iter().any(|node| node.role == Role::Anchor && node.path == path);
-        let mut choices = self.rendered.rendering.choices.iter().filter(|_| self.asked.mode.is_none());
-        if let Some(choice) =
-            choices.find(|choice| choice.mode == Mode::Supervised && is_native(&choice.path))
-        {
-            let error = format!("cannot keep the native units of {}: {}", choice.path, choice.reason);
-            return Err(Failure::new(Code::Config, error).hint(
-                "nothing was written; use --mode auto to restart its services in a supervised unit, or --accept the deviation",
-            ));
         }
         Ok(())
     }

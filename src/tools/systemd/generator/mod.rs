@@ -32,6 +32,7 @@ use crate::settings;
 use crate::tree::{self};
 use crate::units::forecast::Model;
 use crate::units::manifest;
+use crate::units::modes::Modes;
 use crate::units::{self, Mode, Options, Scope, Section};
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::diagnostic::Severity;
@@ -182,7 +183,7 @@ fn generate_tree(
     last: &[GeneratedUnit],
 ) -> Result<Vec<GeneratedUnit>, String> {
     let here = tree::Options::of_this_process();
-    let reading = tree::Options { host: here.host, ..tree::Options::default() };
+    let reading = tree::Options { host: here.host, is_for_units: true, ..tree::Options::default() };
     let (reading, keys) = tree::read_for_apply(tree, &reading);
     let plan = reading.plan.ok_or_else(|| {
         let errors = reading.diagnostics.iter().filter(|wrong| wrong.severity == Severity::Error);
@@ -192,10 +193,12 @@ fn generate_tree(
             .join("; ")
     })?;
 
-    let mut unproved = units::proof::missing(&plan, &keys, &[]);
-    units::proof::keep_native(&mut unproved, last.iter().map(|unit| unit.text.as_str()));
-    let rendering = units::generate_keeping(&plan, options, BTreeMap::new(), &unproved)
-        .map_err(|error| error.to_string())?;
+    let modes = Modes::of(last.iter().map(|unit| unit.text.as_str()));
+    let unproved = units::proof::missing(&plan, &keys, &[]);
+    let rendering = modes.render(&plan, options, unproved).map_err(|error| error.to_string())?;
+    modes
+        .check_kept(&rendering)
+        .map_err(|why| format!("{why}; to change the mode, use units install --mode"))?;
     let files = manifest::files(&plan, options, &rendering);
 
     let names = files.iter().map(|file| file.name.as_str());

@@ -31,7 +31,7 @@ use super::systemctl::unit_patterns;
 use crate::plan::container::OWN;
 use crate::plan::{WorkerPlan, programs};
 use crate::tree::packaged::{self, Packaged};
-use crate::units::manifest;
+use crate::units::{Choice, Rendering, manifest};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::timestamps;
 pub(crate) use contents::{Contents, Selection};
@@ -62,6 +62,8 @@ pub struct Package {
     pub timeout: Duration,
     /// Where the package installs the tree and its files.
     pub install_directory: PathBuf,
+    /// Whether the package may replace units of another mode.
+    pub may_change_mode: bool,
 }
 
 /// Builds the package in the directory `output`. Returns the exit code and the output of the packaging
@@ -77,6 +79,7 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
         packaged,
         timeout,
         install_directory: there,
+        may_change_mode,
     } = package;
     let Contents { here, files, .. } = contents;
     let units = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
@@ -140,8 +143,10 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
         declared.push(("arch", "all".to_owned()));
     }
 
-    let scripts = MAINTAINER_SCRIPTS
-        .map(|(file, text)| (file, fill_placeholders(text, &name, rendered, &units, timeout)));
+    let modes = if may_change_mode { String::new() } else { modes_by_unit(&rendered.rendering) };
+    let scripts = MAINTAINER_SCRIPTS.map(|(file, text)| {
+        (file, fill_placeholders(text, &name, rendered, &units, timeout).replace("@MODES@", &modes))
+    });
     for (file, text) in declared.into_iter().chain(scripts) {
         fs::write(about.join(file), text).map_err(cannot)?;
     }
@@ -251,6 +256,16 @@ fn has_machine_code(dir: &Path) -> bool {
         };
         if kind.is_dir() { has_machine_code(&entry.path()) } else { kind.is_file() && begins() }
     })
+}
+
+/// Lists the unit of each supervisor with its mode, as `MODE:UNIT`.
+fn modes_by_unit(rendering: &Rendering) -> String {
+    let word = |choice: &Choice| {
+        let unit = rendering.units.iter().find(|unit| unit.path == choice.path)?;
+        Some(format!("{}:{}", choice.mode.name(), unit.name))
+    };
+
+    rendering.choices.iter().filter_map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// Fills in the `@NAME@`-style placeholders of a maintainer script.

@@ -41,7 +41,15 @@ impl Change<'_> {
             return Ok(text + "\n");
         }
 
-        out += if rows.is_empty() { "; nothing changes\n" } else { "\n" };
+        if rows.is_empty() {
+            out += if self.request.old == self.request.new {
+                "; nothing changes"
+            } else {
+                "; only files change"
+            };
+        }
+        out += "\n";
+
         let wide = rows.iter().map(|row| width(&row.unit)).max().unwrap_or(0);
         for ChangeRow { unit, what, because } in rows {
             out += &format!("  {what:8}  {unit}{}  {because}\n", blanks(wide - width(&unit)));
