@@ -34,7 +34,8 @@ fn daemon_reload_picks_up_added_changed_and_removed_trees() {
 
     // A typo leaves the previous units in place, however often systemd reloads, so a crash is still restarted.
     bed.sh("echo nonsense >>/etc/woodward/trees/t.toml; systemctl daemon-reload; systemctl daemon-reload");
-    bed.sh("systemctl kill -s KILL t-x");
+    // Within a second after the manual restart, the crash would park the service.
+    bed.sh("sleep 1; systemctl kill -s KILL t-x");
     bed.wait("[ $(systemctl show -P NRestarts t-x) = 1 ] && pgrep -fx '/bin/sleep 1002'");
 
     // A removed tree loses its units. Stopping it first is up to the operator.

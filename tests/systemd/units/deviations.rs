@@ -141,7 +141,7 @@ fn deviation_start_does_not_wait() {
 fn deviation_restart_stops_first() {
     let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &without_restarts());
     bed.wait("systemctl -q is-active t-b");
-    assert_eq!(bed.sh("systemctl stop t-a; systemctl restart t-b 2>/dev/null; echo $?"), "1");
+    assert_eq!(bed.sh("{ systemctl stop t-a; systemctl restart t-b; } 2>/dev/null; echo $?"), "1");
     bed.wait("! systemctl -q is-active t-b");
 }
 

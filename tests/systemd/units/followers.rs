@@ -45,8 +45,9 @@ fn trace_of(bed: &mut Bed, command: &str, last: &str) -> String {
     bed.sh("echo $(cat /run/trace); : >/run/trace")
 }
 
+/// A crash within a second after a manual start would park the service.
 fn signal(name: &str, unit: &str) -> String {
-    format!("systemctl kill --kill-whom=main -s {name} t-{unit}")
+    format!("sleep 1; systemctl kill --kill-whom=main -s {name} t-{unit}")
 }
 
 #[test]

@@ -104,7 +104,8 @@ fn systemctl_commands_during_a_backoff() {
     check(&mut bed, "systemctl show -P NRestarts t-s-a", "1\nexit 0");
     check(&mut bed, "systemctl restart t-s-a; systemctl is-active t-s-a", "active\nexit 0");
     bed.wait("systemctl -q is-active t-s-b");
-    bed.sh("systemctl kill -s KILL t-s-a");
+    // A crash within a second after a manual start would park the service.
+    bed.sh("sleep 1; systemctl kill -s KILL t-s-a");
     // Wait for the status first: a stop before woodward has blocked its signals would fail the unit.
     bed.wait("systemctl status t-s-a | grep -q 'Status: \"restart 1 in '");
     check(&mut bed, "systemctl stop t-s-a; systemctl is-active t-s-a", "inactive\nexit 3");

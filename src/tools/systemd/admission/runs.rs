@@ -27,7 +27,10 @@ pub(crate) fn needs(args: &Args) -> ExitCode {
 
     print_stderr(format_args!("the run is skipped: {other} is down"));
     if let Some(unit) = sidecar::own_unit() {
-        supervisor.update_job(&unit, |job| job.missed = Some(format!("missed a run: {other} was down")));
+        // A failure takes precedence.
+        if !matches!(supervisor.last_run(&unit), Some(LastRun::Failed { .. })) {
+            supervisor.update_job(&unit, |job| job.missed = Some(format!("missed a run: {other} was down")));
+        }
         StartJob::fail(&supervisor, &unit);
     }
 
