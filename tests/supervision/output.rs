@@ -78,6 +78,42 @@ fn raw_lines_are_unchanged_and_never_interleaved() {
 }
 
 #[test]
+fn an_unfinished_line_reaches_each_destination_and_leaves_other_lines_whole() {
+    let bed = Bed::new();
+    let step = |name: &str| format!("until [ -e {name} ]; do sleep 0.1; done");
+    let prompt = format!("printf wait; {}; printf ing; {}; echo ' done'", step("more"), step("end"));
+    let line = format!("{}; echo whole", step("other"));
+
+    let mut tree = "id = 't'\n".to_owned();
+    for (id, output, script) in [
+        ("file", "{ file = 'own.log' }", &prompt),
+        ("prefixed", "'auto'", &prompt),
+        ("raw", "'raw'", &prompt),
+        ("raw-line", "'raw'", &line),
+        ("shared", "{ file = 'shared.log' }", &prompt),
+        ("shared-line", "{ file = 'shared.log' }", &line),
+    ] {
+        tree += &format!("[[child]]\nid = '{id}'\noutput = {output}\n");
+        tree += &format!("command = ['sh', '-c', \"{script}; exec sleep 1000\"]\n");
+    }
+    bed.write("tree.toml", &tree);
+    let run = Run::start(bed);
+
+    for (step, own, shared) in [
+        ("begin", "wait", "wait"),
+        ("more", "waiting", "waiting"),
+        ("other", "waiting", "waiting\nwhole\n"),
+        ("end", "waiting done\n", "waiting\nwhole\n done\n"),
+    ] {
+        run.bed.write(step, "");
+        let texts = || ["own.log", "shared.log", "out"].map(|name| run.bed.read(name));
+        wait::until(step, || texts() == [own, shared, shared]);
+        wait::until(step, || run.bed.read("err").contains("t/prefixed: wait [woodward: line continues]\n"));
+    }
+    assert!(run.bed.client_ok(&["logs", "raw"]).contains("waiting done\n"));
+}
+
+#[test]
 fn reports_of_lost_lines_stay_out_of_raw_output() {
     let bed = Bed::new();
     bed.write(

@@ -1,6 +1,7 @@
 //! Writes service output and events to woodward's own standard output and error, either as text prefixed with
 //! the path, as JSON, or unchanged.
 
+use std::cell::Cell;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -55,6 +56,8 @@ pub(in crate::record) struct Console {
     /// file.
     log: Option<PathBuf>,
     raw: RawLines,
+    /// The stream and the pipe of the raw line that was written last, if it has no newline yet.
+    open_line: Cell<Option<(StdStream, u64)>>,
     /// The number of output lines that are queued for the console and have not been written completely.
     unwritten: Arc<AtomicU64>,
 }
@@ -91,6 +94,7 @@ impl Console {
             is_output_terminal,
             log: detached_log(),
             raw: RawLines::default(),
+            open_line: Cell::default(),
             unwritten,
         }
     }
@@ -107,6 +111,13 @@ impl Console {
     }
 
     fn write(&self, out: StdStream, text: &[u8]) {
+        // Other text begins on a line of its own.
+        if !text.is_empty()
+            && let Some((open, _)) = self.open_line.take()
+        {
+            self.write(open, b"\n");
+        }
+
         match out {
             StdStream::Output => write_all(&std::io::stdout(), text),
             StdStream::Error => {
@@ -213,8 +224,18 @@ impl Console {
                 self.write_output(*out, &batch.bytes, Some(batch));
             }
             Job::Raw(out, batch) => {
-                let text = self.raw.push(batch.source.token, batch.offset, &batch.bytes);
+                let line = (*out, batch.source.token);
+                let mut text = self.raw.push(line.1, batch.offset, &batch.bytes);
+                if batch.is_stalled {
+                    text.append(&mut self.raw.release(line.1));
+                }
+                let Some(&last) = text.last() else { return };
+
+                if batch.offset > 0 && self.open_line.get() == Some(line) {
+                    self.open_line.set(None);
+                }
                 self.write_output(*out, &text, Some(batch));
+                self.open_line.set((last != b'\n').then_some(line));
             }
             Job::Text(out, entry) => self.write_output(*out, &entry.text, entry.repeats.as_ref()),
             Job::Facts(lines) => {

@@ -3,6 +3,9 @@
 //! Individual lines are processed only if a follower, the journal or the console needs them. The ring needs
 //! only the tail of a batch, and a file takes the batch as it is. That keeps a flood of output cheap.
 //!
+//! A line that stays unfinished, such as a prompt, is shown to the sinks as far as it goes, and they later get
+//! only the rest. The ring and the followers always get the whole line.
+//!
 //! A line can be lost for four reasons:
 //!
 //! * it exceeds the rate limit;
@@ -40,6 +43,10 @@ use crate::util::sync::Locked;
 const FULL_SINK_TIMEOUT: Duration = Duration::from_millis(100);
 /// How many bytes of an unfinished line stay in the segment, so that the next daemon can continue it.
 const MAX_UNFINISHED: u64 = 1 << 20;
+/// How long a line stays unfinished before the sinks get it as far as it goes.
+const SHOW_DELAY: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 1 });
+/// The buffer of C's stdio has this size or a multiple of it.
+const STDIO_BUFFER: usize = 4096;
 /// How long losses are accumulated before they are reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long no line must be lost before the problem is over.
@@ -56,6 +63,10 @@ pub(in crate::record) struct LineSplitter {
     seq: u64,
     /// The line that has no newline yet.
     unfinished: Vec<u8>,
+    /// How many bytes of that line the sinks have been shown.
+    shown: usize,
+    /// Whether that line has grown since, and when the new text is shown.
+    unshown: Unshown,
     /// What happened to the earlier pieces of an overlong line, if one is in progress.
     long_line: Option<LongLine>,
     /// Whether a long line has just ended. Other services may be waiting to write to the same file.
@@ -70,7 +81,16 @@ pub(in crate::record) struct LineSplitter {
     flow: Flow,
 }
 
-/// The state of a line that is longer than [`MAX_LINE`] and is passed on in pieces.
+/// The text of an unfinished line that the sinks have not been shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Unshown {
+    Nothing,
+    /// The delay begins when the pipe is found empty, because the rest of the line may be in it.
+    Growing,
+    DueAt(Time),
+}
+
+/// The state of a line that is passed on in pieces, because it is longer than [`MAX_LINE`] or has been shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LongLine {
     /// This many bytes have been passed on.
@@ -134,6 +154,8 @@ impl LineSplitter {
             origin: OutputOrigin::default(),
             seq,
             unfinished: Vec::new(),
+            shown: 0,
+            unshown: Unshown::Nothing,
             long_line: None,
             line_ended: false,
             position: 0,
@@ -146,6 +168,17 @@ impl LineSplitter {
 
     /// Moves one chunk of output along: from the pipe into the segment, and from there as lines to the sinks.
     pub(in crate::record) fn poll(&mut self) -> PollResult {
+        let result = self.move_chunk();
+        match (result, self.unshown) {
+            (PollResult::Idle, Unshown::Growing) => self.unshown = Unshown::DueAt(clock::now() + SHOW_DELAY),
+            (PollResult::Idle, Unshown::DueAt(at)) if at <= clock::now() => self.show_unfinished(),
+            (PollResult::Blocked, Unshown::DueAt(_)) => self.unshown = Unshown::Growing,
+            _ => {}
+        }
+        result
+    }
+
+    fn move_chunk(&mut self) -> PollResult {
         let source = self.source.clone();
         let mut intake = source.reader.locked();
         let window = source.backpressure.as_deref().filter(|window| window.applies());
@@ -236,8 +269,9 @@ impl LineSplitter {
     /// Returns the time by which this splitter must be polled again.
     pub(in crate::record) fn next_deadline(&self) -> Option<Time> {
         let until = if let Flow::Waiting(until) = self.flow { Some(until) } else { None };
+        let show_at = if let Unshown::DueAt(at) = self.unshown { Some(at) } else { None };
 
-        [until, self.report_at, self.quiet_at].into_iter().flatten().min()
+        [until, show_at, self.report_at, self.quiet_at].into_iter().flatten().min()
     }
 
     /// Returns whether lines are waiting for a full sink, as opposed to another service's long line.
@@ -357,13 +391,21 @@ impl LineSplitter {
 
     /// Processes bytes of one generation. `position` is the segment position after them.
     fn process_bytes(&mut self, mut bytes: Vec<u8>, position: u64) {
-        self.position = position;
+        let added = position.saturating_sub(std::mem::replace(&mut self.position, position));
         match memchr::memrchr(b'\n', &bytes) {
             Some(last) => {
                 self.unfinished = bytes.split_off(last + 1);
+                // A program whose buffer has run full in the middle of a line is still writing whole lines.
+                let is_whole = self.unfinished.is_empty() || added.is_multiple_of(STDIO_BUFFER as u64);
+                self.unshown = if is_whole { Unshown::Nothing } else { Unshown::Growing };
                 self.emit_rate_limited(bytes, position - self.unfinished.len() as u64);
             }
-            None => self.unfinished = bytes,
+            None => {
+                self.unfinished = bytes;
+                if self.unshown == Unshown::Nothing && !self.unfinished.is_empty() {
+                    self.unshown = Unshown::Growing;
+                }
+            }
         }
         if self.unfinished.len() > MAX_LINE + CONTINUATION_MARK.len() {
             // Hold back at least one byte, so that the last piece of the line is not empty.
@@ -379,8 +421,37 @@ impl LineSplitter {
         ring.set_unfinished(self.seq, clock::wall(), self.origin.generation, &self.unfinished);
     }
 
+    /// Passes the new text of the unfinished line to the sinks. Other writers of the same file do not wait for
+    /// the end of such a line.
+    fn show_unfinished(&mut self) {
+        self.unshown = Unshown::Nothing;
+        // A line counts against the rate limit when it begins.
+        if self.long_line.is_none() && self.bucket.as_mut().is_none_or(|it| it.take(1, clock::now()) == 1) {
+            self.long_line = Some(LongLine::Passed(0));
+        }
+        let Some(LongLine::Passed(offset)) = self.long_line else { return };
+
+        let mut text = self.unfinished.clone();
+        if self.strips_ansi() {
+            // The last byte may begin an escape sequence.
+            text = strip_ansi(text.strip_suffix(b"\x1b").unwrap_or(&text));
+        }
+        let length = text.len();
+        if length > self.shown {
+            let mut batch = self.next_batch(text, offset, 0, 0, 0);
+            batch.is_stalled = true;
+            self.send_to_sinks(batch);
+            self.shown = length;
+        }
+    }
+
+    fn strips_ansi(&self) -> bool {
+        self.source.program.as_ref().is_some_and(|program| program.strips_ansi)
+    }
+
     /// Terminates the unfinished line and passes it on.
     fn finish_line(&mut self) {
+        self.unshown = Unshown::Nothing;
         if self.unfinished.is_empty() {
             return;
         }
@@ -453,8 +524,7 @@ impl LineSplitter {
     /// numbers.
     fn emit_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) {
         // The pieces of a long line keep their length, by which the sinks join them.
-        let strips = self.source.program.as_ref().is_some_and(|program| program.strips_ansi);
-        let bytes = if strips && bytes.ends_with(b"\n") { strip_ansi(&bytes) } else { bytes };
+        let bytes = if self.strips_ansi() && bytes.ends_with(b"\n") { strip_ansi(&bytes) } else { bytes };
 
         let batch = self.next_batch(bytes, offset, lines, dropped, position);
         self.send(batch);
@@ -469,10 +539,8 @@ impl LineSplitter {
         self.seq = next_seq;
         let source = self.source.clone();
         let _ = source.first_line.compare_exchange(0, at, Ordering::Relaxed, Ordering::Relaxed);
-        if let Some(backpressure) = &source.backpressure {
-            backpressure.begin_batch(bytes.len());
-        }
-        Batch { source, bytes, offset, lines, seq, next_seq, at, origin, position, is_notice: false }
+        let (is_notice, is_stalled) = (false, false);
+        Batch { source, bytes, offset, lines, seq, next_seq, at, origin, position, is_notice, is_stalled }
     }
 
     /// Passes a batch to the ring, the followers and the sinks.
@@ -497,6 +565,24 @@ impl LineSplitter {
                 let _ = self.followers.send(Arc::new(line));
             });
         }
+        self.send_to_sinks(batch);
+    }
+
+    /// Passes a batch to the sinks, without the bytes that they have been shown.
+    fn send_to_sinks(&mut self, mut batch: Batch) {
+        let skipped = self.shown.min(batch.bytes.len() - usize::from(batch.bytes.ends_with(b"\n")));
+        self.shown = if batch.lines > 0 { 0 } else { self.shown - skipped };
+        batch.bytes.drain(..skipped);
+        batch.offset += skipped as u64;
+
+        // Dropping the batch undoes this.
+        if let Some(backpressure) = &self.source.backpressure {
+            backpressure.begin_batch(batch.bytes.len());
+        }
+        if skipped > 0 && batch.bytes.is_empty() {
+            return;
+        }
+
         let lost = self.sinks.send_lines(batch);
         if lost > 0 {
             self.count_loss(|missed| &mut missed.slow_sink, lost);

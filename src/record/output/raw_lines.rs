@@ -1,11 +1,15 @@
 //! Reassembles long lines for raw output.
 //!
 //! The logger passes a long line on in pieces. Raw output holds the pieces back until the line is complete,
-//! so that the output of other services never appears inside it.
+//! so that the output of other services never appears inside it. Only a line that has stalled is released
+//! earlier.
 
 use std::collections::HashMap;
 
 use crate::util::input::limits::RAW_LINE;
+
+/// More text than this is a large record, and not a prompt or a progress indicator, so it stays whole.
+const MAX_RELEASED: usize = 64 << 10;
 
 /// The incomplete lines, by the token of their pipe.
 #[derive(Default)]
@@ -53,6 +57,12 @@ impl RawLines {
             (line.received, bytes) = (0, &bytes[newline + 1..]);
         }
         complete
+    }
+
+    /// Returns the text that is held back of a pipe's incomplete line. The rest of the line follows as usual.
+    pub(in crate::record) fn release(&mut self, token: u64) -> Vec<u8> {
+        let line = self.0.get_mut(&token).filter(|line| line.held.len() <= MAX_RELEASED);
+        line.map(|line| std::mem::take(&mut line.held)).unwrap_or_default()
     }
 }
 

@@ -449,6 +449,8 @@ pub(in crate::record) struct Batch {
     pub(in crate::record) position: u64,
     /// Whether the batch is woodward's own report of lost lines.
     pub(in crate::record) is_notice: bool,
+    /// Whether the batch is a piece of a line whose end is not in sight, so that no sink should hold it back.
+    pub(in crate::record) is_stalled: bool,
 }
 
 impl Batch {
