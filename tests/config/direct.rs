@@ -122,6 +122,25 @@ fn supervisorctl_removes_and_updates_a_program_that_a_layer_names() {
 }
 
 #[test]
+fn supervisord_continues_the_rotation_of_its_predecessor_without_further_files() {
+    let mut bed = Bed::new();
+    std::fs::create_dir(bed.path().join("logs")).expect("a directory can be made");
+    for name in ["web.log.1", "web.log.2", "web.log.2025"] {
+        bed.write(&format!("logs/{name}"), name);
+    }
+    let log = "stdout_logfile=%(here)s/logs/web.log\nstdout_logfile_maxbytes=8\nstdout_logfile_backups=2";
+    let command = "command=sh -c 'echo first; echo second; exec sleep 1000'";
+    bed.write("site.conf", &format!("[supervisord]\n[program:web]\n{command}\n{log}\n"));
+    bed.run(&["site.conf"]);
+
+    bed.wait("the rotation", |bed| bed.read("logs/web.log") == "second\n");
+    let rotated = ["1", "2", "2025"].map(|number| bed.read(&format!("logs/web.log.{number}")));
+    assert_eq!(rotated, ["first\n", "web.log.1", "web.log.2025"]);
+    assert_eq!(std::fs::read_dir(bed.path().join("logs")).expect("it is there").count(), 4);
+    bed.stop();
+}
+
+#[test]
 fn a_new_supervisord_takes_over_programs_with_their_automatic_logs() {
     let bed = Bed::new();
     let program = "[program:web]\ncommand=sh -c 'echo hello; exec sleep 1000'\nstartsecs=0\n";

@@ -109,6 +109,7 @@ impl Destinations {
             let access = Arc::new(LogPermissions::for_new_files(options.log_mode));
             file.configure(options.log_max_size, options.log_backups, access);
             file.waits = true;
+            file.is_of_supervisord = true;
             Some(SinkThread::start(
                 "activity",
                 queue_capacity,

@@ -64,6 +64,7 @@ pub(in crate::record) struct LogFileHandle {
     max_size: Option<u64>,
     keep: u32,
     access: Arc<LogPermissions>,
+    is_of_supervisord: bool,
     pub(in crate::record) stamp: Stamp,
 }
 
@@ -96,7 +97,9 @@ impl LogFile {
     ) -> Arc<LogFileHandle> {
         let access = Arc::new(LogPermissions::from_plan(worker));
         let stamp = worker.log_file.stamp;
-        let share = Arc::new(LogFileHandle { log: self.clone(), max_size, keep, access, stamp });
+        let is_of_supervisord = worker.supervisord.is_some();
+        let share =
+            Arc::new(LogFileHandle { log: self.clone(), max_size, keep, access, is_of_supervisord, stamp });
         let mut shares = self.handles.locked();
         shares.retain(|share| share.strong_count() > 0);
         shares.push(Arc::downgrade(&share));
@@ -152,16 +155,14 @@ impl LogFileHandle {
     /// Creates the file if it is missing. If that fails, the first write reports it.
     pub(in crate::record) fn create(&self) {
         let mut writer = self.log.writer.locked();
-        let (max_size, keep, access) = self.combined_settings();
-        writer.file.file.configure(max_size, keep, access);
+        self.configure(&mut writer.file.file);
         let _ = writer.file.file.reopen_if_moved();
     }
 
     /// Appends a batch of the service's output.
     pub(in crate::record) fn write(&self, batch: &Batch) -> AppendOutcome {
         let mut writer = self.log.writer.locked();
-        let (max_size, keep, access) = self.combined_settings();
-        writer.file.file.configure(max_size, keep, access);
+        self.configure(&mut writer.file.file);
         writer.file.file.waits = batch.source.backpressure.is_some();
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
         writer.file.file.index = (!has_time).then(|| (self.log.spans.clone(), batch.at));
@@ -192,6 +193,12 @@ impl LogFileHandle {
             writer.partial_line = Some(PartialLine { token, written, is_replayed: written > length });
         }
         outcome
+    }
+
+    fn configure(&self, file: &mut RotatingFile) {
+        let (max_size, keep, access) = self.combined_settings();
+        file.configure(max_size, keep, access);
+        file.is_of_supervisord = self.is_of_supervisord;
     }
 
     /// Describes the file for a client that wants to read it.

@@ -44,6 +44,8 @@ pub(in crate::record) struct RotatingFile {
     pub(in crate::record) index: Option<(Arc<Mutex<Spans>>, u64)>,
     /// Whether a write waits for a full FIFO or device, instead of failing.
     pub(in crate::record) waits: bool,
+    /// Whether the file is rotated as supervisord does it.
+    pub(in crate::record) is_of_supervisord: bool,
     /// Whether a rotation has found the list of rotated files damaged. The caller resets it.
     pub(in crate::record) found_damage: bool,
     /// Whether the file had contents when it was last used.
@@ -116,6 +118,7 @@ impl RotatingFile {
             missing_since: None,
             index: None,
             waits: false,
+            is_of_supervisord: false,
             found_damage: false,
             has_contents: false,
             was_rotated: false,
@@ -276,7 +279,7 @@ impl RotatingFile {
             // free space.
             Some(open) if self.access.is_none() => open.is_linked(),
             // Finish a line in the file in which it began.
-            Some(open) if goes_on && open.ends_mid_line => true,
+            Some(open) if goes_on && open.ends_mid_line && open.is_linked() => true,
             Some(open) if open.checked_at.is_some_and(|seen| now < seen + PATH_CHECK_INTERVAL) => true,
             Some(open) => {
                 let there = open.is_at(&self.path);
@@ -337,7 +340,7 @@ impl RotatingFile {
     }
 
     fn create(&mut self, entry: &Entry, access: &LogPermissions) -> io::Result<OpenFile> {
-        if self.device_id.is_none() && self.max_size.is_some() {
+        if self.device_id.is_none() && self.max_size.is_some() && !self.is_of_supervisord {
             rotated_files::init_manifest(entry);
         }
 
@@ -379,6 +382,9 @@ impl RotatingFile {
 
         match safe_path::resolve(&self.path) {
             Ok(entry) if self.previous.as_ref().is_none_or(|closed| entry.is(closed)) => {
+                if self.is_of_supervisord {
+                    return rotated_files::rotate(&entry, self.keep, DirectoryKind::Supervisord);
+                }
                 self.found_damage |= rotated_files::repair_manifest(&entry)?;
                 rotated_files::rotate(&entry, self.keep, DirectoryKind::Shared)
             }

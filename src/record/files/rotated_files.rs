@@ -15,6 +15,7 @@
 //!   created.
 //! * A damaged manifest is set aside, and the files are recognized as without a manifest.
 //! * In a directory that belongs to woodward, such as that of the history, all numbered files are woodward's.
+//! * The logs of a `supervisord.conf` have no manifest. As under supervisord, the numbers up to `keep` are theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -42,6 +43,8 @@ pub(in crate::record) enum DirectoryKind {
     Own,
     /// Others may use the directory, so woodward must prove which files are its own.
     Shared,
+    /// Others may use the directory, but the numbers up to `keep` belong to the log.
+    Supervisord,
 }
 
 /// A rotated file as it is listed in the manifest.
@@ -112,6 +115,7 @@ pub(in crate::record) fn rotate(log: &Entry, keep: u32, place: DirectoryKind) ->
     let mut ours: Vec<u32> = match place {
         DirectoryKind::Own => there.keys().copied().collect(),
         DirectoryKind::Shared => own_numbers(log, &there),
+        DirectoryKind::Supervisord => there.keys().copied().filter(|n| *n <= keep).collect(),
     };
 
     // Delete first, because that frees space on a full disk. Files that cannot be deleted are retried next
