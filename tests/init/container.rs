@@ -69,24 +69,23 @@ fn the_archive_is_reproducible_and_names_the_architecture_of_its_program() {
 }
 
 #[test]
-fn the_install_line_fails_if_another_supervisord_comes_first() {
+fn the_install_line_replaces_a_supervisord_that_comes_first() {
     // The installation goes to layers that exist only in this mount namespace.
     let script = r#"
         cp -r "$0" package && cp /bin/true package/woodward
         mkdir layers venv && mount -t tmpfs layers layers && mkdir layers/upper layers/work
         mount -t overlay overlay -o "lowerdir=/usr,upperdir=$PWD/layers/upper,workdir=$PWD/layers/work" /usr
-        cp /bin/true venv/supervisord
+        cp /bin/true venv/supervisord && cp /bin/true venv/supervisorctl
         PATH=$PWD/venv:/usr/bin:/bin
 
-        package/install pip || echo refused
-        rm venv/supervisord
-        package/install pip
+        package/install pip >&2
+        readlink venv/supervisord venv/supervisorctl
     "#;
     let dir = directory();
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-ec", script]).arg(bed::repository("examples/supervisord/package"));
     let out = command.current_dir(dir.path()).output().expect("the shell can be started");
 
-    assert!(out.status.success() && out.stdout == b"refused\n", "{out:?}");
-    assert!(String::from_utf8_lossy(&out.stderr).contains("venv/supervisord comes first"), "{out:?}");
+    assert!(out.status.success() && out.stdout == b"/usr/bin/woodward\n/usr/bin/woodward\n", "{out:?}");
+    assert!(String::from_utf8_lossy(&out.stderr).contains("venv/supervisord, which comes first"), "{out:?}");
 }
