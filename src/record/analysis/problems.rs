@@ -146,6 +146,7 @@ pub(crate) fn summary(fault: &Fault) -> String {
         _ if matches!(fault.root_cause, Some(Cause::InvalidConfiguration { .. })) => "could not be loaded",
         ProblemKind::Parked => "is parked",
         ProblemKind::TreeEnded => "gave up",
+        ProblemKind::CrashLoop if fault.root_cause == Some(Cause::Exited { code: 0 }) => "keeps restarting",
         ProblemKind::JobMissed => "has missed a run",
         ProblemKind::JobSkipped if fault.is_failure => "has a run that does not finish",
         ProblemKind::OutOfMemory => "ran out of memory",
