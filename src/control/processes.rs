@@ -11,6 +11,7 @@ use crate::record::state::{Cause, ChildState};
 use crate::record::typed::ProgramError;
 use crate::runtime::view::State;
 use crate::util::sort::StableSort;
+use crate::util::values::quantities;
 
 /// The release of supervisor whose interface woodward has.
 pub(crate) const VERSION: &str = "4.3.0";
@@ -31,7 +32,7 @@ impl Info<'_> {
     }
 
     pub fn is_running(&self) -> bool {
-        matches!(self.state, "RUNNING" | "STARTING" | "BACKOFF")
+        is_running(self.state)
     }
 
     /// Returns whether the process keeps its group from being removed.
@@ -42,6 +43,20 @@ impl Info<'_> {
     pub fn pid(&self) -> i32 {
         self.row.as_ref().and_then(|row| row.pid).unwrap_or(0)
     }
+}
+
+/// Returns whether a process in this state can be stopped, and cannot be started.
+pub(crate) fn is_running(state: &str) -> bool {
+    matches!(state, "RUNNING" | "STARTING" | "BACKOFF")
+}
+
+pub(crate) fn can_be_signalled(state: &str) -> bool {
+    matches!(state, "RUNNING" | "STARTING" | "STOPPING")
+}
+
+/// Parses the name or the number of a signal. Signal 0 only tests whether a process is running.
+pub(crate) fn signal_number(name: &str) -> Option<i32> {
+    if name == "0" { Some(0) } else { quantities::signal(&name.to_uppercase()).ok() }
 }
 
 pub(crate) fn full_name(group: &str, process: &str) -> String {
@@ -84,37 +99,6 @@ pub(crate) enum CommandError {
     Program(ProgramError),
     /// The daemon's message.
     Other(String),
-}
-
-/// The processes that one argument names.
-pub(crate) struct Selection<'a, 'c> {
-    pub processes: Vec<&'a Info<'c>>,
-    /// Whether it names a group or `all`. Processes that are already in the wanted state are then skipped
-    /// silently.
-    pub is_many: bool,
-}
-
-/// A name that matches nothing. It displays as the line that supervisorctl prints.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Unknown {
-    #[error("{0}: ERROR (no such group)")]
-    Group(String),
-    #[error("{0}: ERROR (no such process)")]
-    Process(String),
-}
-
-/// Resolves `all`, `GROUP:*`, `GROUP:PROCESS` or `PROCESS`.
-pub(crate) fn select<'a, 'c>(all: &'a [Info<'c>], name: &str) -> Result<Selection<'a, 'c>, Unknown> {
-    let (group, process) = name.split_once(':').unwrap_or((name, name));
-    let is_many = name == "all" || name.contains(':') && matches!(process, "" | "*");
-    let is_meant =
-        |info: &&Info<'_>| name == "all" || info.group == group && (is_many || info.process.name == process);
-    let processes: Vec<&Info<'_>> = all.iter().filter(is_meant).collect();
-    match (processes.is_empty() && name != "all", is_many) {
-        (false, _) => Ok(Selection { processes, is_many }),
-        (true, true) => Err(Unknown::Group(group.to_owned())),
-        (true, false) => Err(Unknown::Process(full_name(group, process))),
-    }
 }
 
 pub(crate) fn description(info: &Info<'_>) -> String {

@@ -14,9 +14,10 @@ use crate::util::task::spawn;
 /// `GET /v1/programs?tree=&from_file=`.
 pub(super) async fn list<H: DaemonApi>(
     State(server): State<ServerState<H>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let tree = params.take("tree");
+    let tree = params.take("tree").or_else(|| peer.only_tree());
     let from_file = params.flag("from_file")?;
     params.finish()?;
     let groups = server.daemon.handle()?.program_groups();
@@ -45,6 +46,9 @@ pub(super) async fn change<H: DaemonApi>(
             Ok(reload) => spawn(reload).await.map_err(|_| refused(crate::runtime::apply::Refused::Closed))?,
             Err(refusal) => Err(refusal),
         },
+        ("shutdown", None) if peer.only_tree().is_some() && groups.has_other_trees(&tree) => {
+            groups.change(&tree, GroupChange::Remove(None), who).await
+        }
         ("shutdown", None) => {
             server.daemon.end(Some(who));
             Ok(())

@@ -144,7 +144,7 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
         ("GET", ["", "v1", "revisions"]) => revisions::list(state, params).await,
         ("GET", ["", "v1", "changed-code"]) => revisions::changed_code(state, params).await,
         ("POST", ["", "v1", "rollback"]) => revisions::roll_back(state, ConnectInfo(peer), params).await,
-        ("GET", ["", "v1", "programs"]) => programs::list(state, params).await,
+        ("GET", ["", "v1", "programs"]) => programs::list(state, ConnectInfo(peer), params).await,
         ("POST", ["", "v1", "programs"]) => programs::change(state, ConnectInfo(peer), params).await,
         ("GET", ["", "v1", "events"]) => follow::events(state, params).await,
         ("GET", ["", "v1", "logs"]) => follow::logs(state, params).await,

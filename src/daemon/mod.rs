@@ -15,7 +15,7 @@ pub(crate) mod capacity;
 mod decision_store;
 #[cfg(feature = "full")]
 mod directory;
-mod drop_in;
+pub(crate) mod drop_in;
 #[cfg(feature = "full")]
 mod etcd_trial;
 pub(crate) mod existing;
@@ -202,6 +202,9 @@ async fn supervise(
     let record = open_record(&args, &settings, os, opened_record, checked.refused)?;
     let supervisord_listeners = drop_in::Listeners::bind(&args, is_successor)?;
     let listener = listen(&args, group)?;
+    if record.drop_in().is_some() {
+        os.spare_leftovers_at_exit();
+    }
     if !is_successor {
         record.log_activity(Level::Info, &format!("supervisord started with pid {}", os.keeper()));
     }
@@ -268,7 +271,7 @@ async fn supervise(
         #[cfg(feature = "full")]
         alert_tester,
     };
-    let supervisord_servers = supervisord_listeners.serve(&handle, &server_config);
+    let close_supervisord_servers = supervisord_listeners.serve(&args, &handle, &server_config);
     let server = spawn(serve(handle.clone(), listener, server_config));
 
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));
@@ -284,11 +287,10 @@ async fn supervise(
     }
 
     notifier.inspect(|task| task.abort());
-    for server in supervisord_servers.into_iter().chain([server]) {
-        server.abort();
-        // Dropping the server removes its socket.
-        let _ = server.await;
-    }
+    close_supervisord_servers.await;
+    server.abort();
+    // Dropping the server removes its socket.
+    let _ = server.await;
 
     #[cfg(feature = "full")]
     if let DaemonExit::Code(_) = end {

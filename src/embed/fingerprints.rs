@@ -71,6 +71,7 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
         cpu_affinity,
         scheduling,
         skips_login: _,
+        ignored_signals: _,
     } = identity;
     let identity = format!(
         "Identity {{ user: {user:?}, group: {group:?}, supplementary_groups: {supplementary_groups:?}, umask: {umask:?}, \

@@ -178,6 +178,21 @@ pub(crate) fn terminate_remaining(code: u8) -> u8 {
     init.run()
 }
 
+/// Leaves the remaining processes alone, as supervisord does, and returns `code`.
+///
+/// The exit of PID 1 kills them. supervisord notices that a program has exited only up to a second later, and a
+/// stop handler behind a shell may depend on that time, so PID 1 waits for them that long.
+pub(crate) fn leave_remaining(code: u8) -> u8 {
+    let until = sys::now() + 1_000_000_000;
+    // SAFETY: the status pointer may be null.
+    let has_children = || unsafe { libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) } >= 0;
+
+    while std::process::id() == 1 && has_children() && sys::now() < until {
+        std::thread::sleep(Duration::from_nanos(RETRY_DELAY));
+    }
+    code
+}
+
 fn program_name(command: &Command) -> String {
     command.arguments.first().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
 }
@@ -257,6 +272,7 @@ impl Init {
     fn handle_command_exit(&mut self, code: u8) {
         let code = if self.command.success.contains(&code) { 0 } else { code };
         self.terminal.take_back(self.pid);
+        self.report_failure_beside_tree(code);
         if self.command.verbose {
             log_line(&format!("{} exited with code {code}", program_name(&self.command)));
         }

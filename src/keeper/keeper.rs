@@ -113,6 +113,8 @@ pub(crate) struct Daemon {
     pub ping_after_deadline: Option<u64>,
     /// The exit code from the daemon's `Exit` request, once it has sent one.
     pub exit_code: Option<u8>,
+    /// Whether the daemon has requested that an init leaves the remaining processes alone at the exit.
+    pub spares_leftovers: bool,
     /// The signals to forward, with bit n-1 for signal n. If the daemon dies first, the next daemon receives
     /// them.
     pub pending_signals: u64,
@@ -331,6 +333,7 @@ impl Keeper {
             ping_after_exit: None,
             ping_after_deadline: None,
             exit_code: None,
+            spares_leftovers: false,
             pending_signals: 0,
             unconfirmed_signals: 0,
         };
@@ -367,7 +370,7 @@ impl Keeper {
     }
 
     /// Runs the event loop until the shutdown is complete, and returns the exit code.
-    pub fn run(mut self) -> u8 {
+    pub fn run(&mut self) -> u8 {
         let mut events = [libc::epoll_event { events: 0, u64: 0 }; 256];
         let mut now = sys::now();
         self.run_due_timers(now);

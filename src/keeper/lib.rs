@@ -173,9 +173,16 @@ pub fn look(state: &Path) -> io::Result<usize> {
 
 fn run_keeper(config: &Config, lock: File, handed: Option<Handover>) -> u8 {
     match keeper::Keeper::new_process(config, lock, handed) {
-        Ok(keeper) => {
+        Ok(mut keeper) => {
             let code = keeper.run();
-            if config.init { init::terminate_remaining(code) } else { code }
+            let spares_leftovers = keeper.daemon.spares_leftovers;
+            drop(keeper);
+
+            match (config.init, spares_leftovers) {
+                (true, false) => init::terminate_remaining(code),
+                (true, true) => init::leave_remaining(code),
+                (false, _) => code,
+            }
         }
         Err(e) => {
             log::write_line(format_args!("error: cannot set up the keeper: {e}"));
@@ -199,7 +206,7 @@ pub fn thread() -> io::Result<OwnedFd> {
     let (ready, started) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("keeper".to_owned()).spawn(move || {
         match keeper::Keeper::new_thread(ours) {
-            Ok(keeper) => {
+            Ok(mut keeper) => {
                 let _ = ready.send(Ok(()));
                 keeper.run();
             }

@@ -131,6 +131,7 @@ impl Keeper {
                 return Err(());
             }
         }
+        self.daemon.spares_leftovers |= records.spares_leftovers;
         if let Some(milliseconds) = records.deadline {
             self.set_daemon_deadline(milliseconds, now);
         }

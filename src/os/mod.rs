@@ -249,9 +249,14 @@ impl Os {
         self.client.end_stop_command(path, generation);
     }
 
-    /// Changes the kill mode of a running generation.
-    pub(crate) fn set_kill_mode(&self, path: &str, generation: u64, kill: KillMode) {
-        self.client.set_kill_mode(path, generation, kill);
+    /// Sends a signal to the process group of a generation's main process, if that process is running.
+    pub(crate) fn signal_process_group(&self, path: &str, generation: u64, signal: i32) {
+        self.client.signal_process_group(path, generation, signal);
+    }
+
+    /// Tells the keeper not to signal the processes that remain when it exits.
+    pub(crate) fn spare_leftovers_at_exit(&self) {
+        self.client.spare_leftovers_at_exit();
     }
 
     /// Sends SIGKILL to all processes of a generation until none is left. With kill mode `process`, only the

@@ -256,6 +256,7 @@ impl Container {
             group: None,
             supplementary_groups: Vec::new(),
             skips_login: false,
+            ignored_signals: 0,
             umask: None,
             oom_score_adjust: None,
             cpu_affinity: Vec::new(),
@@ -308,6 +309,7 @@ impl Container {
             cpu_affinity: _,
             scheduling: _,
             skips_login: _,
+            ignored_signals: _,
         } = &plan.identity;
         match (user, group) {
             (Some(user), Some(group)) => flag("user", &format!("{user}:{group}")),

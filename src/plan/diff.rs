@@ -185,16 +185,18 @@ pub fn is_same(old: &WorkerPlan, new: &WorkerPlan) -> bool {
 }
 
 /// Returns the names of the environment variables that differ. It never returns their values.
-fn differing_names<'p>(old: &'p WorkerPlan, new: &'p WorkerPlan) -> Vec<&'p str> {
+fn differing_names(old: &WorkerPlan, new: &WorkerPlan) -> Vec<String> {
+    fn by_name(pairs: &[(String, String)]) -> BTreeMap<&str, &str> {
+        pairs.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect_map()
+    }
+
     if Arc::ptr_eq(&old.environment, &new.environment) || old.environment == new.environment {
         return Vec::new();
     }
-    let of = |plan: &'p WorkerPlan| -> BTreeMap<&str, &str> {
-        plan.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect_map()
-    };
-    let (old, new) = (of(old), of(new));
+    let updated = old.environment_with_files_of(new);
+    let (old, new) = (by_name(updated.as_ref().unwrap_or(&old.environment)), by_name(&new.environment));
     let names: BTreeSet<&str> = old.keys().chain(new.keys()).copied().collect();
-    names.into_iter().filter(|name| old.get(name) != new.get(name)).collect()
+    names.into_iter().filter(|name| old.get(name) != new.get(name)).map(str::to_owned).collect()
 }
 
 /// Returns the differences in the keys that control how a child is supervised, apart from its position among
@@ -301,6 +303,7 @@ impl ChangeList {
             cpu_affinity,
             scheduling,
             skips_login: _,
+            ignored_signals: _,
         } = old;
         self.service(*user != new.user, "user");
         self.service(*group != new.group, "group");

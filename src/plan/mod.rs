@@ -354,6 +354,9 @@ pub struct Identity {
     pub scheduling: scheduling::Scheduling,
     /// Whether `user` sets no login variables, and has no effect at all if it names woodward's own user.
     pub skips_login: bool,
+    /// The signals that the process starts with ignored, with bit n-1 for signal n. No key sets them.
+    #[serde(skip)]
+    pub ignored_signals: u64,
 }
 
 /// A resource that `setrlimit(2)` can limit.

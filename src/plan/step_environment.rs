@@ -4,7 +4,8 @@
 //! service therefore keeps the sources of its variables, so that a start can replace the contents of a file.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::WorkerPlan;
 
@@ -32,6 +33,8 @@ pub(crate) struct File {
     pub is_optional: bool,
     /// Whether the file did not exist when the tree was read.
     pub was_missing: bool,
+    /// Whether an apply has read the contents that a one-shot wrote, which are not a change of the tree.
+    pub is_written: bool,
 }
 
 impl StepEnvironment {
@@ -63,6 +66,20 @@ impl StepEnvironment {
 }
 
 impl WorkerPlan {
+    /// Returns the variables of this service with the files that `new` has from one-shots, or `None` if it has
+    /// no such file.
+    pub(crate) fn environment_with_files_of(&self, new: &WorkerPlan) -> Option<Pairs> {
+        let sources = &new.step_environment.as_ref()?.sources;
+        let written = |file: &File| {
+            let is_same =
+                |it: &&Source| it.file.as_ref().is_some_and(|it| it.is_written && it.path == file.path);
+            sources.iter().find(is_same).map(|source| source.pairs.clone())
+        };
+
+        let own = self.step_environment.as_ref().filter(|own| own.files().any(|it| written(it).is_some()))?;
+        own.updated(&self.environment, &|file| Ok(written(file))).ok()
+    }
+
     /// Returns whether this is a one-shot that starts with its siblings.
     pub(crate) fn is_step(&self) -> bool {
         self.oneshot && self.schedule.is_none()
@@ -79,6 +96,21 @@ pub(crate) fn keep_if_needed(workers: &mut [WorkerPlan]) {
             worker.step_environment = None;
         } else if worker.is_step() {
             worker.step_environment.get_or_insert_default();
+        }
+    }
+}
+
+/// Marks the files for which `is_written` returns true.
+pub(crate) fn mark_written(workers: &mut [WorkerPlan], is_written: &dyn Fn(&Path) -> bool) {
+    let mut known: BTreeMap<PathBuf, bool> = BTreeMap::new();
+    let mut is_written =
+        |file: &File| *known.entry(file.path.clone()).or_insert_with(|| is_written(&file.path));
+
+    for environment in workers.iter_mut().filter_map(|worker| worker.step_environment.as_mut()) {
+        if environment.files().any(&mut is_written) {
+            for file in Arc::make_mut(environment).sources.iter_mut().filter_map(|it| it.file.as_mut()) {
+                file.is_written = is_written(file);
+            }
         }
     }
 }

@@ -11,7 +11,9 @@
 //! | Environment with `user` | gets that user's login variables, and loses those of the session | is unchanged |
 //! | `user` is the current user | gets that user's groups | keeps the groups that it has |
 //! | Log files | appear with the first line, in the service's group | appear at the start, in the daemon's group |
-//! | The main process exits by itself | its other processes are killed, unless `stop.kill` spares them | they keep running |
+//! | The main process exits | its other processes are killed, unless `stop.kill` spares them | they keep running, even after a shutdown |
+//! | `stop.kill` reaches further than the main process | all processes of the service | its process group |
+//! | Ignored signals | none | SIGPIPE, SIGXFSZ, and those that supervisord has inherited |
 //! | A failed start is retried | later children of the supervisors above wait | nothing waits |
 //! | A second stop signal | kills the services | is ignored |
 //! | SIGHUP and SIGUSR2 | apply the files; are forwarded | restart all programs; reopen the logs |
@@ -125,9 +127,20 @@ impl Program {
 }
 
 impl WorkerPlan {
-    /// Returns the kill mode that applies if the main process exits by itself.
-    pub(crate) fn kill_mode_until_stopped(&self) -> KillMode {
+    /// Returns the kill mode of the service's generations. supervisord waits only for the main process, and
+    /// leaves the others running.
+    pub(crate) fn kill_mode(&self) -> KillMode {
         if self.supervisord.is_some() { KillMode::Process } else { self.stop.kill }
+    }
+
+    /// Returns whether the stop signal goes to the process group of the main process (`stopasgroup`).
+    pub(crate) fn stops_as_group(&self) -> bool {
+        self.supervisord.is_some() && self.stop.kill == KillMode::Group
+    }
+
+    /// Returns whether SIGKILL goes to the process group of the main process (`killasgroup`).
+    pub(crate) fn kills_as_group(&self) -> bool {
+        self.supervisord.is_some() && self.stop.kill != KillMode::Process
     }
 
     /// Returns whether the standard input and output of the service carry the event listener protocol.
@@ -149,12 +162,23 @@ pub(crate) struct DropIn {
     pub logs_to_stdout: bool,
     pub socket: Option<Socket>,
     pub port: Option<Port>,
+    /// The options and the parts of the server sections that have no effect.
+    pub warnings: Vec<String>,
     /// The `identifier` of `[supervisord]`, if it is set.
     pub identifier: Option<String>,
+    /// The ignored signals that the programs inherit, with bit n-1 for signal n.
+    pub ignored_signals: u64,
+    /// The directory to which relative paths refer.
+    pub directory: PathBuf,
+    /// The keys of `[supervisord]` that take effect only at the start. An earlier release has not stored them.
+    pub start_keys: Option<BTreeMap<String, String>>,
 }
 
+/// Python ignores these signals, so the programs of supervisord start with them ignored.
+pub(crate) const IGNORED_SIGNALS: u64 = 1 << (libc::SIGPIPE - 1) | 1 << (libc::SIGXFSZ - 1);
+
 /// The TCP port of `[inet_http_server]`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Port {
     /// The name or address to listen on. It is empty for all interfaces.
     pub host: String,
@@ -178,7 +202,7 @@ impl Port {
 }
 
 /// The `username` and `password` of a server. The default admits no client.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Login {
     username: String,
     /// The SHA-1 digest of the password in hexadecimal, which is the form that the file may have too.
@@ -232,7 +256,7 @@ pub(crate) enum Level {
 }
 
 /// The socket of `[unix_http_server]`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Socket {

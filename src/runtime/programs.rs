@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
 use super::applied::{Applied, Source};
 use super::apply::{Operation, Refused, Wanted};
 use super::changes::{Changes, Refusal, Terms};
+use super::supervisord::ServerReloads;
 use super::{Handle, Who};
 use crate::import::supervisord::details::Details;
 use crate::import::supervisord::direct::{Group, Programs, TREE_VARIABLE};
@@ -85,12 +87,17 @@ fn terms(who: Who) -> Terms {
 pub(crate) struct ProgramGroups {
     applied: Arc<ArcSwap<Applied>>,
     changes: Changes,
+    servers: Option<ServerReloads>,
 }
 
 impl Handle {
     /// Returns the interface to supervisord's groups.
     pub(crate) fn program_groups(&self) -> ProgramGroups {
-        ProgramGroups { applied: self.applied.clone(), changes: self.changes() }
+        ProgramGroups {
+            applied: self.applied.clone(),
+            changes: self.changes(),
+            servers: self.server_reloads(),
+        }
     }
 }
 
@@ -121,6 +128,10 @@ impl ProgramGroups {
         applied.sources().iter().find(is_drop_in).map(|source| source.id.clone())
     }
 
+    pub(crate) fn has_other_trees(&self, tree: &str) -> bool {
+        self.applied.load().sources().iter().any(|source| source.id != tree)
+    }
+
     /// Creates the `AUTO` log files in the background. Scripts expect them even before a program has started.
     pub(crate) fn create_automatic_logs(&self) {
         let groups = self.clone();
@@ -149,7 +160,8 @@ impl ProgramGroups {
         Ok(())
     }
 
-    /// Checks the file of a tree. The returned future stops all programs, and then starts those of the file.
+    /// Checks the file of a tree, and applies its server sections. The returned future stops all programs, and
+    /// then starts those of the file.
     pub(crate) async fn reload(
         &self,
         tree: String,
@@ -161,6 +173,14 @@ impl ProgramGroups {
         let file: PathBuf = source.file.clone();
         let check = spawn_blocking(move || in_file(&applied, &source).map(drop));
         check.await.map_err(|_| Refused::Closed)??;
+
+        if let Some(servers) = self.servers.as_ref().filter(|_| self.drop_in_tree().as_ref() == Some(&tree)) {
+            let (answer, result) = oneshot::channel();
+            servers.send((file.clone(), answer)).map_err(|_| Refused::Closed)?;
+            let broken = |why| Refused::Broken(format!("cannot reload {}: {why}", file.display()));
+            result.await.map_err(|_| Refused::Closed)?.map_err(broken)?;
+        }
+
         let groups = self.clone();
         Ok(async move {
             groups.change(&tree, GroupChange::Remove(None), who.clone()).await?;

@@ -223,8 +223,7 @@ impl WorkerTable {
         self.after.retain(|path, _| !is_mine(path));
         for (path, known) in self.paths.iter_mut().filter(|(path, _)| is_mine(path)) {
             known.planned = false;
-            let spares =
-                |key: &Key| self.workers[key.0 as usize].plan.kill_mode_until_stopped() == KillMode::Process;
+            let spares = |key: &Key| self.workers[key.0 as usize].plan.kill_mode() == KillMode::Process;
             let spares_processes = known.keys.iter().any(spares);
             before.push(Unplanned { path: path.clone(), is_supervisor: false, spares_processes });
         }

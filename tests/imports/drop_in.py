@@ -70,6 +70,8 @@ class Side:
         self.directory, self.is_real, self.timeout = directory, woodward is None, timeout
         self.transcript: list[str] = []
         self.pid = 0
+        # The command that executes supervisord in the foreground.
+        self.wrapper: list[str] = []
         self.child: subprocess.Popen[bytes] | None = None
         for path in (directory, directory / "runs", directory / "bin", directory / "work"):
             path.mkdir()
@@ -102,16 +104,19 @@ class Side:
             time.sleep(0.1)
 
     def start(self, *options: str, pid_file: str = "daemon.pid") -> None:
+        self.launch(*options, pid_file=pid_file)
+        self.settle()
+
+    def launch(self, *options: str, pid_file: str = "daemon.pid") -> None:
         if "-n" in options:
             with open(self.directory / "console", "w") as console:
-                command = ["supervisord", *options]
+                command = [*self.wrapper, "supervisord", *options]
                 self.child = subprocess.Popen(command, cwd=self.directory, env=self.environment, stdout=console, stderr=console)
         elif (result := self.call("supervisord", *options)).returncode != 0:
             raise RuntimeError(result.stderr)
         file = self.directory / pid_file
         self.until("the PID file", lambda: file.exists() and file.read_text())
         self.pid = int(file.read_text())
-        self.settle()
 
     def has_exited(self) -> bool:
         try:

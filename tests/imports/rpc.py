@@ -7,11 +7,13 @@ import hashlib
 import os
 import random
 import re
+import signal
 import socket
 import subprocess
 import sys
 import xmlrpc.client
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -117,6 +119,7 @@ def methods(side: Side) -> None:
         ("startProcess", "bad"), ("startProcess", "nothing:*"), ("stopProcess", "off"), ("stopProcessGroup", "nothing"),
         ("stopProcess", "queue:*"), ("getProcessInfo", "queue:q0"), ("startProcessGroup", "queue"), ("startProcessGroup", "queue"),
         ("signalProcess", "cat", "NOTHING"), ("signalProcess", "bad", "HUP"), ("signalProcess", "cat", 18),
+        ("signalProcess", "cat", 0), ("signalProcess", "off", "0"), ("readProcessStdoutLog", "cat", 1.0, 2.0),
         ("signalProcessGroup", "queue", "NOTHING"), ("signalAllProcesses", "CONT"), ("sendProcessStdin", "cat", "\u00e4 <&>\n"),
         ("sendProcessStdin", "bad", "x"), ("sendProcessStdin", "cat", 3), ("sendRemoteCommEvent", "kind", "data"),
         ("readProcessStdoutLog", "off", 0, 0), ("readProcessStderrLog", "off", 0, 0), ("tailProcessStdoutLog", "off", 0, 10),
@@ -180,6 +183,73 @@ def supervisorctl(side: Side) -> None:
     side.until("the logged stop", lambda: "stopped: web" in side.call("supervisorctl", "-c", "supervisord.conf", "maintail").stdout)
 
 
+def own_client(side: Side) -> None:
+    """Uses the supervisorctl that belongs to the side over TCP, also with a program that does not stop."""
+    host, port = free_address()
+    head = HEAD + f"[inet_http_server]\nport={host}:{port}\n{LOGIN}"
+    stuck = program("stuck", stopsignal="WINCH", stopwaitsecs=1000)
+    queue = program("queue", numprocs=2, process_name="q%(process_num)d")
+    side.write(program("web") + stuck + queue + program("late", autostart="false"), head)
+    side.start("-n", "-c", "supervisord.conf")
+    side.until("the output", lambda: call(side, "readProcessLog", "web", 0, 0))
+
+    call(side, "stopProcess", "stuck", False)
+    side.until("the stop", lambda: call(side, "getProcessInfo", "stuck")["statename"] == "STOPPING")
+    note(side, "signalProcess", "stuck", "CONT")
+    shell(side, side.directory / "bin/supervisorctl", ["signal", "0", "stuck"], "")
+    shell(side, side.directory / "bin/supervisorctl", ["signal", "kill", "stuck"], "")
+    side.settle()
+
+    for url, password in ((f"http://{host}:{port}", "wrong"), ("http://{}:{}".format(*free_address()), "secret"), ("unix://none", "")):
+        side.note(side.call("supervisorctl", "-c", "supervisord.conf", "-s", url, "-u", "admin", "-p", password, "stop", "web").returncode)
+
+    side.write(program("web", "2") + queue + program("new"), head)
+    remote = ["-s", f"http://{host}:{port}", "-u", "admin", "-p", "secret"]
+    lines = "tail web\nstart late\nstop late\nsignal CONT web\nreread\navail\nupdate new\nclear web\nversion\nremove late\n"
+    shell(side, side.directory / "bin/supervisorctl", remote, lines)
+    side.until("the new program", lambda: side.runs("new:new"))
+    for line in ("stop queue:* nothing", "update", "shutdown"):
+        side.control(" ".join([*remote, line]))
+    side.until("the supervisor to exit", side.has_exited)
+    side.transcript = [line.replace(f"{host}:{port}", "ADDRESS") for line in side.transcript]
+
+
+def reloads(side: Side) -> None:
+    """Changes the passwords, the port and the socket, and reloads in each of the three ways."""
+    ports = [free_address(), free_address()]
+    addresses: list[Address] = [*ports, str(side.directory / "supervisor.sock"), str(side.directory / "moved.sock")]
+    request = xmlrpc.client.dumps((), "supervisor.getState").encode()
+
+    def answer(address: Address, login: str) -> int | None:
+        try:
+            return post(side, request, address, login)[0]
+        except OSError:
+            return None
+
+    def write(version: int, socket_keys: str, port_keys: str) -> None:
+        head = HEAD.replace("file=%(here)s/supervisor.sock\n", socket_keys)
+        side.write(program("web", str(version)), head + (f"[inet_http_server]\n{port_keys}" if port_keys else ""))
+
+    first, second = (f"port={host}:{port}\n" for host, port in ports)
+    usual, moved = "file=%(here)s/supervisor.sock\n", "file=%(here)s/moved.sock\nchmod=0770\n"
+    other = LOGIN.replace("secret", "other")
+    write(0, usual, first)
+    side.start("-n", "-c", "supervisord.conf")
+
+    for version, (socket_keys, port_keys) in enumerate([(usual, first + LOGIN), (usual + LOGIN, second + other), (moved, "")], 1):
+        write(version, socket_keys, port_keys)
+        if version == 1:
+            side.control("reload")
+        elif version == 2:
+            note(side, "restart")
+        else:
+            os.kill(side.pid, signal.SIGHUP)
+        side.until("the new run", partial(lambda count: len(side.runs("web:web")) > count, version))
+        for login in ("", "admin:secret", "admin:other"):
+            side.note(f"{login}: {[answer(address, login) for address in addresses]}")
+    side.note(oct((side.directory / "moved.sock").stat().st_mode))
+
+
 def passwords(side: Side) -> None:
     """Tries both servers with a password, and the port alone."""
     address = free_address()
@@ -223,6 +293,7 @@ def bad_requests(side: Side) -> None:
         (413, exchange(side, address, b"POST /RPC2 HTTP/1.1\r\nContent-Length: 2000000\r\n\r\n")),
         (411, exchange(side, address, b"POST /RPC2 HTTP/1.1\r\n\r\n")),
         (431, exchange(side, address, b"POST /RPC2 HTTP/1.1\r\nLong: " + b"x" * 9000 + b"\r\n\r\n")),
+        (400, exchange(side, address, b"POST /RPC2?x=1 HTTP/1.1\r\nContent-Length: 0\r\n\r\n")),
         (404, exchange(side, address, b"GET /v1/settings HTTP/1.1\r\n\r\n")),
         (404, exchange(side, address, b"GET /index.html?action=stopall HTTP/1.1\r\n\r\n")),
     ]:
@@ -269,7 +340,7 @@ def dependent_startup(side: Side) -> None:
 
 
 def main() -> None:
-    scenarios = {it.__name__: it for it in (superlance, dependent_startup, methods, supervisorctl, passwords, bad_requests)}
+    scenarios = {it.__name__: it for it in (superlance, dependent_startup, methods, supervisorctl, own_client, reloads, passwords, bad_requests)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("woodward", type=os.path.abspath)
     parser.add_argument("--only", choices=list(scenarios), action="append")

@@ -101,15 +101,18 @@ impl Supervisord {
         self.bed.status().into_iter().rfind(is_web).expect("the program has a row")
     }
 
-    fn limit_descriptors(&self) {
+    fn daemon_pid(&self) -> i32 {
         let mut stream = UnixStream::connect(self.bed.socket()).expect("the daemon listens");
         let mut response = String::new();
         stream.write_all(b"GET /v1 HTTP/1.0\r\n\r\n").expect("the daemon reads");
         stream.read_to_string(&mut response).expect("the daemon answers");
         let (_, body) = response.split_once("\r\n\r\n").expect("a body");
         let about: serde_json::Value = serde_json::from_str(body).expect("JSON");
+        about["pid"].as_i64().and_then(|pid| pid.try_into().ok()).expect("a PID")
+    }
 
-        let limit = [format!("--pid={}", about["pid"]), format!("--nofile={DESCRIPTORS}:")];
+    fn limit_descriptors(&self) {
+        let limit = [format!("--pid={}", self.daemon_pid()), format!("--nofile={DESCRIPTORS}:")];
         assert!(Command::new("prlimit").args(limit).status().expect("prlimit runs").success());
     }
 
@@ -148,36 +151,89 @@ impl Drop for Supervisord {
 
 #[test]
 fn the_group_of_the_supervisorctl_socket_gets_only_its_actions() {
-    for password in ["", "username=admin\npassword=example"] {
-        let supervisord = Supervisord::start(&format!("chmod=0770\nchown=root:daemon\n{password}"));
-        for action in
-            ["status", "restart web", "signal CONT web", "tail web", "pid", "reread", "update", "avail"]
-        {
-            let output = supervisord.control(MEMBER, action);
-            assert!(output.status.success(), "{action}: {output:?}");
-        }
+    let with_password = Supervisord::start("chmod=0770\nchown=root:daemon\nusername=admin\npassword=example");
+    let refused = with_password.control(MEMBER, "stop web");
+    assert!(refused.stdout.starts_with(b"ERROR: Server requires authentication"), "{refused:?}");
+    assert!(with_password.control((0, 0), "status web").status.success());
 
-        for socket in ["ctl.sock".into(), supervisord.bed.socket()] {
-            let socket = socket.to_str().expect("UTF-8");
-            let output =
-                supervisord.run(MEMBER, "woodward", &["exec", "--socket", socket, "web", "--", "id"]);
-            assert_eq!(output.status.code(), Some(77), "{output:?}");
-        }
-
-        let web = supervisord.web()["path"].as_str().expect("a path").to_owned();
-        for (method, target) in [
-            ("POST", "/v1/apply?dry_run=true".to_owned()),
-            ("POST", "/v1/upgrade".to_owned()),
-            ("GET", "/v1/settings".to_owned()),
-            ("GET", "/v1/logs".to_owned()),
-            ("GET", format!("/v1/logs?path={web},other")),
-            ("POST", "/v1/stop?path=other/web".to_owned()),
-            ("POST", format!("/v1/stop?path={web}&save=true")),
-            ("POST", format!("/v1/stop?path={web}&by=root")),
-        ] {
-            assert_eq!(supervisord.status_of(MEMBER, method, &target), "403", "{target}");
-        }
+    let supervisord = Supervisord::start("chmod=0770\nchown=root:daemon");
+    for action in ["status", "restart web", "signal CONT web", "tail web", "pid", "reread", "update", "avail"]
+    {
+        let output = supervisord.control(MEMBER, action);
+        assert!(output.status.success(), "{action}: {output:?}");
     }
+
+    for socket in ["ctl.sock".into(), supervisord.bed.socket()] {
+        let socket = socket.to_str().expect("UTF-8");
+        let output = supervisord.run(MEMBER, "woodward", &["exec", "--socket", socket, "web", "--", "id"]);
+        assert_eq!(output.status.code(), Some(77), "{output:?}");
+    }
+
+    let web = supervisord.web()["path"].as_str().expect("a path").to_owned();
+    for (method, target) in [
+        ("POST", "/v1/apply?dry_run=true".to_owned()),
+        ("POST", "/v1/upgrade".to_owned()),
+        ("GET", "/v1/settings".to_owned()),
+        ("GET", "/v1/logs".to_owned()),
+        ("GET", format!("/v1/logs?path={web},other")),
+        ("POST", "/v1/stop?path=other/web".to_owned()),
+        ("POST", format!("/v1/stop?path={web}&save=true")),
+        ("POST", format!("/v1/stop?path={web}&by=root")),
+    ] {
+        assert_eq!(supervisord.status_of(MEMBER, method, &target), "403", "{target}");
+    }
+}
+
+#[test]
+fn another_user_sees_and_shuts_down_only_the_programs_of_the_file() {
+    let supervisord = Supervisord::start("chmod=0777");
+    let bed = &supervisord.bed;
+    bed.write("other.conf", "[supervisord]\n[program:db]\ncommand=sleep 1000\nstartsecs=0\n");
+    bed.client_ok(&["apply", "other.conf"]);
+    let states = |name: &str| {
+        let rows =
+            bed.status().into_iter().filter(|row| row["path"].as_str().is_some_and(|it| it.ends_with(name)));
+        rows.map(|row| row["state"].clone()).collect::<Vec<_>>()
+    };
+
+    let args = ["-c", "other.conf", "-s", "unix://ctl.sock", "status"];
+    assert!(supervisord.run(STRANGER, "supervisorctl", &args).stdout.starts_with(b"web "));
+
+    assert!(supervisord.control(STRANGER, "shutdown").status.success());
+    assert_eq!((states("/web"), states("/db")), (vec![], vec!["up".into()]));
+
+    assert!(supervisord.control(STRANGER, "reload").status.success());
+    bed.wait("the program", |_| states("/web") == ["up"]);
+    let mut curl = Command::new("curl");
+    curl.args(["-qsf", "--noproxy", "*", "--unix-socket", "ctl.sock", "http://localhost/RPC2", "-d"]);
+    curl.arg("<methodCall><methodName>supervisor.shutdown</methodName></methodCall>");
+    assert!(curl.current_dir(bed.path()).uid(STRANGER.0).gid(STRANGER.1).output().unwrap().status.success());
+    assert_eq!((states("/web"), states("/db")), (vec![], vec!["up".into()]));
+}
+
+#[test]
+fn a_reloaded_password_outlasts_the_daemon_and_a_failed_reload_changes_nothing() {
+    let supervisord = Supervisord::start("chmod=0777");
+    let bed = &supervisord.bed;
+    let edit = |old: &str, new: &str| bed.write("app.conf", &bed.read("app.conf").replace(old, new));
+    let status = || supervisord.status_of(STRANGER, "GET", "/v1");
+
+    edit("chmod=0777", "chmod=0777\nusername=admin\npassword=example\npasswd=typo");
+    edit("[supervisord]", "[supervisord]\nloglevel=warn");
+    assert!(supervisord.control(STRANGER, "reload").status.success());
+    assert_eq!(status(), "403");
+    for warning in ["passwd in [unix_http_server] has no effect", "loglevel in [supervisord] has no effect"] {
+        bed.wait(warning, |bed| bed.read("supervisord.log").contains(warning));
+    }
+
+    let daemon = supervisord.daemon_pid();
+    kill(daemon, libc::SIGKILL);
+    bed.wait("the daemon to exit", |_| fs::metadata(format!("/proc/{daemon}")).is_err());
+    bed.wait_until_up();
+    let pid = supervisord.web()["pid"].clone();
+    edit("ctl.sock", "missing/ctl.sock");
+    assert!(!supervisord.control((0, 0), "reload").status.success());
+    assert_eq!((status().as_str(), &supervisord.web()["pid"]), ("403", &pid));
 }
 
 #[test]

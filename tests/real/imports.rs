@@ -56,6 +56,12 @@ fn supervisorctl_sequences_have_the_results_of_the_real_tool() {
 }
 
 #[test]
+fn a_stop_reaches_the_same_processes_as_under_supervisord() {
+    let (seed, count) = (variable("IMPORTS_SEED", "1"), variable("IMPORTS_SEQUENCES", "2"));
+    drop_in("stops.py", &["--seed", &seed, "--count", &count]);
+}
+
+#[test]
 fn the_supervisord_command_has_the_options_and_signals_of_the_real_tool() {
     drop_in("drop_in.py", &["daemon"]);
 }

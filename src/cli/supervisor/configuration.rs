@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use crate::daemon::drop_in::sections::{Sections, start_keys};
 use crate::daemon::trees::absolute;
-use crate::import::supervisord::own::{OwnSettings, umask};
-use crate::os::{group_number, user_numbers};
-use crate::plan::supervisord::{DropIn, Level, Login, Port, Socket};
+use crate::import::supervisord::own::{OwnSettings, own_status, umask};
+use crate::plan::supervisord::{DropIn, Level};
+
+/// The most rotated files of the activity log.
+const MAX_BACKUPS: u32 = 1000;
 
 /// The options, and the file whose keys they override.
 pub(super) struct Configuration {
@@ -48,68 +51,62 @@ impl Configuration {
         })
     }
 
-    fn socket_mode(&self) -> Result<u32, String> {
-        self.file.get("unix_http_server", "chmod")?.map_or(Ok(0o700), |text| OwnSettings::mode(&text))
-    }
-
     /// Returns the settings of woodward that the configuration implies.
     pub fn settings(&self) -> Result<Vec<(String, String)>, String> {
         let (_, level) = self.log_levels()?;
         Ok(Vec::from_iter(level.map(|level| ("log_level".to_owned(), level.to_owned()))))
     }
 
-    fn login(&self, section: &str) -> Result<Option<Login>, String> {
-        match (self.file.get(section, "username")?, self.file.get(section, "password")?) {
-            (Some(username), Some(password)) if !username.is_empty() => {
-                Ok(Some(Login::new(username, &password)))
+    /// Returns a warning for each option that has no effect.
+    fn warnings(&self) -> Result<Vec<String>, String> {
+        let mut warnings = Vec::new();
+        for option in ["directory", "umask"] {
+            if self.options.contains_key(option) && self.is_on("nodaemon")? {
+                warnings
+                    .push(format!("--{option} has no effect, because supervisord runs in the foreground"));
             }
-            (Some(_), Some(_)) | (None, None) => Ok(None),
-            _ => Err(format!("[{section}] needs both username and password, or neither")),
         }
-    }
 
-    pub fn port(&self) -> Result<Option<Port>, String> {
-        let Some(text) = self.file.get("inet_http_server", "port")? else { return Ok(None) };
-        let port = Port::parse(&text).map_err(|why| format!("[inet_http_server]: {why}"))?;
-        Ok(Some(Port { login: self.login("inet_http_server")?, ..port }))
-    }
-
-    pub fn socket(&self) -> Result<Option<Socket>, String> {
-        let get = |key: &str| self.file.get("unix_http_server", key);
-        let Some(file) = get("file")? else { return Ok(None) };
-        let login = self.login("unix_http_server")?;
-        let mut socket = Socket {
-            file: absolute(Path::new(&file)),
-            mode: self.socket_mode()?,
-            has_password: login.is_some(),
-            login,
-            ..Socket::default()
-        };
-
-        if let Some(owner) = get("chown")? {
-            let invalid = |error| format!("chown={owner}: {error}");
-            let mut names = owner.splitn(2, ':');
-            socket.uid = names.next().map(user_numbers).transpose().map_err(invalid)?.map(|(uid, _)| uid);
-            socket.gid = names.next().map(group_number).transpose().map_err(invalid)?;
+        if self.get("logfile")?.is_some_and(|file| file == "syslog") {
+            warnings.push(
+                "logfile=syslog names a file, because woodward cannot send this log to syslog".to_owned(),
+            );
         }
-        Ok(Some(socket))
+        if self.number("logfile_backups")?.is_some_and(|count| count > MAX_BACKUPS) {
+            warnings.push(format!("logfile_backups has no effect beyond {MAX_BACKUPS}"));
+        }
+        Ok(warnings)
     }
 
-    /// Returns the options for the daemon. The umask must already be set.
-    pub fn drop_in(&self, log_file: &Path, socket: Option<Socket>) -> Result<DropIn, String> {
+    /// Returns the options for the daemon. The umask must already be set. `directory` is the one in which the
+    /// command was started.
+    pub fn drop_in(&self, log_file: &Path, directory: PathBuf, own_socket: &Path) -> Result<DropIn, String> {
+        let Sections { socket, port, warnings } = Sections::read(&self.file, &directory, own_socket)?;
         let is_stdout = matches!(log_file.to_str(), Some("/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1"));
         let max_size = self.get("logfile_maxbytes")?.map_or(Ok(50 << 20), |size| OwnSettings::size(&size))?;
 
         Ok(DropIn {
             log_file: (!is_stdout).then(|| log_file.to_owned()),
             log_max_size: Some(max_size).filter(|size| *size > 0),
-            log_backups: self.number("logfile_backups")?.unwrap_or(10).min(1000),
+            log_backups: self.number("logfile_backups")?.unwrap_or(10).min(MAX_BACKUPS),
             log_mode: 0o666 & !umask().unwrap_or(0o022),
             log_level: self.log_levels()?.0,
             logs_to_stdout: is_stdout || self.is_on("nodaemon")? && !self.is_on("silent")?,
             socket,
-            port: self.port()?,
+            port,
+            warnings: [self.warnings()?, warnings].concat(),
             identifier: self.get("identifier")?,
+            ignored_signals: inherited_ignored_signals().unwrap_or(0),
+            directory,
+            start_keys: Some(start_keys(&self.file)),
         })
     }
+}
+
+/// Returns the ignored signals of this process, without those for which supervisord installs a handler.
+fn inherited_ignored_signals() -> Option<u64> {
+    let handled = [libc::SIGTERM, libc::SIGINT, libc::SIGQUIT, libc::SIGHUP, libc::SIGCHLD, libc::SIGUSR2];
+    let ignored = u64::from_str_radix(&own_status("SigIgn:")?, 16).ok()?;
+
+    Some(handled.into_iter().fold(ignored, |mask, signal| mask & !(1 << (signal - 1))))
 }

@@ -1,135 +1,191 @@
-//! Finds the daemon that runs a configuration file, and sends it the requests of `supervisorctl`.
+//! Chooses the server of `supervisorctl`, and offers the same requests for both kinds of server.
+//!
+//! | Address | Server |
+//! |---|---|
+//! | `-s`, or else the file's `serverurl` | The server at that address, and no other |
+//! | A socket or port that the file itself serves, unless `-s` names it | Also the woodward that runs the file, which may not serve that address |
+//! | None | The woodward that runs the file. Without `-c`, the only one that runs any such file will do. |
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use http::Method;
 use serde_json::Value;
 
-use crate::control::client::{Client, Endpoint, encode};
-use crate::control::message::{Problem, Step};
-use crate::control::processes::{self, CommandError, Info};
-use crate::control::rpc::{self, Fault};
-use crate::control::target::{self, Target};
-use crate::import::supervisord::direct::Group;
+use super::local::Local;
+use super::remote::Remote;
+use crate::control::message::Problem;
+use crate::control::processes::{CommandError, full_name};
+use crate::control::rpc::{self, Address, Fault};
+use crate::daemon::existing::keeper_of;
+use crate::daemon::trees::absolute;
 use crate::import::supervisord::own::OwnSettings;
-use crate::plan::supervisord::with_program_names;
-use crate::record::typed::Event;
-use crate::runtime::programs::Listing;
-use crate::util::report::Code;
+use crate::plan::supervisord::Port;
 
-/// A connection to the tree of one configuration file.
-pub(super) struct Connection {
-    pub client: Client,
-    pub endpoint: Endpoint,
-    pub tree: String,
-    /// The groups that were in use when the connection was made.
-    pub groups: Vec<Group>,
+/// A process and its present state.
+pub(super) struct Process {
+    pub group: String,
+    pub name: String,
+    pub state: String,
+    pub pid: i64,
+    pub description: String,
+    pub priority: i64,
+}
+
+impl Process {
+    pub fn full_name(&self) -> String {
+        full_name(&self.group, &self.name)
+    }
+}
+
+/// A process as the file has it.
+pub(super) struct Configured {
+    pub group: String,
+    pub name: String,
+    pub autostart: bool,
+    /// The priorities of the group and of the process.
+    pub priorities: (i64, i64),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Verb {
+    Start,
+    Stop,
+    Signal(i32),
+}
+
+/// The error of each process for which a command has failed, by its full name.
+pub(super) type Errors = HashMap<String, CommandError>;
+
+/// How the server is found.
+pub(super) struct Server {
+    address: Option<Address>,
+    /// Whether the address is one that the file itself serves.
+    is_own_address: bool,
+    file: Option<PathBuf>,
+    is_file_given: bool,
+}
+
+impl Server {
+    /// `url` is the value of `-s`.
+    pub fn new(
+        url: Option<&String>,
+        file: Option<(&Path, &OwnSettings)>,
+        is_file_given: bool,
+    ) -> Result<Server, String> {
+        let (file, settings) = file.unzip();
+        let get = |section: &str, key: &str| settings.map_or(Ok(None), |it| it.get(section, key));
+        let own_socket = get("unix_http_server", "file").ok().flatten().map(PathBuf::from);
+        let own_port =
+            get("inet_http_server", "port").ok().flatten().and_then(|port| Port::parse(&port).ok());
+
+        let named = if url.is_some() { url.cloned() } else { get("supervisorctl", "serverurl")? };
+        let named = named.as_deref().map(Address::parse).transpose()?;
+        let address = named.or_else(|| own_socket.clone().map(Address::Socket));
+
+        let is_own = |address: &Address| match address {
+            Address::Socket(socket) => own_socket.is_some_and(|own| absolute(&own) == absolute(socket)),
+            Address::Port(host, number) => own_port.is_some_and(|own| serves(&own, host, *number)),
+        };
+        let is_own_address = url.is_none() && address.as_ref().is_some_and(is_own);
+        Ok(Server { address, is_own_address, file: file.map(Path::to_owned), is_file_given })
+    }
+
+    pub fn is_port(&self) -> bool {
+        matches!(self.address, Some(Address::Port(..)))
+    }
+
+    pub fn connect(&self) -> Result<Connection, Problem> {
+        let local =
+            |socket, takes_any| Local::open(socket, self.file.as_deref(), takes_any).map(Connection::Local);
+
+        match &self.address {
+            None => local(None, !self.is_file_given),
+            Some(Address::Socket(socket)) if self.is_own_address && !socket.exists() => local(None, false),
+            Some(Address::Socket(socket)) => local(Some(socket), true),
+            Some(port @ Address::Port(..)) => {
+                if self.is_own_address
+                    && let Ok(connection) = local(None, false)
+                {
+                    return Ok(connection);
+                }
+
+                let remote = Remote(port.clone());
+                remote.ask("getVersion", &[])?;
+                Ok(Connection::Remote(remote))
+            }
+        }
+    }
+}
+
+/// Returns whether a client on this host reaches `port` under this name and number.
+fn serves(port: &Port, host: &str, number: u16) -> bool {
+    let is_local = |host: &str| matches!(host, "" | "0.0.0.0" | "localhost" | "127.0.0.1");
+    port.number == number && is_local(host) && is_local(&port.host)
+}
+
+pub(super) enum Connection {
+    Local(Local),
+    Remote(Remote),
 }
 
 impl Connection {
-    /// Connects to `socket`, or to the socket that `file` names, or to the daemon that runs `file`. Unless
-    /// the file `is_given`, the only daemon that runs any supervisord configuration will do.
-    pub fn open(
-        socket: Option<&Path>,
-        file: Option<(&Path, &OwnSettings)>,
-        is_given: bool,
-    ) -> Result<Connection, Problem> {
-        let (file, settings) = file.unzip();
-        let get = |section: &str, key: &str| settings?.get(section, key).ok().flatten();
-        let named =
-            get("supervisorctl", "serverurl").and_then(|url| Some(url.strip_prefix("unix://")?.to_owned()));
-        let named = named.or_else(|| get("unix_http_server", "file")).map(PathBuf::from);
-
-        let socket = socket.map(Path::to_owned).or_else(|| named.filter(|socket| socket.exists()));
-        let takes_any = socket.is_some() || !is_given;
-        let client = Client::find(socket.or_else(|| Target::any().socket()).as_deref(), &target::host())?;
-
-        let mut found = Vec::new();
-        for endpoint in client.endpoints() {
-            // A daemon of an earlier release does not have this endpoint, and runs no such file.
-            let listings: Vec<Listing> = client.get(endpoint, "/v1/programs").unwrap_or_default();
-            found.extend(listings.into_iter().map(|listing| (endpoint.clone(), listing)));
-        }
-
-        let wanted = file.and_then(|file| file.canonicalize().ok());
-        let same = found
-            .iter()
-            .position(|(_, it)| wanted.is_some() && Path::new(&it.file).canonicalize().ok() == wanted);
-        let at = same.or((takes_any && found.len() == 1).then_some(0)).ok_or_else(|| {
-            Problem::with_code(
-                Code::NoDaemon,
-                "cannot reach supervisord: no woodward runs this configuration file",
-            )
-        })?;
-
-        let (endpoint, Listing { tree, groups, .. }) = found.swap_remove(at);
-        Ok(Connection { client, endpoint, tree, groups })
-    }
-
-    /// Returns the groups that the file has now.
-    pub fn groups_in_file(&self) -> Result<Vec<Group>, Problem> {
-        let uri = format!("/v1/programs?tree={}&from_file=true", encode(&self.tree));
-        let listings: Vec<Listing> = self.client.get(&self.endpoint, &uri)?;
-        Ok(listings.into_iter().flat_map(|listing| listing.groups).collect())
-    }
-
     /// Returns all processes, sorted by group and name.
-    pub fn processes(&self) -> Result<Vec<Info<'_>>, Problem> {
-        Ok(processes::list(&self.groups, self.client.status(&self.endpoint, &self.tree)?.rows))
+    pub fn processes(&self) -> Result<Vec<Process>, Problem> {
+        match self {
+            Connection::Local(local) => local.processes(),
+            Connection::Remote(remote) => remote.processes(),
+        }
+    }
+
+    /// Returns the processes of the file.
+    pub fn configured(&self) -> Result<Vec<Configured>, Problem> {
+        match self {
+            Connection::Local(local) => local.configured(),
+            Connection::Remote(remote) => remote.configured(),
+        }
+    }
+
+    /// Returns the groups that the file has removed, changed and added, in this order, each with the word that
+    /// `reread` prints.
+    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Problem> {
+        match self {
+            Connection::Local(local) => local.differences(),
+            Connection::Remote(remote) => remote.differences(),
+        }
+    }
+
+    /// Sends a command for all of the `processes` that `name` selects at once.
+    pub fn command(&self, verb: Verb, name: &str, processes: &[&Process]) -> Result<Errors, Problem> {
+        match self {
+            _ if processes.is_empty() => Ok(Errors::new()),
+            Connection::Local(local) => local.command(verb, processes),
+            Connection::Remote(remote) => remote.command(verb, name, processes),
+        }
+    }
+
+    /// Requests `add` or `remove` for a group, or `reload` or `shutdown`.
+    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
+        match self {
+            Connection::Local(local) => local.change(action, group),
+            Connection::Remote(remote) => remote.change(action, group),
+        }
+    }
+
+    /// Returns the PID of supervisord.
+    pub fn pid(&self) -> Result<Value, Problem> {
+        match self {
+            Connection::Local(local) => Ok(keeper_of(local.endpoint.daemon.pid.cast_signed()).into()),
+            Connection::Remote(remote) => remote.ask("getPID", &[]),
+        }
     }
 
     /// Calls a method of the XML-RPC interface, for an action that the control API does not have.
     pub fn call(&self, method: &str, arguments: &[Value]) -> Result<Result<Value, Fault>, Problem> {
-        rpc::call(&self.endpoint.socket, method, arguments)
-            .map_err(|why| Problem::with_code(Code::Failed, format!("cannot call {method}: {why}")))
-    }
-
-    /// Sends a command, such as `stop?`, for all of these processes at once. Returns the error of each one
-    /// that failed, by path.
-    pub fn command(
-        &self,
-        command: &str,
-        processes: &[&Info<'_>],
-    ) -> Result<HashMap<String, CommandError>, Problem> {
-        let request =
-            |info: &&Info<'_>| (&self.endpoint, format!("/v1/{command}path={}", encode(&info.process.path)));
-        let unanswered = |info: &&Info<'_>| {
-            (info.process.path.clone(), CommandError::Other("the daemon did not answer".to_owned()))
-        };
-        let mut errors: HashMap<String, CommandError> = processes.iter().map(unanswered).collect();
-        let mut program_errors = HashMap::new();
-
-        // The batches stay below the usual limit on open files, and below the daemon's limit on connections.
-        let batch_size = if nix::unistd::geteuid().is_root() { 500 } else { 100 };
-        for batch in processes.chunks(batch_size) {
-            self.client.stream(&Method::POST, batch.iter().map(request).collect(), |line| {
-                match serde_json::from_str(line) {
-                    Ok(Step::Fact(fact)) => {
-                        if let Event::StartFailed { program, .. } = fact.event() {
-                            program_errors.insert(fact.path.clone(), program);
-                        }
-                    }
-                    Ok(Step::Outcome { path, problem, .. }) => {
-                        errors.remove(&path);
-                        let program = program_errors.remove(&path).flatten().map(CommandError::Program);
-                        let other =
-                            |it: Problem| CommandError::Other(with_program_names(&it.error).into_owned());
-                        errors.extend(problem.map(|it| (path, program.unwrap_or_else(|| other(it)))));
-                    }
-                    _ => {}
-                }
-                Ok(())
-            })?;
+        match self {
+            Connection::Local(local) => {
+                rpc::call(&Address::Socket(local.endpoint.socket.clone()), method, arguments)
+            }
+            Connection::Remote(remote) => rpc::call(&remote.0, method, arguments),
         }
-        Ok(errors)
-    }
-
-    /// Requests a change of the groups or of the daemon. It has no timeout, because programs may take long to
-    /// stop.
-    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
-        let group = group.map(|group| format!("&group={}", encode(group))).unwrap_or_default();
-        let uri = format!("/v1/programs?tree={}&action={action}{group}", encode(&self.tree));
-        self.client.stream(&Method::POST, vec![(&self.endpoint, uri)], |_| Ok(()))
     }
 }

@@ -1,20 +1,19 @@
 //! `supervisorctl`: parses the command line, and runs one action or those on standard input.
 
 use std::collections::VecDeque;
-use std::path::Path;
 
-use super::connection::Connection;
+use super::connection::{Connection, Server};
 use super::{Known, VERSION, find_file, groups, logs, parse_options, print_line, processes};
 use crate::control::message::Problem;
 use crate::control::rpc;
 use crate::import::direct::asked_here;
 use crate::import::supervisord::own::OwnSettings;
 use crate::plan::supervisord::with_program_names;
-use crate::util::report;
+use crate::util::report::{self, Code, print_stderr};
 
 const HELP: &str = "\
-Usage: supervisorctl [-c FILE] [-s unix://SOCKET] [-u USER] [-p PASSWORD] [-i]
-                     [ACTION [ARGUMENTS]]
+Usage: supervisorctl [-c FILE] [-s unix://SOCKET | -s http://HOST:PORT]
+                     [-u USER] [-p PASSWORD] [-i] [ACTION [ARGUMENTS]]
 
 This is woodward. Without an action, or with -i, it reads actions from standard
 input. NAME is a process, GROUP:PROCESS, GROUP:* or all.
@@ -34,7 +33,8 @@ input. NAME is a process, GROUP:PROCESS, GROUP:* or all.
   shutdown                              Stop everything and exit
   version                               Print the emulated version of supervisor";
 
-const OPTIONS: [Known; 6] = [
+const OPTIONS: [Known; 7] = [
+    ('r', "history_file", true),
     ('i', "interactive", false),
     ('c', "configuration", true),
     ('s', "serverurl", true),
@@ -45,13 +45,6 @@ const OPTIONS: [Known; 6] = [
 
 /// An action, which prints its results and returns the exit code.
 type Action = fn(&Connection, &[&str]) -> Result<u8, Problem>;
-
-/// How the daemon is found.
-struct Server<'a> {
-    socket: Option<&'a Path>,
-    file: Option<(&'a Path, &'a OwnSettings)>,
-    is_file_given: bool,
-}
 
 pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
     woodward_keeper::first::unblock();
@@ -72,12 +65,22 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
         rpc::log_in(&username, &get("password").unwrap_or_default());
     }
 
-    let server = Server {
-        socket: options.get("serverurl").map_or(Ok(None), |url| socket_of(url))?,
-        file: file.as_deref().zip(settings.as_ref()),
-        is_file_given: given.is_some(),
-    };
+    let server =
+        Server::new(options.get("serverurl"), file.as_deref().zip(settings.as_ref()), given.is_some())?;
     if line.is_empty() || options.contains_key("interactive") {
+        if get("history_file").is_some() {
+            print_stderr(
+                "warning: history_file has no effect, because this supervisorctl has no line editing",
+            );
+        }
+        for (name, _) in settings.iter().flat_map(OwnSettings::sections) {
+            if name.starts_with("ctlplugin:") {
+                print_stderr(format_args!(
+                    "warning: [{name}] has no effect, because woodward cannot load plugins"
+                ));
+            }
+        }
+
         act(&server, if line.is_empty() { "status" } else { &line });
         shell(&server, &get("prompt").unwrap_or_else(|| "supervisor".to_owned()));
         return Ok(0);
@@ -86,7 +89,7 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
 }
 
 /// Runs the actions on standard input.
-fn shell(server: &Server<'_>, prompt: &str) {
+fn shell(server: &Server, prompt: &str) {
     loop {
         report::print(&format!("{prompt}> "));
         let mut line = String::new();
@@ -102,7 +105,7 @@ fn shell(server: &Server<'_>, prompt: &str) {
 }
 
 /// Runs an action with its arguments, and returns the exit code.
-fn act(server: &Server<'_>, line: &str) -> u8 {
+fn act(server: &Server, line: &str) -> u8 {
     let words: Vec<&str> = line.split_whitespace().collect();
     let Some((&name, arguments)) = words.split_first() else { return 0 };
 
@@ -136,11 +139,14 @@ fn act(server: &Server<'_>, line: &str) -> u8 {
         return 1;
     }
 
-    let (code, problem) = match Connection::open(server.socket, server.file, server.is_file_given) {
+    let (code, problem) = match server.connect() {
         Ok(connection) => match action(&connection, arguments) {
             Ok(code) => return code,
             Err(problem) => (1, problem),
         },
+        Err(problem) if problem.code == Code::NotPermitted.number() => (1, problem),
+        // The real supervisorctl has another code for a refused connection than for a missing socket.
+        Err(problem) if server.is_port() && unreachable == 7 => (4, problem),
         Err(problem) => (unreachable, problem),
     };
 
@@ -148,20 +154,12 @@ fn act(server: &Server<'_>, line: &str) -> u8 {
     code
 }
 
-/// Returns the socket of a server URL, or `None` for an HTTP server on this host, which stands for the local
-/// daemon.
-fn socket_of(url: &str) -> Result<Option<&Path>, String> {
-    let host = url.strip_prefix("http://").and_then(|rest| rest.split([':', '/']).next());
-    match url.strip_prefix("unix://") {
-        Some(socket) => Ok(Some(Path::new(socket))),
-        None if matches!(host, Some("localhost" | "127.0.0.1")) => Ok(None),
-        None => Err(format!(
-            "cannot connect to {url}: woodward's supervisorctl reaches only this host; use the one from the package supervisor"
-        )),
+fn version(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
+    match connection {
+        Connection::Local(_) => print_line(VERSION),
+        Connection::Remote(remote) => {
+            print_line(remote.ask("getSupervisorVersion", &[])?.as_str().unwrap_or_default())
+        }
     }
-}
-
-fn version(_: &Connection, _: &[&str]) -> Result<u8, Problem> {
-    print_line(VERSION);
     Ok(0)
 }

@@ -20,6 +20,7 @@ use super::{Known, VERSION, find_file, parse_options, print_line};
 use crate::cli::running::run;
 use crate::control::client::Client;
 use crate::control::{rpc, target};
+use crate::daemon::drop_in::sections;
 use crate::daemon::trees::{Trees, absolute};
 use crate::import::direct::asked_here;
 use crate::import::supervisord::direct::{OPTION_VARIABLES, TREE_VARIABLE};
@@ -103,13 +104,14 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
     let log_file = own.path("logfile")?.unwrap_or_else(|| absolute(Path::new("supervisord.log")));
     let pid_file = own.path("pidfile")?.unwrap_or_else(|| absolute(Path::new("supervisord.pid")));
     let childlogdir = own.path("childlogdir")?;
-    let socket = own.socket()?;
+    let directory = std::env::current_dir().unwrap_or_default();
+    let socket = sections::socket(&own.file, &directory)?;
     let set = own.settings()?;
 
     socket.as_ref().map_or(Ok(()), |socket| clear_socket(&socket.file))?;
     raise_limits(own)?;
     own.get("user")?.map_or(Ok(()), |user| become_user(&user))?;
-    own.port()?.as_ref().map(rpc::bind).transpose()?;
+    sections::port(&own.file)?.as_ref().map(rpc::bind).transpose()?;
     let open_log = || {
         let log = open_to_append(&log_file);
         log.map_err(|error| format!("cannot open {}: {error}", log_file.display()))
@@ -135,8 +137,7 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
     let mut args = run::Args::for_trees(trees(file, id, own, auto_logs.as_ref()), set);
     let (config, places) = run::prepare(&mut args).map_err(|failure| failure.to_string())?;
 
-    let socket = socket.filter(|socket| socket.file != absolute(&places.socket));
-    let saved = own.drop_in(&log_file, socket)?.save(&places.run);
+    let saved = own.drop_in(&log_file, directory, &places.socket)?.save(&places.run);
     saved.map_err(|error| format!("cannot write to {}: {error}", places.run.display()))?;
 
     // Programs that have outlived their supervisord are taken over, and keep their log files.

@@ -1,15 +1,18 @@
 //! The actions of `supervisorctl` that change the set of groups or the daemon.
 
-use super::connection::Connection;
+use super::connection::{Configured, Connection, Process};
 use super::print_line;
 use crate::control::message::Problem;
-use crate::control::processes::{Info, differences, full_name, has};
+use crate::control::processes::{full_name, is_running};
 use crate::util::report::Code;
 use crate::util::sort::StableSort;
 
+fn is_in_use(all: &[Process], group: &str) -> bool {
+    all.iter().any(|process| process.group == group)
+}
+
 pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
-    let in_file = connection.groups_in_file()?;
-    let mut differences = differences(&connection.groups, &in_file);
+    let mut differences = connection.differences()?;
     if differences.is_empty() {
         print_line("No config updates to processes");
     }
@@ -19,15 +22,17 @@ pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, Problem>
 }
 
 pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
-    let in_file = connection.groups_in_file()?;
+    let differences = connection.differences()?;
+    let all = connection.processes()?;
     let mut code = 0;
     let names = if names.contains(&"all") { &[] } else { names };
-    for name in names.iter().filter(|name| !has(&in_file, name) && !has(&connection.groups, name)) {
+    let is_known = |name: &str| is_in_use(&all, name) || differences.iter().any(|(group, _)| group == name);
+    for name in names.iter().filter(|name| !is_known(name)) {
         print_line(format_args!("ERROR: no such group: {name}"));
         code = 1;
     }
 
-    for (name, word) in differences(&connection.groups, &in_file) {
+    for (name, word) in differences.iter().map(|(name, word)| (name.as_str(), *word)) {
         if !names.is_empty() && !names.contains(&name) {
             continue;
         }
@@ -51,13 +56,14 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Prob
 }
 
 pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
-    let in_file = connection.groups_in_file()?;
+    let in_file = connection.configured()?;
+    let all = connection.processes()?;
     let mut code = 0;
     for (at, name) in names.iter().enumerate() {
-        if !has(&in_file, name) {
+        if !in_file.iter().any(|process| process.group == *name) {
             print_line(format_args!("ERROR: no such process/group: {name}"));
             code = 1;
-        } else if has(&connection.groups, name) || names[..at].contains(name) {
+        } else if is_in_use(&all, name) || names[..at].contains(name) {
             print_line("ERROR: process group already active");
         } else {
             connection.change("add", Some(name))?;
@@ -71,11 +77,11 @@ pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, Prob
     let all = connection.processes()?;
     let mut code = 0;
     for (at, name) in names.iter().enumerate() {
-        let is_active = |info: &Info<'_>| info.group == *name && info.is_active();
+        let is_active = |it: &Process| it.group == *name && (is_running(&it.state) || it.state == "STOPPING");
         if all.iter().any(is_active) {
             print_line(format_args!("ERROR: process/group still running: {name}"));
             code = 1;
-        } else if !has(&connection.groups, name) || names[..at].contains(name) {
+        } else if !is_in_use(&all, name) || names[..at].contains(name) {
             print_line(format_args!("ERROR: no such process/group: {name}"));
             code = 1;
         } else {
@@ -87,17 +93,15 @@ pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, Prob
 }
 
 pub(super) fn avail(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
-    let in_file = connection.groups_in_file()?;
-    let mut all: Vec<_> = in_file
-        .iter()
-        .flat_map(|group| group.processes.iter().map(move |process| (group, process)))
-        .collect();
-    all.stable_sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
-    for (group, process) in all {
-        let name = full_name(&group.name, &process.name);
-        let usage = if has(&connection.groups, &group.name) { "in use" } else { "avail" };
-        let start = if process.autostart { "auto" } else { "manual" };
-        print_line(format_args!("{name:<32} {usage:<9} {start:<9} {}:{}", group.priority, process.priority));
+    let mut in_file = connection.configured()?;
+    let all = connection.processes()?;
+    in_file.stable_sort_by(|a, b| a.name.cmp(&b.name));
+
+    for Configured { group, name, autostart, priorities: (of_group, own) } in in_file {
+        let name = full_name(&group, &name);
+        let usage = if is_in_use(&all, &group) { "in use" } else { "avail" };
+        let start = if autostart { "auto" } else { "manual" };
+        print_line(format_args!("{name:<32} {usage:<9} {start:<9} {of_group}:{own}"));
     }
     Ok(0)
 }

@@ -8,10 +8,10 @@ use serde_json::Value;
 
 use super::connection::Connection;
 use super::print_line;
-use super::processes::{or_all, usage_error};
+use super::processes::{or_all, select, usage_error};
 use crate::control::client::{Client, encode};
 use crate::control::message::Problem;
-use crate::control::processes::select;
+use crate::control::rpc::Fault;
 use crate::record::Line;
 use crate::util::report;
 
@@ -39,7 +39,7 @@ pub(super) fn clear(connection: &Connection, names: &[&str]) -> Result<u8, Probl
             continue;
         };
 
-        for name in selection.processes.iter().map(|info| info.name()) {
+        for name in selection.processes.iter().map(|info| info.full_name()) {
             let is_cleared = connection.call("supervisor.clearProcessLogs", &[name.as_str().into()])?.is_ok();
             print_line(format_args!("{name}: {}", if is_cleared { "cleared" } else { "ERROR (failed)" }));
             code = if is_cleared { code } else { 1 };
@@ -57,9 +57,16 @@ pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8
     let Some(bytes) = bytes else { return usage_error(&format!("bad argument {}", arguments.concat()), 1) };
 
     let read = |offset: Value| connection.call("supervisor.readLog", &[offset, 0.into()]);
-    let follows = arguments == ["-f"];
+    print_file("supervisord", &read, bytes, arguments == ["-f"])
+}
+
+/// Returns the text of a log file from an offset on.
+type Read<'r> = &'r dyn Fn(Value) -> Result<Result<Value, Fault>, Problem>;
+
+/// Prints the last `bytes` of a log file and, if it `follows`, everything that is added.
+fn print_file(name: &str, read: Read<'_>, bytes: usize, follows: bool) -> Result<u8, Problem> {
     let Ok(Value::String(text)) = read(if follows { 0.into() } else { from_end(bytes) })? else {
-        print_line("supervisord: ERROR (no log file)");
+        print_line(format_args!("{name}: ERROR (no log file)"));
         return Ok(1);
     };
     if !follows {
@@ -108,11 +115,8 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
         .ok()
         .filter(|found| !found.is_many)
         .and_then(|found| found.processes.first().copied());
-    let Some(info) = found.filter(|info| info.process.logs.contains(&stream)) else {
-        print_line(format_args!(
-            "{name}: ERROR ({})",
-            if found.is_some() { "no log file" } else { "no such process name" }
-        ));
+    let Some(process) = found else {
+        print_line(format_args!("{name}: ERROR (no such process name)"));
         return Ok(1);
     };
 
@@ -121,29 +125,33 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
     } else {
         "supervisor.readProcessStderrLog"
     };
+    let read = |offset: Value| connection.call(method, &[(*name).into(), offset, 0.into()]);
+    let Connection::Local(local) = connection else {
+        return print_file(name, &read, bytes, option == Some("f"));
+    };
+    let Some((path, _)) = local.service_of(process).filter(|(_, logs)| logs.contains(&stream)) else {
+        print_line(format_args!("{name}: ERROR (no log file)"));
+        return Ok(1);
+    };
+
     // Lines have no stream if both streams go to the same place.
     let text_of = |line: Line| line.stream.is_none_or(|own| own == stream).then(|| line.text + "\n");
-    let uri = format!("/v1/logs?path={}", encode(&info.process.path));
+    let uri = format!("/v1/logs?path={}", encode(path));
     if option == Some("f") {
         print_line("==> Press Ctrl-C to exit <==");
-        connection.client.stream(
-            &Method::GET,
-            vec![(&connection.endpoint, uri + "&follow=true")],
-            |json| {
-                print_output(&serde_json::from_str(json).ok().and_then(text_of).unwrap_or_default());
-                report::exit_if_output_closed();
-                Ok(())
-            },
-        )?;
+        local.client.stream(&Method::GET, vec![(&local.endpoint, uri + "&follow=true")], |json| {
+            print_output(&serde_json::from_str(json).ok().and_then(text_of).unwrap_or_default());
+            report::exit_if_output_closed();
+            Ok(())
+        })?;
         return Ok(0);
     }
 
     // The lines in memory outlast `clear` and a rotation, so the file limits how many of them are shown.
-    let in_file =
-        connection.call(method, &[(*name).into(), from_end(bytes), 0.into()]).ok().and_then(Result::ok);
+    let in_file = read(from_end(bytes)).ok().and_then(Result::ok);
     let bytes = in_file.as_ref().and_then(Value::as_str).map_or(bytes, |text| text.len().min(bytes));
 
-    let lines: Vec<Line> = connection.client.get(&connection.endpoint, &format!("{uri}&n={}", u32::MAX))?;
+    let lines: Vec<Line> = local.client.get(&local.endpoint, &format!("{uri}&n={}", u32::MAX))?;
     let text: String = lines.into_iter().filter_map(text_of).collect();
     print_output(&(String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]) + "\n"));
     Ok(0)

@@ -13,8 +13,10 @@ mod connection;
 mod ctl;
 mod daemon;
 mod groups;
+mod local;
 mod logs;
 mod processes;
+mod remote;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};

@@ -1,15 +1,44 @@
 //! The actions of `supervisorctl` that show or control processes. Where several names fail, the last one sets
 //! the exit code.
 
-use super::connection::Connection;
+use super::connection::{Connection, Process, Verb};
 use super::print_line;
 use crate::control::message::Problem;
-use crate::control::processes::{CommandError, Info, Selection, Unknown, description, select};
-use crate::daemon::existing::keeper_of;
+use crate::control::processes::{CommandError, can_be_signalled, full_name, is_running, signal_number};
 use crate::record::typed::ProgramError;
 use crate::util::report;
 use crate::util::sort::StableSort;
-use crate::util::values::quantities;
+
+/// The processes that one argument names.
+pub(super) struct Selection<'a> {
+    pub processes: Vec<&'a Process>,
+    /// Whether it names a group or `all`. Processes that are already in the wanted state are then skipped
+    /// silently.
+    pub is_many: bool,
+}
+
+/// A name that matches nothing. It displays as the line that supervisorctl prints.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unknown {
+    #[error("{0}: ERROR (no such group)")]
+    Group(String),
+    #[error("{0}: ERROR (no such process)")]
+    Process(String),
+}
+
+/// Resolves `all`, `GROUP:*`, `GROUP:PROCESS` or `PROCESS`.
+pub(super) fn select<'a>(all: &'a [Process], name: &str) -> Result<Selection<'a>, Unknown> {
+    let (group, process) = name.split_once(':').unwrap_or((name, name));
+    let is_many = name == "all" || name.contains(':') && matches!(process, "" | "*");
+    let is_meant =
+        |info: &&Process| name == "all" || info.group == group && (is_many || info.name == process);
+    let processes: Vec<&Process> = all.iter().filter(is_meant).collect();
+    match (processes.is_empty() && name != "all", is_many) {
+        (false, _) => Ok(Selection { processes, is_many }),
+        (true, true) => Err(Unknown::Group(group.to_owned())),
+        (true, false) => Err(Unknown::Process(full_name(group, process))),
+    }
+}
 
 /// Returns only `all` if it is among the names.
 pub(super) fn or_all<'n>(names: &'n [&'n str]) -> &'n [&'n str] {
@@ -34,18 +63,18 @@ pub(super) fn status(connection: &Connection, names: &[&str]) -> Result<u8, Prob
             }
         }
     }
-    let width = shown.iter().map(|info| info.name().chars().count()).max().unwrap_or(0).max(30) + 3;
-    let line = |info: &&Info<'_>| format!("{:<width$}{:<10}{}\n", info.name(), info.state, description(info));
+    let width = shown.iter().map(|info| info.full_name().chars().count()).max().unwrap_or(0).max(30) + 3;
+    let line =
+        |info: &&Process| format!("{:<width$}{:<10}{}\n", info.full_name(), info.state, info.description);
     report::print(&shown.iter().map(line).collect::<String>());
-    Ok(if shown.iter().any(|info| matches!(info.state, "STOPPED" | "EXITED" | "FATAL")) { 3 } else { code })
+    Ok(if shown.iter().any(|info| matches!(&*info.state, "STOPPED" | "EXITED" | "FATAL")) { 3 } else { code })
 }
 
 /// What differs between `start`, `stop` and `signal`.
 struct Command<'a> {
-    /// The start of the request's path and query.
-    request: &'a str,
-    /// Whether it applies to running processes, or to the others.
-    needs_running: bool,
+    verb: Verb,
+    /// Returns whether it applies to a process in a state.
+    applies: fn(&str) -> bool,
     /// The word that reports success.
     done: &'a str,
     /// The error and the exit code for a named process to which it does not apply.
@@ -80,30 +109,28 @@ impl Command<'_> {
             };
 
             let (why, status) = self.inapplicable;
-            if let Some(info) =
-                processes.first().filter(|info| !is_many && info.is_running() != self.needs_running)
-            {
-                print_line(format_args!("{}: ERROR ({why})", info.name()));
+            if let Some(info) = processes.first().filter(|info| !is_many && !(self.applies)(&info.state)) {
+                print_line(format_args!("{}: ERROR ({why})", info.full_name()));
                 code = if status == 0 { code } else { status };
             }
 
-            processes.retain(|info| info.is_running() == self.needs_running);
-            processes.stable_sort_by_key(|info| info.process.priority);
-            let errors = connection.command(self.request, &processes)?;
+            processes.retain(|info| (self.applies)(&info.state));
+            processes.stable_sort_by_key(|info| info.priority);
+            let errors = connection.command(self.verb, name, &processes)?;
 
             // supervisorctl reports errors that it finds at once before those that take a failed run.
             let mut results: Vec<_> = processes
                 .iter()
-                .map(|info| (info, errors.get(&info.process.path).map(|error| self.describe(error))))
+                .map(|info| (info, errors.get(&info.full_name()).map(|error| self.describe(error))))
                 .collect();
             results.stable_sort_by_key(|(_, failure)| failure.is_some_and(|(_, status)| status == 7));
             for (info, failure) in results {
                 match failure {
                     Some((why, status)) => {
-                        print_line(format_args!("{}: ERROR ({why})", info.name()));
+                        print_line(format_args!("{}: ERROR ({why})", info.full_name()));
                         code = status;
                     }
-                    None => print_line(format_args!("{}: {}", info.name(), self.done)),
+                    None => print_line(format_args!("{}: {}", info.full_name(), self.done)),
                 }
             }
         }
@@ -117,8 +144,8 @@ pub(super) fn start(connection: &Connection, names: &[&str]) -> Result<u8, Probl
         return usage_error("start requires a process name", 2);
     }
     let command = Command {
-        request: "start?",
-        needs_running: false,
+        verb: Verb::Start,
+        applies: |state| !is_running(state),
         done: "started",
         inapplicable: ("already started", 0),
         unknown_group: 2,
@@ -132,8 +159,8 @@ pub(super) fn stop(connection: &Connection, names: &[&str]) -> Result<u8, Proble
         return usage_error("stop requires a process name", 1);
     }
     let command = Command {
-        request: "stop?",
-        needs_running: true,
+        verb: Verb::Stop,
+        applies: is_running,
         done: "stopped",
         inapplicable: ("not running", 0),
         unknown_group: 1,
@@ -155,13 +182,13 @@ pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, 
     let Some((signal, names)) = arguments.split_first().filter(|(_, names)| !names.is_empty()) else {
         return usage_error("signal requires a signal name and a process name", 1);
     };
-    let Ok(number) = quantities::signal(signal) else {
+    let Some(number) = signal_number(signal) else {
         names.iter().for_each(|name| print_line(format_args!("{name}: ERROR (bad signal name)")));
         return Ok(1);
     };
     let command = Command {
-        request: &format!("signal?signal={number}&"),
-        needs_running: true,
+        verb: Verb::Signal(number),
+        applies: can_be_signalled,
         done: "signalled",
         inapplicable: ("not running", 7),
         unknown_group: 1,
@@ -172,7 +199,7 @@ pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, 
 
 pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
     if names.is_empty() {
-        print_line(keeper_of(connection.endpoint.daemon.pid.cast_signed()));
+        print_line(connection.pid()?);
         return Ok(0);
     }
     let all = connection.processes()?;
@@ -180,8 +207,8 @@ pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, Problem
     for name in or_all(names) {
         match select(&all, name) {
             Ok(Selection { processes, is_many }) if !is_many || *name == "all" => {
-                processes.iter().for_each(|info| print_line(info.pid()));
-                code = if !is_many && processes.iter().any(|info| info.pid() == 0) { 7 } else { code };
+                processes.iter().for_each(|info| print_line(info.pid));
+                code = if !is_many && processes.iter().any(|info| info.pid == 0) { 7 } else { code };
             }
             _ => {
                 print_line(format_args!("No such process {name}"));

@@ -1,17 +1,21 @@
 //! The client's side: the password of `supervisorctl`, and its calls of the XML-RPC interface.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use base64ct::{Base64, Encoding};
 use serde_json::Value;
 
-use super::{Fault, xml};
+use super::{Fault, WRONG_PASSWORD, xml};
+use crate::control::message::Problem;
+use crate::util::input::limits::RPC_RESPONSE;
+use crate::util::report::Code;
 
-/// The time that the daemon has for its response.
+/// The time that a server has for accepting a connection, and for its response to a query.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 static AUTHORIZATION: OnceLock<String> = OnceLock::new();
@@ -32,26 +36,98 @@ fn authorization_line() -> String {
     authorization().map(|value| format!("authorization: {value}\r\n")).unwrap_or_default()
 }
 
-/// Calls a method of the daemon at `socket`.
-pub(crate) fn call(socket: &Path, method: &str, arguments: &[Value]) -> Result<Result<Value, Fault>, String> {
+/// The server that a `serverurl` names.
+#[derive(Clone, PartialEq)]
+pub(crate) enum Address {
+    Socket(PathBuf),
+    Port(String, u16),
+}
+
+impl Address {
+    pub(crate) fn parse(url: &str) -> Result<Address, String> {
+        if let Some(socket) = url.strip_prefix("unix://") {
+            return Ok(Address::Socket(socket.into()));
+        }
+
+        let uri = url.parse::<http::Uri>().ok().filter(|uri| uri.scheme_str() == Some("http"));
+        let port = |uri: http::Uri| {
+            let host = uri.host().filter(|host| !host.is_empty())?;
+            let rest = uri.authority()?.as_str().strip_prefix(host)?;
+            let number = if rest.is_empty() { 80 } else { uri.port_u16()? };
+            Some(Address::Port(host.to_lowercase(), number))
+        };
+        uri.and_then(port)
+            .ok_or_else(|| format!("cannot connect to {url}: expected unix://FILE or http://HOST:PORT"))
+    }
+
+    /// Sends a request, and returns the whole response.
+    fn exchange(&self, request: &str, timeout: Option<Duration>) -> io::Result<Vec<u8>> {
+        match self {
+            Address::Socket(socket) => {
+                let stream = UnixStream::connect(socket)?;
+                stream.set_read_timeout(timeout)?;
+                exchange(stream, request)
+            }
+            Address::Port(host, number) => {
+                let mut stream = Err(io::ErrorKind::AddrNotAvailable.into());
+                for address in (host.trim_matches(['[', ']']), *number).to_socket_addrs()? {
+                    stream = stream.or_else(|_| TcpStream::connect_timeout(&address, TIMEOUT));
+                }
+                let stream = stream?;
+                stream.set_read_timeout(timeout)?;
+                exchange(stream, request)
+            }
+        }
+    }
+}
+
+impl std::fmt::Display for Address {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Address::Socket(socket) => write!(f, "unix://{}", socket.display()),
+            Address::Port(host, number) => write!(f, "http://{host}:{number}"),
+        }
+    }
+}
+
+fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>> {
+    stream.write_all(request.as_bytes())?;
+
+    // Escaping can make the text of a log five times as long.
+    let mut response = Vec::new();
+    stream.take(5 * RPC_RESPONSE.max as u64).read_to_end(&mut response)?;
+    Ok(response)
+}
+
+/// Calls a method. Only a query has a timeout, because programs may take long to start and to stop.
+pub(crate) fn call(
+    address: &Address,
+    method: &str,
+    arguments: &[Value],
+) -> Result<Result<Value, Fault>, Problem> {
     let body = xml::write_call(method, arguments);
+    let host = match address {
+        Address::Socket(_) => "localhost".to_owned(),
+        Address::Port(host, number) => format!("{host}:{number}"),
+    };
     let request = format!(
-        "POST /RPC2 HTTP/1.0\r\n{}content-length: {}\r\n\r\n{body}",
+        "POST /RPC2 HTTP/1.0\r\nhost: {host}\r\n{}content-type: text/xml\r\ncontent-length: {}\r\n\r\n{body}",
         authorization_line(),
         body.len()
     );
 
-    let mut response = String::new();
-    let exchange = UnixStream::connect(socket).and_then(|mut stream| {
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.write_all(request.as_bytes())?;
-        stream.read_to_string(&mut response)
-    });
-    exchange.map_err(|error| error.to_string())?;
+    let is_query = method.starts_with("supervisor.get") || method.starts_with("supervisor.read");
+    let response = address
+        .exchange(&request, is_query.then_some(TIMEOUT))
+        .map_err(|error| Problem::with_code(Code::NoDaemon, format!("cannot reach {address}: {error}")))?;
 
+    let response = String::from_utf8_lossy(&response);
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
     xml::read_response(body).ok_or_else(|| match head.split(' ').nth(1) {
-        Some("401") => "the username or the password is wrong".to_owned(),
-        _ => "only a woodward that was started as `supervisord` has this method".to_owned(),
+        Some("401") => Problem::with_code(Code::NotPermitted, WRONG_PASSWORD),
+        _ => Problem::with_code(
+            Code::Failed,
+            format!("cannot call {method}: the server at {address} was not started as `supervisord`"),
+        ),
     })
 }

@@ -140,7 +140,11 @@ impl Arguments {
                 ('s', Value::String(text)) => arguments.texts[nth].clone_from(text),
                 ('s', Value::Number(number)) if takes_signal => arguments.texts[nth] = number.to_string(),
                 ('i', Value::String(text)) => arguments.numbers[nth] = text.parse().map_err(|_| wrong())?,
-                ('i', _) => arguments.numbers[nth] = value.as_i64().ok_or_else(wrong)?,
+                // Some clients send every number as a double.
+                ('i', _) => {
+                    let whole = value.as_i64().or_else(|| Some(value.as_f64()? as i64));
+                    arguments.numbers[nth] = whole.ok_or_else(wrong)?;
+                }
                 ('b', _) => arguments.no_wait = *value == false || *value == 0,
                 ('a', Value::Array(_)) => {}
                 _ => return Err(wrong()),
@@ -154,6 +158,8 @@ impl Arguments {
 pub(super) struct Call<'s> {
     pub server: &'s Server,
     pub who: Who,
+    /// Whether the client may act only on the programs of the file.
+    pub is_limited: bool,
     /// Whether the daemon is to shut down after the response.
     pub shuts_down: bool,
 }
@@ -238,6 +244,9 @@ impl Call<'_> {
             "addProcessGroup" => self.add(name).await?,
             "removeProcessGroup" => self.remove(name).await?,
             "restart" => self.restart().await?,
+            "shutdown" if self.is_limited && handle.program_groups().has_other_trees(tree) => {
+                self.change(GroupChange::Remove(None)).await?
+            }
             "shutdown" => self.shuts_down = true,
             _ => return Err(UNKNOWN_METHOD.into()),
         }

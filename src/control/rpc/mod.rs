@@ -39,7 +39,7 @@ use crate::runtime::{Handle, Who};
 use crate::util::input::limits::{RPC_REQUEST, SMALL_REQUEST};
 use crate::util::task::spawn;
 pub(super) use client::authorization;
-pub(crate) use client::{call, log_in};
+pub(crate) use client::{Address, call, log_in};
 use methods::Call;
 
 /// The time that a client has for receiving a response.
@@ -47,14 +47,18 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a failed `accept`, which usually means that there is no free descriptor.
 const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 
+/// The error for a client without the right password. Its first words are those of the real `supervisorctl`.
+pub(in crate::control) const WRONG_PASSWORD: &str =
+    "Server requires authentication: the username or the password is missing or wrong";
+
 const HOME_PAGE: &str = "This is woodward in place of supervisord. It serves supervisord's XML-RPC interface at /RPC2, \
     but not its web page. For a web console, run `woodward web` from the full build.\n";
 
 /// The error of a method, with supervisord's code and text.
 #[derive(Debug)]
 pub(crate) struct Fault {
-    code: i64,
-    text: String,
+    pub code: i64,
+    pub text: String,
 }
 
 impl From<Fault> for Value {
@@ -84,7 +88,8 @@ pub(super) struct Server {
 struct Head {
     length: usize,
     method: String,
-    target: String,
+    path: String,
+    has_query: bool,
     credentials: Option<(String, String)>,
     body_length: Option<usize>,
     expects_continue: bool,
@@ -108,10 +113,14 @@ impl Head {
             text.split_once(':').map(|(username, password)| (username.to_owned(), password.to_owned()))
         });
 
+        let target = request.path.unwrap_or_default();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+
         Ok(Some(Head {
             length,
             method: request.method.unwrap_or_default().to_owned(),
-            target: percent_decode_str(request.path.unwrap_or_default()).decode_utf8_lossy().into_owned(),
+            path: percent_decode_str(path).decode_utf8_lossy().into_owned(),
+            has_query: !query.is_empty(),
             credentials,
             body_length: header("content-length").and_then(|value| value.trim().parse().ok()),
             expects_continue: header("expect").is_some(),
@@ -152,7 +161,7 @@ pub(crate) async fn serve_port(
 
         let server = server.clone();
         spawn(async move {
-            server.serve(Box::new(stream), address.ip().to_string()).await;
+            server.serve(Box::new(stream), address.ip().to_string(), true).await;
             drop(tickets);
         });
     }
@@ -174,7 +183,7 @@ impl Server {
     /// Returns whether the request that begins with these bytes is for this interface, and not for the control
     /// API on the same socket.
     pub(super) fn is_meant_by(&self, head: &[u8]) -> bool {
-        let target = head.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
+        let target = head.split(|byte| matches!(byte, b' ' | b'?')).nth(1).unwrap_or_default();
         if self.is_public { !target.starts_with(b"/v1") } else { target == b"/RPC2" }
     }
 
@@ -189,11 +198,13 @@ impl Server {
         })
     }
 
-    /// Answers one request. `client` is the name or the address under which its commands are recorded.
-    pub(super) async fn serve(&self, mut stream: Box<dyn Stream>, client: String) {
+    /// Answers one request. `client` is the name or the address under which its commands are recorded. A client
+    /// that `is_limited` cannot stop the daemon's other trees.
+    pub(super) async fn serve(&self, mut stream: Box<dyn Stream>, client: String, is_limited: bool) {
         let who = Who { by: format!("{client} through XML-RPC"), text: None };
+        let call = Call { server: self, who, is_limited, shuts_down: false };
         let result = match timeout(REQUEST_TIMEOUT, self.read_request(&mut *stream)).await {
-            Ok(Ok((head, body))) => self.answer(&mut *stream, &head, &body, who).await,
+            Ok(Ok((head, body))) => self.answer(&mut *stream, &head, &body, call).await,
             Ok(Err(status)) => Err(status),
             Err(_) => return,
         };
@@ -245,10 +256,9 @@ impl Server {
         stream: &mut dyn Stream,
         head: &Head,
         body: &[u8],
-        who: Who,
+        mut call: Call<'_>,
     ) -> Result<(), StatusCode> {
-        let mut call = Call { server: self, who, shuts_down: false };
-        let segments: Vec<&str> = head.target.trim_matches('/').split('/').collect();
+        let segments: Vec<&str> = head.path.trim_matches('/').split('/').collect();
 
         match (head.method.as_str(), segments.as_slice()) {
             ("POST", ["RPC2"]) => {
@@ -267,7 +277,10 @@ impl Server {
                 logs::follow(stream, file.ok().flatten()).await?
             }
             ("GET", ["mainlogtail"]) => logs::follow(stream, self.options.log_file.clone()).await?,
-            ("GET", ["" | "index.html"]) => respond(stream, StatusCode::OK, "text/plain", HOME_PAGE).await,
+            // A query is an action of supervisord's web page, which must not seem to have succeeded.
+            ("GET", ["" | "index.html"]) if !head.has_query => {
+                respond(stream, StatusCode::OK, "text/plain", HOME_PAGE).await
+            }
             ("HEAD", ["" | "index.html"]) => respond(stream, StatusCode::OK, "text/plain", "").await,
             (_, ["RPC2"]) => return Err(StatusCode::METHOD_NOT_ALLOWED),
             _ => respond(stream, StatusCode::NOT_FOUND, "text/plain", HOME_PAGE).await,

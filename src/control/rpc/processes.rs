@@ -21,7 +21,6 @@ use crate::runtime::programs::Listing;
 use crate::runtime::view::State;
 use crate::runtime::{ServiceAction, ServiceActionError};
 use crate::util::sort::StableSort;
-use crate::util::values::quantities;
 
 /// The processes that a method is about.
 #[derive(Clone, Copy)]
@@ -173,7 +172,8 @@ impl Call<'_> {
 
         let applies = |info: &Info<'_>| match action {
             Action::Start { .. } => !info.is_running(),
-            Action::Stop { .. } | Action::Signal(_) | Action::Input(_) => info.is_running(),
+            Action::Stop { .. } | Action::Input(_) => info.is_running(),
+            Action::Signal(_) => processes::can_be_signalled(info.state),
             Action::ClearLogs => true,
         };
         if let (true, Scope::Named(name), false) = (is_single, scope, found.iter().all(applies)) {
@@ -229,7 +229,10 @@ impl Call<'_> {
                 outcome(lines, waits).await.map_err(|error| self.fault(listing, info, action, error))
             }
             (Action::Signal(name), _) => {
-                let signal = quantities::signal(&name.to_uppercase()).map_err(|_| BAD_SIGNAL.with(name))?;
+                let signal = processes::signal_number(name).ok_or_else(|| BAD_SIGNAL.with(name))?;
+                if signal == 0 {
+                    return Ok(());
+                }
                 handle.act(path, ServiceAction::Signal(signal), self.who.clone()).await.map_err(|error| {
                     match error {
                         ServiceActionError::NotRunning { .. } => NOT_RUNNING.with(info.name()),

@@ -8,6 +8,7 @@ use tokio::net::unix::UCred;
 use super::{ServerConfig, run_blocking};
 use crate::control::message::Problem;
 use crate::control::params::Params;
+use crate::control::rpc::WRONG_PASSWORD;
 use crate::plan::accounts;
 use crate::plan::supervisord::Socket;
 use crate::record::Who;
@@ -17,7 +18,7 @@ use crate::util::report::Code;
 /// Which clients a server admits besides the daemon's user and root.
 #[derive(Clone)]
 pub(in crate::control) struct Access {
-    /// The group whose members have all rights.
+    /// The group whose members have all rights on the daemon's own socket.
     group: Option<Gid>,
     supervisorctl: Option<Arc<Socket>>,
 }
@@ -27,18 +28,16 @@ impl Access {
         Access { group: config.group, supervisorctl: config.supervisorctl.clone().map(Arc::new) }
     }
 
-    /// Returns the rights of a client, if it has any. This may look up its groups.
+    /// Returns the rights that a client other than root and the daemon's user has without a password. This may
+    /// look up its groups.
     fn rights_of(&self, peer: &Peer) -> Option<Rights> {
-        let own = geteuid().as_raw();
-        if peer.is_allowed(own, self.group) {
-            return Some(Rights::All);
+        match &self.supervisorctl {
+            // As under supervisord, the socket's mode has decided who can connect.
+            Some(socket) => {
+                (!socket.has_password).then(|| Rights::Supervisorctl { tree: socket.tree.clone() })
+            }
+            None => peer.is_allowed(geteuid().as_raw(), self.group).then_some(Rights::All),
         }
-
-        // The group in `chown` needs no password for the control API. Other users show one with their request.
-        let socket = self.supervisorctl.as_ref()?;
-        let group = socket.gid.filter(|_| socket.mode & 0o020 != 0).map(Gid::from_raw);
-        let is_admitted = !socket.has_password || peer.is_allowed(own, group);
-        is_admitted.then(|| Rights::Supervisorctl { tree: socket.tree.clone() })
     }
 }
 
@@ -99,13 +98,16 @@ impl Peer {
 
         // Users and groups may come from a directory server that hangs. Look them up on a thread, so that
         // only this client waits.
+        let needs_password = access.supervisorctl.is_some();
         let look_up =
             move || Peer { name: Some(peer.name()), rights: access.rights_of(&peer), ..peer.clone() };
         let peer = run_blocking(look_up).await;
-        if peer.rights.is_none() {
-            return Err(peer.denial("this daemon belongs to another user"));
+        match peer.rights {
+            Some(_) => Ok(peer),
+            None if needs_password => Err(Problem::with_code(Code::NotPermitted, WRONG_PASSWORD)
+                .hint("give supervisorctl the username and the password of [unix_http_server]")),
+            None => Err(peer.denial("this daemon belongs to another user")),
         }
-        Ok(peer)
     }
 
     /// Returns the peer for a client that has given the password of supervisorctl's socket.
@@ -133,6 +135,14 @@ impl Peer {
             return Ok(self);
         }
         Ok(run_blocking(move || Peer { name: Some(self.name()), ..self.clone() }).await)
+    }
+
+    /// Returns the only tree that the peer may see and control, if it has such a limit.
+    pub(in crate::control) fn only_tree(&self) -> Option<String> {
+        match &self.rights {
+            Some(Rights::Supervisorctl { tree }) => Some(tree.clone()),
+            Some(Rights::All) | None => None,
+        }
     }
 
     fn denial(&self, why: &str) -> Problem {

@@ -157,11 +157,14 @@ async fn examine(
         let head = timeout(time, peek_until(&stream, end)).await.ok()?.ok()?;
 
         if rpc.is_meant_by(&head) {
-            let name = async {
-                let peer = admitted.ok().or_else(|| Peer::with_password(client, &access))?;
-                Some(run_blocking(move || peer.name()).await)
-            };
-            rpc.serve(Box::new(stream), name.await?).await;
+            let peer = admitted.ok().or_else(|| Peer::with_password(client, &access))?;
+            // The response to `restart` must arrive even if that call closes this socket.
+            spawn(async move {
+                let is_limited = peer.only_tree().is_some();
+                let name = run_blocking(move || peer.name()).await;
+                rpc.serve(Box::new(stream), name, is_limited).await;
+                drop(tickets);
+            });
             return None;
         }
         if admitted.is_err() && rpc.is_logged_in(&head) {

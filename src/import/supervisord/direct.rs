@@ -278,7 +278,8 @@ impl<'a> Importer<'a> {
         for section in self.source.sections.iter().filter(|section| is_remote_interface(&section.name)) {
             let why = match section.name.as_str() {
                 "rpcinterface:supervisor" => continue,
-                "inet_http_server" if self.is_drop_in() => continue,
+                // The daemon warns about the server sections whenever it reads them.
+                name if name.starts_with("inet_http_server") && self.is_drop_in() => continue,
                 "inet_http_server" => "woodward listens on this port only if it is started as `supervisord`",
                 name if name.starts_with("rpcinterface:") => "woodward cannot load plugins of supervisord",
                 _ => "woodward serves only the section [inet_http_server]",

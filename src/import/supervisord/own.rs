@@ -7,8 +7,13 @@ use crate::import::{Asked, expansion};
 
 /// Returns the umask of this process. umask(2) would have to change it, which affects the other threads.
 pub(crate) fn umask() -> Option<u32> {
+    parse_umask(&own_status("Umask:")?)
+}
+
+/// Returns a field of this process's status in `/proc`.
+pub(crate) fn own_status(field: &str) -> Option<String> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    status.lines().find_map(|line| parse_umask(line.strip_prefix("Umask:")?.trim()))
+    status.lines().find_map(|line| Some(line.strip_prefix(field)?.trim().to_owned()))
 }
 
 /// A configuration file. Errors in other keys are reported when it is converted.
@@ -32,6 +37,12 @@ impl OwnSettings {
             name => self.request.environment.get(name.strip_prefix("ENV_")?).cloned(),
         });
         value.map(Some).map_err(|why| format!("{}: {why}", entry.location))
+    }
+
+    /// Returns the name of each section with the names of its keys.
+    pub(crate) fn sections(&self) -> impl Iterator<Item = (&str, Vec<&str>)> {
+        let sections = self.source.sections.iter();
+        sections.map(|section| (section.name.as_str(), section.keys.keys().map(|key| &**key).collect()))
     }
 
     /// Returns whether a switch of `[supervisord]` is on.

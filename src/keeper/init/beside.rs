@@ -9,9 +9,9 @@
 //! | The command is still running `grace` after a stop signal | The tree is stopped. |
 //! | The tree exits by itself | The command gets SIGTERM, and SIGKILL after `grace`. If the tree has failed, the init exits with the tree's code. |
 
-use super::{Command, Init, Reach, State, supervise_with};
+use super::{Command, Init, Reach, State, program_name, supervise_with};
 use crate::daemon::STOP_SIGNALS;
-use crate::log::write_line;
+use crate::log::{log_line, write_line};
 use crate::{Config, sys};
 
 /// The tree beside the command.
@@ -24,6 +24,8 @@ pub(super) struct Tree {
     deadline: Option<u64>,
     /// The exit code of a tree that has failed by itself.
     failure: Option<u8>,
+    /// The result of [`oom_kills`] at the start.
+    oom_kills: Option<u64>,
 }
 
 /// Runs a keeper, and beside it a command like [`super::supervise`]. The command's process first calls
@@ -42,7 +44,13 @@ pub fn supervise_beside(command: Command, config: Config, await_tree: &dyn Fn() 
         }
     };
 
-    let tree = Tree { keeper: Some(keeper), is_stopping: false, deadline: None, failure: None };
+    let tree = Tree {
+        keeper: Some(keeper),
+        is_stopping: false,
+        deadline: None,
+        failure: None,
+        oom_kills: oom_kills(),
+    };
     supervise_with(command, Some(tree), await_tree)
 }
 
@@ -59,6 +67,13 @@ fn leave_terminal() {
             libc::close(null);
         }
     }
+}
+
+/// Returns how many processes Linux has killed for lack of memory in the container, whose cgroup is the root.
+fn oom_kills() -> Option<u64> {
+    let files = ["/sys/fs/cgroup/memory.events", "/sys/fs/cgroup/memory/memory.oom_control"];
+    let text = files.into_iter().find_map(|file| std::fs::read_to_string(file).ok())?;
+    text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
 }
 
 fn is_stop_signal(signal: i32) -> bool {
@@ -105,6 +120,21 @@ impl Init {
             }
         }
         tree.deadline
+    }
+
+    /// Reports a failure of the command as the reason for the stop of the tree, which knows only of a request.
+    pub(super) fn report_failure_beside_tree(&self, code: u8) {
+        let Some(tree) = self.tree.as_ref().filter(|tree| tree.keeper.is_some()) else { return };
+        if code == 0 || tree.is_stopping || tree.deadline.is_some() {
+            return;
+        }
+
+        let is_oom_kill = i32::from(code) == 128 + libc::SIGKILL && oom_kills() > tree.oom_kills;
+        let cause = if is_oom_kill { ", most likely because the container ran out of memory" } else { "" };
+        log_line(&format!(
+            "{} failed with status {code}{cause}; stopping the tree",
+            program_name(&self.command)
+        ));
     }
 
     /// Stops the tree because the command has exited with `code`. Returns the exit code of the init, or `None`

@@ -19,6 +19,8 @@
 pub const VERSION: u8 = 1;
 /// The kind of the record that [`Message::deadline`] writes.
 const DEADLINE: u8 = 25;
+/// The kind of the record that [`Message::spare_leftovers`] writes.
+const SPARE_LEFTOVERS: u8 = 26;
 /// The maximum size of a message in bytes.
 pub const MESSAGE: usize = 64 << 10;
 /// The maximum number of descriptors in one message.

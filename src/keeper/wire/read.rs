@@ -2,8 +2,8 @@
 
 use super::lease::{self, Standing};
 use super::{
-    DEADLINE, EXTRAS, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS, State, Status, Targets,
-    VERSION,
+    DEADLINE, EXTRAS, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS, SPARE_LEFTOVERS, State,
+    Status, Targets, VERSION,
 };
 
 /// A reader for the records of one message.
@@ -11,6 +11,8 @@ pub struct Records<'a> {
     rest: &'a [u8],
     /// The latest record of [`super::Message::deadline`] that [`Records::order`] has passed.
     pub(crate) deadline: Option<u64>,
+    /// Whether it has passed a record of [`super::Message::spare_leftovers`].
+    pub(crate) spares_leftovers: bool,
 }
 
 struct Record<'a> {
@@ -25,7 +27,9 @@ impl<'a> Records<'a> {
     /// Checks the message header and returns a reader for the records.
     pub fn of(message: &'a [u8]) -> Result<Records<'a>, Malformed> {
         match message {
-            [VERSION, _, _, _, _, _, _, _, rest @ ..] => Ok(Records { rest, deadline: None }),
+            [VERSION, _, _, _, _, _, _, _, rest @ ..] => {
+                Ok(Records { rest, deadline: None, spares_leftovers: false })
+            }
             _ => Err(Malformed),
         }
     }
@@ -36,6 +40,7 @@ impl<'a> Records<'a> {
         let r = loop {
             match self.next_record()? {
                 Some(r) if r.kind == DEADLINE => self.deadline = Some(r.generation),
+                Some(r) if r.kind == SPARE_LEFTOVERS => self.spares_leftovers = true,
                 Some(r) => break r,
                 None => return Ok(None),
             }

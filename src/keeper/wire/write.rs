@@ -64,6 +64,12 @@ impl Message {
         self.push_record(super::DEADLINE, 0, 0, milliseconds, &[]);
     }
 
+    /// Appends the request not to signal the processes that remain when the keeper exits. It is not an
+    /// [`Order`] either.
+    pub fn spare_leftovers(&mut self) {
+        self.push_record(super::SPARE_LEFTOVERS, 0, 0, 0, &[]);
+    }
+
     /// Appends a request. The caller must attach its descriptors and keep the message within [`MESSAGE`]
     /// bytes.
     pub fn order(&mut self, order: &Order) {

@@ -455,11 +455,16 @@ impl Client {
         }
     }
 
-    /// See [`crate::os::Os::set_kill_mode`].
-    pub fn set_kill_mode(&self, path: &str, generation: u64, kill: KillMode) {
-        if let Some(child) = self.lock().children.get_mut(path).filter(|c| c.generation == generation) {
-            child.kill = kill;
-        }
+    /// See [`crate::os::Os::signal_process_group`].
+    pub fn signal_process_group(&self, path: &str, generation: u64, signal: i32) {
+        let mut table = self.lock();
+        self.cancel_waiting(&mut table, path, generation, Some(Role::Main));
+        let is_current = table.children.get(path).is_some_and(|child| child.generation == generation);
+        let Some(slot) = table.find(path, Role::Main).filter(|_| is_current) else { return };
+
+        table.cancel_retry(slot);
+        let order = Order::Signal { slot, generation, signal: signal as u8, group: true };
+        self.send_request(&mut table, &order, Vec::new());
     }
 
     /// See [`crate::os::Os::resume_stop`].
@@ -761,6 +766,14 @@ impl Client {
         let table = &mut *self.lock();
         self.send_batch(table);
         table.message.deadline(within);
+        self.send_batch(table);
+    }
+
+    /// See [`crate::os::Os::spare_leftovers_at_exit`].
+    pub fn spare_leftovers_at_exit(&self) {
+        let table = &mut *self.lock();
+        self.send_batch(table);
+        table.message.spare_leftovers();
         self.send_batch(table);
     }
 

@@ -180,6 +180,9 @@ fn set_up_and_exec(
     let error = unsafe {
         // Rust ignores SIGPIPE. Restore the default that every other service gets.
         libc::signal(libc::SIGPIPE, libc::SIG_DFL);
+        for signal in (1..=64).filter(|signal| settings.ignored_signals >> (signal - 1) & 1 == 1) {
+            libc::signal(signal, libc::SIG_IGN);
+        }
         woodward_keeper::first::unblock();
         libc::execve(file.as_ptr(), pointers.as_ptr(), environment.as_ref().map_or(environ, Vec::as_ptr));
         io::Error::last_os_error()

@@ -87,6 +87,9 @@ struct Settings {
     /// Whether the service's variables have other names until its exec.
     #[serde(default)]
     has_hidden_variables: bool,
+    /// The signals to ignore, with bit n-1 for signal n.
+    #[serde(default)]
+    ignored_signals: u64,
 }
 
 /// The setup of the service's mount namespace.
@@ -159,6 +162,7 @@ pub(super) fn is_needed(program: &Program, groups_of_v1: &[PathBuf]) -> bool {
     !groups_of_v1.is_empty()
         || !program.sandbox.is_none()
         || program.bound == Bound::Namespace
+        || program.identity.ignored_signals != 0
         || !program.identity.cpu_affinity.is_empty()
         || program.identity.scheduling != Scheduling::default()
 }
@@ -222,6 +226,7 @@ pub(super) fn prepare(
         isolate: program.bound == Bound::Namespace,
         oom_score_adjust: image.oom_score_adjust.filter(|_| program.bound == Bound::Namespace),
         has_hidden_variables: variables::must_be_hidden(image, program),
+        ignored_signals: program.identity.ignored_signals,
     };
 
     let (ours, theirs) = UnixStream::pair()?;

@@ -32,7 +32,7 @@ use crate::util::task::spawn;
 pub(super) use listener::Run;
 use pool::{Notification, Pool};
 use process::{Input, Process, Report};
-pub(crate) use remote::LastRun;
+pub(crate) use remote::{LastRun, ServerReload, ServerReloads};
 
 /// The periods of the tick events, in seconds.
 const TICKS: [u64; 3] = [5, 60, 3600];
@@ -67,6 +67,7 @@ struct State {
     running: BTreeSet<String>,
     next_serial: u64,
     is_ticking: bool,
+    server_reloads: Option<ServerReloads>,
 }
 
 struct Tracked {

@@ -1,13 +1,16 @@
 //! Gives the XML-RPC interface the latest run of each process, its standard input, and the event listeners.
+//! Also connects a reload to the servers of that interface.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use woodward_engine::Exit;
 
@@ -15,11 +18,16 @@ use super::Supervisord;
 use super::listener::share;
 use super::process::{Input, Process, State};
 use crate::os::clock;
+use crate::plan::supervisord::IGNORED_SIGNALS;
 use crate::runtime::Handle;
 use crate::util::sync::Locked;
 
 /// The time that a process has for reading input that does not fit into its pipe.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A request to apply the server sections of a file, and the channel for its result.
+pub(crate) type ServerReload = (PathBuf, oneshot::Sender<Result<(), String>>);
+pub(crate) type ServerReloads = mpsc::UnboundedSender<ServerReload>;
 
 /// The latest run of a process. A new daemon does not know the runs that began before it.
 #[derive(Clone, Default)]
@@ -65,10 +73,15 @@ fn input_name(path: &str) -> String {
 }
 
 impl Supervisord {
+    /// Returns the signals that a program starts with ignored, with bit n-1 for signal n.
+    pub(in crate::runtime) fn ignored_signals(&self) -> u64 {
+        IGNORED_SIGNALS | self.record.drop_in().map_or(0, |options| options.ignored_signals)
+    }
+
     /// Creates the standard input of a program, if a client could write to it. The pipe is open for both
     /// reading and writing, so that one descriptor is enough and the program never reads an end of file.
     pub(in crate::runtime) fn open_input(&self, path: &str) -> io::Result<Option<Arc<OwnedFd>>> {
-        if !self.record.drop_in().is_some_and(|options| options.socket.is_some() || options.port.is_some()) {
+        if self.record.drop_in().is_none() {
             return Ok(None);
         }
 
@@ -91,6 +104,19 @@ impl Supervisord {
 }
 
 impl Handle {
+    /// Returns the requests that each reload makes from now on.
+    pub(crate) fn receive_server_reloads(&self) -> mpsc::UnboundedReceiver<ServerReload> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        if let Some(hub) = self.supervisord.locked().upgrade() {
+            hub.state.locked().server_reloads = Some(sender);
+        }
+        receiver
+    }
+
+    pub(in crate::runtime) fn server_reloads(&self) -> Option<ServerReloads> {
+        self.supervisord.locked().upgrade()?.state.locked().server_reloads.clone()
+    }
+
     /// Returns the PID that stands for supervisord, which is that of the keeper.
     pub(crate) fn supervisord_pid(&self) -> i32 {
         self.os.keeper()

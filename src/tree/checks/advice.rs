@@ -194,7 +194,7 @@ pub fn worker(
             .hint("use ${env.NAME} for a variable from woodward's environment");
     }
 
-    let ends_all = plan.kill_mode_until_stopped() != KillMode::Process;
+    let ends_all = plan.kill_mode() != KillMode::Process;
     if let Some(instead) = background::instead(&plan.command).filter(|_| ends_all && plan.unit.is_none()) {
         let message = format!(
             "{program} goes into the background, where it is killed as soon as the main process of {} exits",

@@ -84,8 +84,12 @@ impl Layer {
         let Layer::File { contents, is_optional, .. } = self else {
             return Source { file: None, pairs: pairs(&merge(std::slice::from_ref(self))) };
         };
-        let file =
-            File { path: contents.path.clone(), is_optional: *is_optional, was_missing: !contents.exists };
+        let file = File {
+            path: contents.path.clone(),
+            is_optional: *is_optional,
+            was_missing: !contents.exists,
+            is_written: false,
+        };
         Source { file: Some(file), pairs: contents.pairs.clone() }
     }
 }

@@ -420,6 +420,7 @@ fn identity(settings: &DecodedTable) -> Identity {
             .unwrap_or_default(),
         scheduling: scheduling::read(settings),
         skips_login: false,
+        ignored_signals: 0,
     }
 }
 

@@ -120,8 +120,7 @@ impl WorkerState {
         }
         worker.record_hooks(if let Step::AfterStopHook(n) = step { n } else { 0 });
         if let Some(main) = &adoption.main {
-            let kill = if adoption.is_stopping() { plan.stop.kill } else { plan.kill_mode_until_stopped() };
-            worker.adopt_main(main, step, kill);
+            worker.adopt_main(main, step, plan.kill_mode());
         }
 
         if adoption.leftovers_signalled {
@@ -159,7 +158,7 @@ impl WorkerState {
     fn adopt_hook(self: &Arc<WorkerState>, hook: &Found) {
         let Role::Helper(number) = hook.role else { return };
         let ended =
-            self.context.os.adopt_hook(hook, self.child.plan.stop.kill, self.step_helper_sink(number));
+            self.context.os.adopt_hook(hook, self.child.plan.kill_mode(), self.step_helper_sink(number));
         self.lock().helper = ended.map_or(Helper::Running(number), |status| Helper::Finished(Ok(status)));
     }
 

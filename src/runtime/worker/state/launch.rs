@@ -101,15 +101,20 @@ impl WorkerState {
             }
         };
 
+        let mut program = self.up_to_date(self.child.program(self.first));
+        if plan.supervisord.is_some() {
+            Arc::make_mut(&mut program).identity.ignored_signals = self.context.supervisord.ignored_signals();
+        }
+
         self.lock().main = MainProcess::Launched;
         self.context.os.launch(Launch {
-            program: self.up_to_date(self.child.program(self.first)),
+            program,
             generation: self.generation.0,
             role: Role::Main,
             additions,
             output,
             descriptors,
-            kill: plan.kill_mode_until_stopped(),
+            kill: plan.kill_mode(),
             sink: self.main_sink(),
         });
     }
@@ -316,7 +321,7 @@ impl WorkerState {
             additions,
             output,
             descriptors,
-            kill: self.child.plan.stop.kill,
+            kill: self.child.plan.kill_mode(),
             sink: Box::new(sink),
         }
     }

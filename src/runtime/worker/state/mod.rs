@@ -505,7 +505,7 @@ impl WorkerState {
             self.abort_task();
         }
         self.update(|progress| progress.goal = Goal::Kill);
-        self.context.os.kill(&self.child.path, self.generation.0);
+        self.kill_processes();
     }
 
     /// Returns the deadline of the internal cleanup hook that is running, if it has not passed.

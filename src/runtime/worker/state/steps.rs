@@ -218,7 +218,7 @@ impl WorkerState {
                 Ok(()) => Some(Step::AfterReadyHook(n + 1)),
                 Err(why) => {
                     // The start has failed, and a service that was never ready gets no shutdown timeout.
-                    self.context.os.kill(&self.child.path, self.generation.0);
+                    self.kill_processes();
                     Some(self.end_with(Outcome::Failed(why.into())))
                 }
             },
@@ -227,9 +227,6 @@ impl WorkerState {
 
     fn begin_stop(self: &Arc<WorkerState>) -> Step {
         self.cancel_readiness_probe();
-        if self.child.plan.supervisord.is_some() {
-            self.context.os.set_kill_mode(&self.child.path, self.generation.0, self.child.plan.stop.kill);
-        }
 
         let aim = self.lock().goal;
         if aim == Goal::Stop {
@@ -282,13 +279,21 @@ impl WorkerState {
         }
         if self.lock().goal == Goal::Kill {
             // The kill may have been requested before the process existed.
-            self.context.os.kill(&self.child.path, self.generation.0);
+            self.kill_processes();
             self.context.os.command_over(&self.child.path, self.generation.0);
         } else {
             self.lock().is_stop_signal_due = true;
             self.report(WorkerEvent::StopSignalDue);
         }
         Step::Signalled
+    }
+
+    /// Sends SIGKILL to the processes that a stop covers.
+    pub(super) fn kill_processes(&self) {
+        if self.child.plan.kills_as_group() {
+            self.context.os.signal_process_group(&self.child.path, self.generation.0, libc::SIGKILL);
+        }
+        self.context.os.kill(&self.child.path, self.generation.0);
     }
 
     /// Returns whether the stop signal is due, in which case the caller must deliver it.
@@ -311,10 +316,18 @@ impl WorkerState {
         let os = &self.context.os;
         let path = &self.child.path;
         let generation = self.generation.0;
-        os.signal(path, generation, Role::Main, stop.signal, scope);
+        let send = |signal: i32| {
+            if plan.stops_as_group() {
+                os.signal_process_group(path, generation, signal);
+            } else {
+                os.signal(path, generation, Role::Main, signal, scope);
+            }
+        };
+
+        send(stop.signal);
         // A paused process handles the stop signal only when it continues.
         if !matches!(stop.signal, libc::SIGKILL | libc::SIGCONT) {
-            os.signal(path, generation, Role::Main, libc::SIGCONT, scope);
+            send(libc::SIGCONT);
         }
         os.command_over(path, generation);
     }

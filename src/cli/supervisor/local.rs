@@ -1,0 +1,165 @@
+//! Finds a woodward on this host, and sends it the requests of `supervisorctl` through the control API.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use http::Method;
+
+use super::connection::{Configured, Errors, Process, Verb};
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::message::{Problem, Step};
+use crate::control::processes::{self, CommandError, Info, description};
+use crate::control::target::{self, Target};
+use crate::import::supervisord::direct::Group;
+use crate::plan::supervisord::with_program_names;
+use crate::record::typed::Event;
+use crate::runtime::programs::Listing;
+use crate::util::report::Code;
+
+/// A connection to the tree of one configuration file.
+pub(super) struct Local {
+    pub client: Client,
+    pub endpoint: Endpoint,
+    tree: String,
+    /// The groups that were in use when the connection was made.
+    groups: Vec<Group>,
+}
+
+impl Local {
+    /// Connects to the tree of `file`, in the daemon at `socket` or else in any daemon. With `takes_any`, the
+    /// only tree of any supervisord configuration will do.
+    pub fn open(socket: Option<&Path>, file: Option<&Path>, takes_any: bool) -> Result<Local, Problem> {
+        let socket = socket.map(Path::to_owned).or_else(|| Target::any().socket());
+        let client = Client::find(socket.as_deref(), &target::host())?;
+
+        let mut found = Vec::new();
+        for endpoint in client.endpoints() {
+            // A daemon of an earlier release does not have this endpoint, and runs no such file.
+            let listings: Vec<Listing> = client.get(endpoint, "/v1/programs").unwrap_or_default();
+            found.extend(listings.into_iter().map(|listing| (endpoint.clone(), listing)));
+        }
+
+        let wanted = file.and_then(|file| file.canonicalize().ok());
+        let same = found
+            .iter()
+            .position(|(_, it)| wanted.is_some() && Path::new(&it.file).canonicalize().ok() == wanted);
+        let at = same.or((takes_any && found.len() == 1).then_some(0)).ok_or_else(|| {
+            Problem::with_code(
+                Code::NoDaemon,
+                "cannot reach supervisord: no woodward runs this configuration file",
+            )
+        })?;
+
+        let (endpoint, Listing { tree, groups, .. }) = found.swap_remove(at);
+        Ok(Local { client, endpoint, tree, groups })
+    }
+
+    /// Returns the groups that the file has now.
+    fn groups_in_file(&self) -> Result<Vec<Group>, Problem> {
+        let uri = format!("/v1/programs?tree={}&from_file=true", encode(&self.tree));
+        let listings: Vec<Listing> = self.client.get(&self.endpoint, &uri)?;
+        Ok(listings.into_iter().flat_map(|listing| listing.groups).collect())
+    }
+
+    pub fn configured(&self) -> Result<Vec<Configured>, Problem> {
+        let mut all = Vec::new();
+        for group in self.groups_in_file()? {
+            all.extend(group.processes.into_iter().map(|process| Configured {
+                group: group.name.clone(),
+                name: process.name,
+                autostart: process.autostart,
+                priorities: (group.priority, process.priority),
+            }));
+        }
+        Ok(all)
+    }
+
+    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Problem> {
+        let in_file = self.groups_in_file()?;
+        let differences = processes::differences(&self.groups, &in_file);
+        Ok(differences.into_iter().map(|(name, word)| (name.to_owned(), word)).collect())
+    }
+
+    pub fn processes(&self) -> Result<Vec<Process>, Problem> {
+        let process = |info: Info<'_>| Process {
+            group: info.group.to_owned(),
+            name: info.process.name.clone(),
+            state: info.state.to_owned(),
+            pid: info.pid().into(),
+            description: description(&info),
+            priority: info.process.priority,
+        };
+
+        let rows = self.client.status(&self.endpoint, &self.tree)?.rows;
+        Ok(processes::list(&self.groups, rows).into_iter().map(process).collect())
+    }
+
+    /// Returns the path of a process's service, and the streams that have a log.
+    pub fn service_of(&self, wanted: &Process) -> Option<(&str, &[String])> {
+        let group = self.groups.iter().find(|group| group.name == wanted.group)?;
+        let process = group.processes.iter().find(|process| process.name == wanted.name)?;
+        Some((&process.path, &process.logs))
+    }
+
+    /// Sends a command for all of these processes at once.
+    pub fn command(&self, verb: Verb, processes: &[&Process]) -> Result<Errors, Problem> {
+        let command = match verb {
+            Verb::Start => "start?".to_owned(),
+            Verb::Stop => "stop?".to_owned(),
+            // The caller has seen that the processes are running.
+            Verb::Signal(0) => return Ok(Errors::new()),
+            Verb::Signal(number) => format!("signal?signal={number}&"),
+        };
+
+        let mut names = HashMap::new();
+        for group in &self.groups {
+            names.extend(group.processes.iter().map(|it| ((&group.name, &it.name), it.path.as_str())));
+        }
+        let paths: Vec<&str> = processes.iter().map(|it| names[&(&it.group, &it.name)]).collect();
+
+        let mut errors = self.send(&command, &paths)?;
+        let named = |(process, path): (&&Process, &str)| Some((process.full_name(), errors.remove(path)?));
+        Ok(processes.iter().zip(paths).filter_map(named).collect())
+    }
+
+    /// Sends a command, such as `stop?`, for these paths. Returns the error of each one that failed.
+    fn send(&self, command: &str, paths: &[&str]) -> Result<HashMap<String, CommandError>, Problem> {
+        let request = |path: &&str| (&self.endpoint, format!("/v1/{command}path={}", encode(path)));
+        let unanswered =
+            |path: &&str| ((*path).to_owned(), CommandError::Other("the daemon did not answer".to_owned()));
+        let mut errors: HashMap<String, CommandError> = paths.iter().map(unanswered).collect();
+        let mut program_errors = HashMap::new();
+
+        // The batches stay below the usual limit on open files, and below the daemon's limit on connections.
+        let batch_size = if nix::unistd::geteuid().is_root() { 500 } else { 100 };
+        for batch in paths.chunks(batch_size) {
+            self.client.stream(&Method::POST, batch.iter().map(request).collect(), |line| {
+                match serde_json::from_str(line) {
+                    Ok(Step::Fact(fact)) => {
+                        if let Event::StartFailed { program, .. } = fact.event() {
+                            program_errors.insert(fact.path.clone(), program);
+                        }
+                    }
+                    Ok(Step::Outcome { path, problem, .. }) => {
+                        errors.remove(&path);
+                        let program = program_errors.remove(&path).flatten().map(CommandError::Program);
+                        let other =
+                            |it: Problem| CommandError::Other(with_program_names(&it.error).into_owned());
+                        errors.extend(problem.map(|it| (path, program.unwrap_or_else(|| other(it)))));
+                    }
+                    _ => {}
+                }
+                Ok(())
+            })?;
+        }
+        Ok(errors)
+    }
+
+    /// Requests a change of the groups or of the daemon. It has no timeout, because programs may take long to
+    /// stop.
+    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
+        let group = group.map(|group| format!("&group={}", encode(group))).unwrap_or_default();
+        let uri = format!("/v1/programs?tree={}&action={action}{group}", encode(&self.tree));
+        self.client.stream(&Method::POST, vec![(&self.endpoint, uri)], |_| Ok(()))
+    }
+}

@@ -1,0 +1,119 @@
+//! Sends the requests of `supervisorctl` through XML-RPC, to the port of a woodward or a real supervisord.
+
+use serde_json::Value;
+
+use super::connection::{Configured, Errors, Process, Verb};
+use crate::control::message::Problem;
+use crate::control::processes::{CommandError, full_name};
+use crate::control::rpc::{self, Address, Fault};
+use crate::record::typed::ProgramError;
+use crate::util::report::Code;
+
+/// The codes of supervisord's faults.
+const NO_FILE: i64 = 20;
+const NOT_EXECUTABLE: i64 = 21;
+const SUCCESS: i64 = 80;
+
+pub(super) struct Remote(pub Address);
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+fn number(value: &Value) -> i64 {
+    value.as_i64().unwrap_or(0)
+}
+
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+fn command_error(fault: Fault) -> Option<CommandError> {
+    match fault.code {
+        SUCCESS => None,
+        NO_FILE => Some(CommandError::Program(ProgramError::NotFound)),
+        NOT_EXECUTABLE => Some(CommandError::Program(ProgramError::NotExecutable)),
+        _ => Some(CommandError::Other(fault.text)),
+    }
+}
+
+impl Remote {
+    /// Calls a method of the namespace `supervisor`, and turns a fault into an error.
+    pub fn ask(&self, method: &str, arguments: &[Value]) -> Result<Value, Problem> {
+        rpc::call(&self.0, &format!("supervisor.{method}"), arguments)?
+            .map_err(|fault| Problem::with_code(Code::Failed, fault.text))
+    }
+
+    pub fn processes(&self) -> Result<Vec<Process>, Problem> {
+        let process = |info: &Value| Process {
+            group: text(&info["group"]),
+            name: text(&info["name"]),
+            state: text(&info["statename"]),
+            pid: number(&info["pid"]),
+            description: text(&info["description"]),
+            priority: 0,
+        };
+        Ok(items(&self.ask("getAllProcessInfo", &[])?).map(process).collect())
+    }
+
+    pub fn configured(&self) -> Result<Vec<Configured>, Problem> {
+        let configured = |info: &Value| Configured {
+            group: text(&info["group"]),
+            name: text(&info["name"]),
+            autostart: info["autostart"] == true,
+            priorities: (number(&info["group_prio"]), number(&info["process_prio"])),
+        };
+        Ok(items(&self.ask("getAllConfigInfo", &[])?).map(configured).collect())
+    }
+
+    pub fn differences(&self) -> Result<Vec<(String, &'static str)>, Problem> {
+        let lists = self.ask("reloadConfig", &[])?;
+        let names =
+            |(at, word): (usize, &'static str)| items(&lists[0][at]).map(move |name| (text(name), word));
+        Ok([(2, "disappeared"), (1, "changed"), (0, "available")].into_iter().flat_map(names).collect())
+    }
+
+    /// Sends a command for the `processes` that `name` selects. The server orders them by their priorities.
+    pub fn command(&self, verb: Verb, name: &str, processes: &[&Process]) -> Result<Errors, Problem> {
+        let (method, signal) = match verb {
+            Verb::Start => ("start", None),
+            Verb::Stop => ("stop", None),
+            Verb::Signal(number) => ("signal", Some(number.to_string())),
+        };
+        let (scope, name) = if name == "all" { ("AllProcesses", None) } else { ("Process", Some(name)) };
+        let arguments: Vec<Value> = name.into_iter().chain(signal.as_deref()).map(Value::from).collect();
+
+        let for_all = |code: i64, text: &str| {
+            let error = || command_error(Fault { code, text: text.to_owned() });
+            processes.iter().filter_map(|process| Some((process.full_name(), error()?))).collect::<Errors>()
+        };
+        let results = match rpc::call(&self.0, &format!("supervisor.{method}{scope}"), &arguments)? {
+            Ok(Value::Array(results)) => results,
+            Ok(_) => return Ok(Errors::new()),
+            Err(fault) => return Ok(for_all(fault.code, &fault.text)),
+        };
+
+        // The server has skipped any process that is not among the results.
+        let mut errors = for_all(0, "its state has changed");
+        for result in results {
+            let name = full_name(&text(&result["group"]), &text(&result["name"]));
+            match command_error(Fault { code: number(&result["status"]), text: text(&result["description"]) })
+            {
+                Some(error) => errors.insert(name, error),
+                None => errors.remove(&name),
+            };
+        }
+        Ok(errors)
+    }
+
+    pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
+        let methods: &[&str] = match action {
+            "add" => &["addProcessGroup"],
+            "remove" => &["stopProcessGroup", "removeProcessGroup"],
+            "reload" => &["restart"],
+            _ => &[action],
+        };
+        let arguments = Vec::from_iter(group.map(Value::from));
+        methods.iter().try_for_each(|method| self.ask(method, &arguments).map(drop))
+    }
+}
