@@ -251,6 +251,12 @@ impl Applied {
         })
     }
 
+    /// Returns a plan that was just read, with marks on the environment files that its one-shots have written.
+    pub(super) fn with_step_files(&self, mut plan: Plan) -> Plan {
+        super::worker::StepRuns::mark_written(self.run.as_deref(), &mut plan);
+        plan
+    }
+
     pub(super) fn is_continued(&self) -> bool {
         self.is_continued
     }

@@ -69,6 +69,39 @@ fn a_service_gets_the_file_that_a_step_has_written() {
 }
 
 #[test]
+fn a_file_that_a_step_writes_or_links_is_no_change_of_the_tree() {
+    for script in
+        ["echo >> runs; echo KEY=$(wc -l < runs) > env", "echo >> runs; ln -sfn env$(wc -l < runs) env"]
+    {
+        let mut bed = Bed::new();
+        bed.write("env1", "KEY=1\n");
+        bed.write("env2", "KEY=2\n");
+        bed.write(
+            "tree.toml",
+            &format!("id = 't'\n{}{WEB}environment_file = 'env'\n", step("kind = 'init'", script)),
+        );
+
+        for run in 1..=2 {
+            bed.run(&["tree.toml"]);
+            bed.client_ok(&["is-up", "--wait", "10m"]);
+            bed.wait("the values of this run", |bed| bed.read("seen").ends_with(&format!("{run}//\n")));
+            let pid = bed.pid("t/web");
+
+            bed.client_ok(&["apply", "tree.toml"]);
+            assert_eq!(bed.pid("t/web"), pid, "{script}");
+            if run == 2 {
+                bed.write("env", "KEY=edited\n");
+                bed.client_ok(&["apply", "tree.toml"]);
+                bed.wait("the edited values", |bed| bed.read("seen") == "1//\n2//\nedited//\n");
+            }
+            kill(bed.keeper_pid(), libc::SIGTERM);
+            assert!(bed.wait_for_exit().success(), "{}", bed.output());
+            assert!(!bed.output().contains("rollback"), "{}", bed.output());
+        }
+    }
+}
+
+#[test]
 fn an_edit_after_the_step_still_needs_an_apply() {
     let mut bed = Bed::new();
     bed.write("env", "KEY=planned\n");

@@ -181,7 +181,7 @@ pub(super) fn restore(
             source.id
         ))
     })?;
-    let proposal = Proposal::new(plan, source.clone(), options, keys, Purpose::Undo);
+    let proposal = Proposal::new(applied.with_step_files(plan), source.clone(), options, keys, Purpose::Undo);
     Ok(Proposal { overrides, ..proposal }.with_old_keys(applied, running))
 }
 
@@ -390,6 +390,6 @@ fn read_proposal(
     Ok(Proposal {
         is_from_disk: true,
         warnings,
-        ..Proposal::new(plan, source, options, keys, Purpose::Files)
+        ..Proposal::new(applied.with_step_files(plan), source, options, keys, Purpose::Files)
     })
 }

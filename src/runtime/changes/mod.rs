@@ -253,8 +253,12 @@ impl Changes {
         let drop_in = self.runtime.program_groups().drop_in_tree();
         for (tree, running) in trees.iter().filter(|(tree, _)| drop_in.as_ref() != Some(tree)) {
             let last = machine.ledgers.get(tree).and_then(machine::Ledger::last_live);
-            if let Some(last) = last.filter(|last| is_cold && last.configuration.identity != running.identity)
-            {
+            let last = last.filter(|last| is_cold && last.configuration.identity != running.identity);
+            let is_restorable = |last: &&machine::Revision| {
+                let stored = self.revisions.store().read_snapshot(tree, &last.configuration.identity);
+                !stored.is_ok_and(|stored| snapshots.iter().any(|it| it.differs_only_in_secrets(&stored)))
+            };
+            if let Some(last) = last.filter(is_restorable) {
                 let number = last.number;
                 let text = format!(
                     "{tree} differs from revision {number}, which was live last; to get that back, run woodward rollback {tree} --to {number}"

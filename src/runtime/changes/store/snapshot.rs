@@ -228,6 +228,12 @@ impl Snapshot {
         copy
     }
 
+    /// Returns whether both are the same apart from what a rollback does not restore, such as an environment
+    /// file that an init step writes at each start.
+    pub(in crate::runtime) fn differs_only_in_secrets(&self, other: &Snapshot) -> bool {
+        self.without_secrets().identity() == other.without_secrets().identity()
+    }
+
     /// Fills in what was withheld, from the disk and from the `running` variables. Returns the names of those
     /// files and variables.
     pub(in crate::runtime) fn restore_secrets(&mut self, running: &[(String, String)]) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! Reads the environment files that a one-shot has written, before the first process of a generation starts.
 //!
 //! A file counts as written by a one-shot if it was missing when the tree was read, or if it last changed
-//! while a one-shot was running. Any other edit takes effect only with an apply.
+//! while a one-shot was running. Switching a link on the way to the file counts as a change. Any other edit takes effect only with an apply.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use super::WorkerState;
 use crate::os::clock;
-use crate::plan::step_environment::{File, Pairs};
+use crate::plan::Plan;
+use crate::plan::step_environment::{self, File, Pairs};
 use crate::safe_path;
 use crate::tree::{describe_io_error, environment_file};
 use crate::util::atomic_file;
@@ -43,6 +44,15 @@ impl StepRuns {
         StepRuns { file, runs: Mutex::new(runs) }
     }
 
+    /// Marks the files of a plan that a finished one-shot has written. It blocks on the file system.
+    pub(in crate::runtime) fn mark_written(run: Option<&Path>, plan: &mut Plan) {
+        if plan.workers.iter().any(|worker| worker.step_environment.is_some()) {
+            let mut runs = StepRuns::open(run, true).runs.locked().clone();
+            runs.retain(|[.., end]| *end != u64::MAX);
+            step_environment::mark_written(&mut plan.workers, &|path| has_changed_in(path, &runs));
+        }
+    }
+
     fn change(&self, change: &dyn Fn(&mut Vec<Run>)) {
         let runs = &mut *self.runs.locked();
         change(runs);
@@ -57,17 +67,23 @@ impl StepRuns {
     }
 }
 
+/// Returns whether the latest change of a file, or of a link on the way to it, was made during one of `runs`.
+fn has_changed_in(path: &Path, runs: &[Run]) -> bool {
+    let link =
+        |path: &Path| safe_path::locate(path).ok()?.metadata().ok().filter(|it| it.is_symlink()).cloned();
+    let all = safe_path::metadata(path).into_iter().chain(path.ancestors().filter_map(link));
+    let changed = all.map(|it| (it.ctime() * 1000 + it.ctime_nsec() / 1_000_000).unsigned_abs()).max();
+
+    changed.is_some_and(|changed| runs.iter().any(|[_, start, end]| (*start..=*end).contains(&changed)))
+}
+
 /// Returns the variables of a file if a one-shot has written it.
 fn read_if_written(file: &File, runs: &[Run]) -> Result<Option<Pairs>, String> {
     let cannot = |why: String| format!("cannot read {}: {why}", file.path.display());
-    let is_in_run = |changed: u64| runs.iter().any(|[_, start, end]| (*start..=*end).contains(&changed));
-    let changed = |metadata: std::fs::Metadata| metadata.ctime() * 1000 + metadata.ctime_nsec() / 1_000_000;
-
-    if !file.was_missing
-        && !safe_path::metadata(&file.path).is_ok_and(|it| is_in_run(changed(it).unsigned_abs()))
-    {
+    if !file.was_missing && !has_changed_in(&file.path, runs) {
         return Ok(None);
     }
+
     match safe_path::read(&file.path) {
         Ok(bytes) => Ok(Some(environment_file::read_values(&bytes).map_err(cannot)?.into_iter().collect())),
         Err(error) if file.is_optional && error.kind() == ErrorKind::NotFound => Ok(None),
