@@ -34,6 +34,7 @@ fn the_command_runs_with_the_input_between_the_start_and_the_stop_of_the_tree() 
         let mut init = run(how, &tree(GOOD_STEP), &[], "cat >> log; exit 7");
         assert_eq!(init.exit_code(), 7, "{}", init.output());
         assert_eq!(init.read("log"), "started\ntyped\nstopped\n");
+        assert!(init.output().contains("sh failed with status 7; stopping the tree"), "{}", init.output());
     }
 }
 
@@ -48,6 +49,14 @@ fn the_command_runs_only_if_the_steps_that_must_succeed_have() {
         let mut init = run(InitMode::Pid1, &tree, &[], "echo ran >> log");
         assert_eq!((init.exit_code(), init.read("log").as_str()), (code, log), "{keys}: {}", init.output());
     }
+}
+
+#[test]
+fn the_command_does_not_wait_for_the_retries_of_a_missing_program() {
+    let missing = "command = './missing'\nbackoff = { first = '1h', max = '1h' }";
+    let tree = format!("order = 'dependencies'\n{}", tree(missing));
+    let mut init = run(InitMode::Pid1, &tree, &[], "echo ran >> log");
+    assert_eq!((init.exit_code(), init.read("log").as_str()), (0, "started\nran\nstopped\n"));
 }
 
 /// The process that waits for the tree gets SIGPIPE if the daemon closes a connection early.
@@ -89,6 +98,35 @@ fn a_stop_signal_reaches_the_command_before_the_services() {
 }
 
 #[test]
+fn with_the_lines_of_the_guide_a_worker_finishes_its_job_in_a_child_process() {
+    let guide = fs::read_to_string(bed::repository("docs/guides/containers.md")).expect("the guide is there");
+    let lines: Vec<Vec<String>> = guide
+        .lines()
+        .filter_map(|line| serde_json::from_str(line.strip_prefix("ENTRYPOINT ")?).ok())
+        .collect();
+    assert_eq!(lines.len(), 2);
+
+    let worker = "trap 'touch stopping; wait $!; exit $?' TERM
+        sh -c 'echo working; until [ -e stopping ]; do sleep 0.01; done' & wait";
+    for line in lines {
+        let dir = directory();
+        fs::write(dir.path().join("tree.toml"), tree(GOOD_STEP)).expect("a file can be written");
+        let mut args = Vec::new();
+        for word in &line[1..] {
+            match word.as_str() {
+                "/app/tree.toml" => args.extend(["tree.toml", "--socket", "sock", "--state", "state"]),
+                word => args.push(word),
+            }
+        }
+
+        let mut init = Init::run_in(InitMode::Pid1, dir, &[&args[..], &["sh", "-c", worker]].concat());
+        init.wait_for_output("working\n");
+        init.signal(libc::SIGTERM);
+        assert_eq!(init.exit_code(), 0, "{line:?}: {}", init.output());
+    }
+}
+
+#[test]
 fn the_services_stop_even_if_the_command_ignores_the_stop_signal() {
     let script = "trap '' TERM; echo ignoring; until grep -q stopped log; do sleep 0.01; done; exit 6";
     let mut init = run(InitMode::Pid1, &tree(GOOD_STEP), &["--grace", "50ms"], script);
@@ -96,6 +134,14 @@ fn the_services_stop_even_if_the_command_ignores_the_stop_signal() {
 
     init.signal(libc::SIGTERM);
     assert_eq!(init.exit_code(), 6, "{}", init.output());
+}
+
+#[test]
+fn the_hook_of_an_idle_service_runs_last_like_a_script_in_cont_finish_d() {
+    let finish = "command = 'sleep infinity'\nafter_stop = [['sh', '-c', 'echo finished >> log']]";
+    let tree = format!("order = 'dependencies'\n{}after = ['step']\n", tree(finish));
+    let mut init = run(InitMode::Pid1, &tree, &[], "echo ran >> log");
+    assert_eq!((init.exit_code(), init.read("log").as_str()), (0, "started\nran\nstopped\nfinished\n"));
 }
 
 #[test]

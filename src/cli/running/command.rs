@@ -1,6 +1,7 @@
 //! `woodward run [TREE] -- COMMAND`: supervises a single command in this process, alone or beside a tree. See
 //! [`woodward_keeper::init`] for the rules.
 
+use std::cell::LazyCell;
 use std::ffi::{CString, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::daemon::trees::{Trees, plans};
 use crate::plan::Plan;
 use crate::record::condition::Report;
 use crate::record::format::parent;
-use crate::record::state::{ChildState, Wanted};
+use crate::record::state::{Cause, ChildState, Wanted};
 use crate::runtime::view::{Kind, State};
 use crate::runtime::waiting::{describe, is_in_transition};
 use crate::util::report::{Code, Failure};
@@ -96,6 +97,7 @@ pub(super) fn run_beside(args: Args, trees: &Trees, config: Config, socket: &Pat
 /// Waits until all trees have started, and their one-shots have succeeded. If the trees exit instead, this
 /// process is terminated.
 fn await_trees(trees: &Trees, socket: &Path) -> Result<(), Failure> {
+    let plans = LazyCell::new(|| plans(trees).map(|(plans, _)| plans).unwrap_or_default());
     loop {
         Client::pause(POLL_INTERVAL);
         let Ok(client) = Client::at(socket) else { continue };
@@ -103,13 +105,15 @@ fn await_trees(trees: &Trees, socket: &Path) -> Result<(), Failure> {
         let Ok(Report { rows, .. }) = client.status(endpoint, "") else { continue };
 
         let mut roots = rows.iter().filter(|row| parent(&row.path).is_none()).peekable();
-        if roots.peek().is_none() || !roots.all(|root| matches!(root.state, State::Up | State::Parked)) {
+        let has_started =
+            roots.peek().is_some() && roots.all(|root| matches!(root.state, State::Up | State::Parked));
+        if !has_started && !waits_only_for_missing_programs(&rows, &plans) {
             continue;
         }
 
         let is_unfinished = |row: &&ChildState| match row.kind {
             Kind::Oneshot => {
-                row.wanted == Wanted::Completed && row.state != State::Done && !is_optional(trees, row)
+                row.wanted == Wanted::Completed && row.state != State::Done && !is_optional(&plans, row)
             }
             _ => parent(&row.path).is_none() && row.state == State::Parked,
         };
@@ -120,8 +124,31 @@ fn await_trees(trees: &Trees, socket: &Path) -> Result<(), Failure> {
     }
 }
 
+/// The plans, which are read only after a failure.
+type Plans<F> = LazyCell<Vec<Plan>, F>;
+
+/// Returns whether the start is held up only by services whose programs cannot be executed. Their retries are
+/// not worth waiting for, unlike those of a `before_start` hook.
+fn waits_only_for_missing_programs(rows: &[ChildState], plans: &Plans<impl FnOnce() -> Vec<Plan>>) -> bool {
+    let has_no_hook = |path: &str| {
+        plans.iter().flat_map(|plan| &plan.workers).any(|it| it.path == path && it.before_start.is_empty())
+    };
+    let is_missing = |row: &ChildState| {
+        (row.kind, row.state) == (Kind::Service, State::Backoff)
+            && matches!(row.cause(), Some(Cause::StartFailed { .. }))
+            && has_no_hook(&row.path)
+    };
+    let is_settled = |row: &ChildState| {
+        row.kind == Kind::Supervisor
+            || matches!(row.state, State::Up | State::Done | State::Parked)
+            || row.state == State::Stopped && row.wanted != Wanted::Running
+    };
+
+    rows.iter().any(is_missing) && rows.iter().all(|row| is_settled(row) || is_missing(row))
+}
+
 /// Returns whether a one-shot has failed and is `temporary`. The status does not show the restart type.
-fn is_optional(trees: &Trees, row: &ChildState) -> bool {
+fn is_optional(plans: &Plans<impl FnOnce() -> Vec<Plan>>, row: &ChildState) -> bool {
     let is_temporary = |plan: &Plan| {
         let mut ids = row.path.strip_prefix(&*plan.tree.id)?.strip_prefix('/')?.split('/');
         let mut child = plan.tree.root.list().iter().find({
@@ -135,8 +162,7 @@ fn is_optional(trees: &Trees, row: &ChildState) -> bool {
         Some(child.restart == spec::Restart::Temporary)
     };
 
-    row.state == State::Parked
-        && plans(trees).is_ok_and(|(plans, _)| plans.iter().any(|plan| is_temporary(plan) == Some(true)))
+    row.state == State::Parked && plans.iter().any(|plan| is_temporary(plan) == Some(true))
 }
 
 fn to_command(args: Args) -> Result<Command, Failure> {
