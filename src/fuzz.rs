@@ -168,13 +168,11 @@ pub fn older_row(data: &[u8]) {
 }
 
 /// Reads a line of output from the journal's JSON and from a daemon's log, and removes its control sequences.
-/// Also reads the input as Git's reflog.
 pub fn log_record(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     record::log_search::fuzz::journal_record(data);
     record::log_search::fuzz::detached_line(&text);
     record::log_search::fuzz::control_sequences(&text);
-    runtime::changed_code::fuzz_reflog(&text);
 
     let shown = terminal::inert(&text);
     assert!(!shown.contains(|c: char| c.is_control() && c != '\t' && c != '\n'));

@@ -83,7 +83,7 @@ pub(super) async fn list<H: DaemonApi>(
 
     let mut all = Vec::new();
     for tree in &trees {
-        all.extend(runtime.revisions().list(tree, number).await);
+        all.extend(runtime.changes().list_revisions(tree, number).await);
     }
     if let (Some(number), [tree], true) = (number, trees.as_slice(), all.is_empty()) {
         let error =

@@ -15,7 +15,7 @@ use crate::runtime::boot::NextStart;
 use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
 use crate::runtime::saved::Saved;
 use crate::settings::{self, Loaded, Refused, Setting, Settings};
-use crate::tree::named_files::Hashing;
+use crate::tree::named_files::{self, Hashing};
 use crate::tree::{Files, Options, head};
 use crate::util::atomic_file;
 use crate::util::diagnostic::Diagnostic;
@@ -65,6 +65,8 @@ pub(super) async fn load_initial_trees(
     settings: Option<&Settings>,
     running: bool,
 ) -> Result<InitialTrees, Failure> {
+    named_files::leave_out_own(&args.run, args.history.as_deref());
+
     let earlier = Applied::kept(&args.run);
     if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
         let (plans, _) = load_applied_trees(applied)?;
@@ -236,7 +238,18 @@ fn variables_of(file: &Path, args: &Args, saved: &Saved) -> Vec<(String, String)
     }
     // These options are separate, so that this reading does not become part of the applied files.
     let options = Options { vars: given.clone(), ..trees::options(&args.trees) };
-    head::tree_id(file, &options).map_or_else(|| given.clone(), |id| saved.with_variables(&id, given))
+    let Some(id) = head::tree_id(file, &options) else { return given.clone() };
+
+    let mut vars = saved.with_variables(&id, given);
+    for name in saved.obsolete_variables(&id, file, &options) {
+        vars.retain(|(other, _)| *other != name);
+        print_stderr(format_args!(
+            "warning: {id} starts without the saved variable {name}, because its file no longer has it\n\
+             hint: discard the value with woodward apply {} --unset {name}",
+            crate::util::values::shell_quote(&[file.display().to_string()])
+        ));
+    }
+    vars
 }
 
 /// Keeps the names of supervisord's `AUTO` log files. New names would restart the programs that are taken over.

@@ -119,6 +119,7 @@ pub use setup::raise_descriptors;
 pub use signal::kill;
 pub use state_directory::{forget_dead_run, restore_table};
 pub use sweep::sweep;
+pub use sys::access_control_list;
 
 use replace::Handover;
 

@@ -36,7 +36,6 @@ pub use cgroups::tree_group::TreeGroup;
 pub use cgroups::usage;
 #[cfg(feature = "full")]
 pub(crate) use channels::keepalive;
-#[cfg(feature = "full")]
 pub(crate) use channels::listeners;
 pub use channels::{held_sockets, notify, pipe};
 pub(crate) use channels::{syslog, terminal};

@@ -96,6 +96,21 @@ pub(crate) fn rotated_from(path: &Path) -> Option<PathBuf> {
     is_numbered.then(|| path.with_extension(""))
 }
 
+/// Returns the log that `path` may be an archive of, such as `web.log` for `web.log.2.gz`, `web.log-20260101`
+/// or `web.log.2026-01-01`. The same applies to `.web.log.rotated`, in which woodward lists its archives.
+pub(crate) fn archived_from(path: &Path) -> Option<PathBuf> {
+    let name = path.file_name()?.to_str()?;
+    if let Some((log, _)) = name.strip_prefix('.').and_then(|name| name.rsplit_once(".rotated")) {
+        return Some(path.with_file_name(log.trim_start_matches('.')));
+    }
+
+    let name = [".gz", ".xz", ".zst", ".bz2"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or(name);
+    let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || ".-_".contains(c));
+    let (log, suffix) = name.split_at(stem.len() + name[stem.len()..].find(['.', '-'])?);
+    let is_date = suffix.len() > "20260101".len();
+    (suffix.starts_with('.') || is_date).then(|| path.with_file_name(log))
+}
+
 /// Removes `.` and `x/..` from a path without accessing the file system.
 pub(crate) fn normalize(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();

@@ -168,7 +168,13 @@ impl<'a> NextStart<'a> {
     }
 
     fn load(&self, file: &Path, id: &str, options: &Options) -> Result<Plan, Failure> {
-        let loaded = tree::load(file, &Options { vars: self.variables_of(id), ..options.clone() });
+        let mut vars = self.variables_of(id);
+        let obsolete = self.saved.obsolete_variables(id, file, options);
+        let is_saved_now =
+            |name: &String| self.variables.get(id).into_iter().flatten().any(|(it, _)| it == name);
+        vars.retain(|(name, _)| !obsolete.contains(name) || is_saved_now(name));
+
+        let loaded = tree::load(file, &Options { vars, ..options.clone() });
         loaded.map(|(plan, _)| plan).map_err(|diagnostics| {
             let first = diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error);
             let failure = Failure::new(Code::Config, first.map(one_line).unwrap_or_default());

@@ -20,7 +20,7 @@
 //! | `directory` | Defines what hosts tell each other through etcd about the services that they depend on. |
 //! | `changes` | Orders all changes, gives each revision its number and outcome, and stores the revisions. |
 //! | [`apply`], [`set`], [`values`] | Read, prepare and switch the plan of a running tree. |
-//! | `changed_code` | Finds the services whose program, script or working directory has changed since their start. |
+//! | `changed_code` | Finds the services that are known to run other code than their revision has. |
 //! | `impact` | Asks the engine which children a request affects. |
 //! | `verdict` | Decides whether a request has succeeded, for every command. |
 //! | `waiting` | Finds the child that keeps another child from starting. |

@@ -1,13 +1,33 @@
-//! Decides what another account may do with a file, from the file's owner, group and mode. Access control
-//! lists are not read.
+//! Decides what another account may do with a file, from the file's owner, group, mode and access control
+//! list.
 
+use std::ffi::CString;
 use std::fmt;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 
 use nix::unistd::{getegid, geteuid};
 
+use super::directory::Handle;
 use crate::plan::accounts;
+
+/// The tags of the entries of an access control list. See acl(5).
+const ACL_USER: u16 = 0x02;
+const ACL_GROUP_OBJ: u16 = 0x04;
+const ACL_GROUP: u16 = 0x08;
+
+/// Returns the tag, the rights and the ID of each entry in the access control list of a file.
+fn access_control_list(file: &Handle) -> Option<Vec<(u16, u16, u32)>> {
+    let path = CString::new(file.proc_path().into_os_string().into_encoded_bytes()).ok()?;
+    let bytes = woodward_keeper::access_control_list(&path)?;
+
+    // The entries follow the version of the format.
+    let (entries, _) = bytes.get(4..)?.as_chunks::<8>();
+    let decode = |&[t0, t1, r0, r1, id @ ..]: &[u8; 8]| {
+        (u16::from_le_bytes([t0, t1]), u16::from_le_bytes([r0, r1]), u32::from_le_bytes(id))
+    };
+    Some(entries.iter().map(decode).collect())
+}
 
 /// A use of a file. The values are its bits in a mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,19 +47,39 @@ impl Account {
         (file.uid() != 0 && file.uid() != geteuid().as_raw()).then(|| Account(file.uid()))
     }
 
-    pub fn may(self, right: Right, file: &Metadata) -> bool {
+    pub fn may(self, right: Right, handle: &Handle) -> bool {
+        let file = &handle.metadata;
+        // With an access control list, the bits of the group are the most that any entry grants.
         let by_group = (file.mode() >> 3) & right as u32 != 0;
         let by_others = file.mode() & right as u32 != 0;
 
         // An owner can change the mode. Groups are looked up only if they matter, because NSS may be slow.
-        file.uid() == self.0
-            || if by_group != by_others && self.is_in_group(file.gid()) { by_group } else { by_others }
+        if file.uid() == self.0 {
+            return true;
+        }
+        if by_group == by_others {
+            return by_others;
+        }
+
+        let list = access_control_list(handle).unwrap_or_else(|| vec![(ACL_GROUP_OBJ, 0o7, 0)]);
+        let own = list.iter().find(|(tag, _, id)| *tag == ACL_USER && *id == self.0);
+        let of_group = |(tag, _, id): &&(u16, u16, u32)| match *tag {
+            ACL_GROUP_OBJ => self.is_in_group(file.gid()),
+            ACL_GROUP => self.is_in_group(*id),
+            _ => false,
+        };
+        let entries: Vec<_> = own.map_or_else(|| list.iter().filter(of_group).collect(), |own| vec![own]);
+
+        if entries.is_empty() {
+            return by_others;
+        }
+        by_group && entries.iter().any(|(_, rights, _)| rights & right as u16 != 0)
     }
 
     /// Returns whether the account can rename and replace everything in a directory.
-    pub fn controls(self, directory: &Metadata) -> bool {
-        directory.uid() == self.0
-            || !is_sticky(directory)
+    pub fn controls(self, directory: &Handle) -> bool {
+        directory.metadata.uid() == self.0
+            || !is_sticky(&directory.metadata)
                 && self.may(Right::Write, directory)
                 && self.may(Right::Search, directory)
     }
@@ -87,15 +127,16 @@ pub(super) fn is_shared(directory: &Metadata) -> bool {
 
 /// Returns whether the accounts that can create files in `directory` have a right to `file`. If the directory
 /// or the file belongs to an account, that account stands for the group of the directory.
-pub(super) fn writers_may(right: Right, file: &Metadata, directory: &Metadata) -> bool {
+pub(super) fn writers_may(right: Right, handle: &Handle, above: &Handle) -> bool {
+    let (file, directory) = (&handle.metadata, &above.metadata);
     let by_others = file.mode() & right as u32 != 0;
     let by_group = file.gid() == directory.gid() && (file.mode() >> 3) & right as u32 != 0;
 
     match Account::owning(directory) {
         _ if is_world_writable(directory) => by_others,
-        Some(owner) => owner.may(right, file),
+        Some(owner) => owner.may(right, handle),
         None if is_group_writable(directory) => {
-            by_others || by_group || Account::owning(file).is_some_and(|owner| owner.controls(directory))
+            by_others || by_group || Account::owning(file).is_some_and(|owner| owner.controls(above))
         }
         None => true,
     }

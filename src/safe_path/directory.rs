@@ -37,7 +37,7 @@ impl Handle {
         Handle::new(openat(directory, name, OFlag::O_PATH | OFlag::O_CLOEXEC | flags, Mode::empty())?.into())
     }
 
-    fn new(file: File) -> io::Result<Handle> {
+    pub fn new(file: File) -> io::Result<Handle> {
         Ok(Handle { metadata: file.metadata()?, file })
     }
 
@@ -50,7 +50,7 @@ impl Handle {
 /// An open directory, with what is known about the way to it.
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
-    handle: Arc<Handle>,
+    pub(super) handle: Arc<Handle>,
     /// The path without symbolic links.
     path: PathBuf,
     pub(super) links: ForeignLinks,
@@ -135,7 +135,7 @@ impl Directory {
                 self.links.ascend();
             }
             if name != "/" {
-                self.links.search(&self.handle.metadata);
+                self.links.search(&self.handle);
             }
 
             let mut found = match (self.look_up(&name, is_file)?, new.filter(|_| may_be_created)) {
@@ -206,7 +206,7 @@ impl Directory {
         }
 
         let is_child = Path::new(name).file_name().is_some();
-        self.links.enter(&found.metadata, is_child.then_some(&self.handle.metadata), components_left);
+        self.links.enter(&found, is_child.then_some(&*self.handle), components_left);
         self.is_fixed &= !self.can_be_replaced(&found.metadata);
 
         if name == ".." && self.path.file_name().is_some() {
@@ -259,7 +259,7 @@ impl Directory {
 
     /// Fails unless the links on the way allow files to be created, renamed and removed here.
     pub(crate) fn require_changeable(&self) -> io::Result<()> {
-        self.links.require("write to", |account| account.controls(&self.handle.metadata))
+        self.links.require("write to", |account| account.controls(&self.handle))
     }
 
     /// Returns whether no other account can make the path lead to a different directory.

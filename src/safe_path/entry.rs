@@ -61,7 +61,7 @@ impl Entry {
         self.via == Via::Descriptor
     }
 
-    fn handle(&self) -> io::Result<&Handle> {
+    pub(super) fn handle(&self) -> io::Result<&Handle> {
         let missing = || self.directory.links.require_reachable().err().unwrap_or(Errno::ENOENT.into());
         self.found.as_ref().ok_or_else(missing)
     }
@@ -78,7 +78,7 @@ impl Entry {
     }
 
     pub(crate) fn check_readable(&self, accept: Accept) -> io::Result<()> {
-        self.check(&self.handle()?.metadata, Right::Read, accept)
+        self.check(self.handle()?, Right::Read, accept)
     }
 
     pub(crate) fn exists(&self) -> bool {
@@ -86,10 +86,9 @@ impl Entry {
     }
 
     /// Returns the attributes of the file if [`Entry::open_to_append`] would accept it, without opening it.
-    #[cfg(feature = "full")]
     pub(crate) fn check_appendable(&self) -> io::Result<&Metadata> {
-        let file = &self.handle()?.metadata;
-        self.check(file, Right::Write, Accept::Streams).map(|()| file)
+        let file = self.handle()?;
+        self.check(file, Right::Write, Accept::Streams).map(|()| &file.metadata)
     }
 
     /// Opens the file for reading, without blocking.
@@ -121,40 +120,42 @@ impl Entry {
 
     fn open(&self, mode: OFlag, right: Right, accept: Accept) -> io::Result<File> {
         // Opening a FIFO or a device has effects of its own, so the first check comes before it.
-        self.check(&self.handle()?.metadata, right, accept)?;
+        self.check(self.handle()?, right, accept)?;
 
         let follow = if self.is_descriptor() { OFlag::empty() } else { OFlag::O_NOFOLLOW };
         let flags = mode | follow | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
-        let file = File::from(openat(&self.directory, self.name(), flags, Mode::empty())?);
+        let opened = Handle::new(openat(&self.directory, self.name(), flags, Mode::empty())?.into())?;
 
         // The name may belong to a different file by now.
-        self.check(&file.metadata()?, right, accept).map(|()| file)
+        self.check(&opened, right, accept).map(|()| opened.file)
     }
 
-    fn check(&self, file: &Metadata, right: Right, accept: Accept) -> io::Result<()> {
+    fn check(&self, file: &Handle, right: Right, accept: Accept) -> io::Result<()> {
         // Images link their logs to `/dev/stdout`, often from a directory of the service.
-        if right == Right::Write && accept == Accept::Streams && is_own_output(file) {
+        if right == Right::Write && accept == Accept::Streams && is_own_output(&file.metadata) {
             return Ok(());
         }
         self.check_right(file, right)?;
-        self.check_type(file, accept)
+        self.check_type(&file.metadata, accept)
     }
 
-    pub(super) fn check_right(&self, file: &Metadata, right: Right) -> io::Result<()> {
-        let directory = self.directory.metadata();
+    pub(super) fn check_right(&self, handle: &Handle, right: Right) -> io::Result<()> {
+        let (file, directory) = (&handle.metadata, &*self.directory.handle);
         let verb = if right == Right::Read { "read" } else { "write to" };
         self.directory
             .links
-            .require(verb, |account| account.may(right, file) || account.controls(directory))?;
+            .require(verb, |account| account.may(right, handle) || account.controls(directory))?;
 
         if file.is_dir() {
             return Err(Errno::EISDIR.into());
         }
-        if file.nlink() > 1 && !self.is_descriptor() && !account::writers_may(right, file, directory) {
-            let writer = Account::owning(directory).map_or("other users".to_owned(), |it| it.to_string());
+        let is_linked = file.nlink() > 1 && !self.is_descriptor();
+        if is_linked && !account::writers_may(right, handle, directory) && !is_trusted_hard_link(file) {
+            let writer =
+                Account::owning(&directory.metadata).map_or("other users".to_owned(), |it| it.to_string());
             return Err(refusal(format!(
                 "{} is a hard link to a file of {}, and {writer} can write to its directory but may not {verb} \
-                 the file",
+                 the file; if the link is intended, replace it with a copy",
                 self.path().display(),
                 account::user_name(file.uid()),
             )));
@@ -196,7 +197,10 @@ impl Entry {
     pub(crate) fn may_hand_over(&self, file: &Metadata) -> bool {
         let is_private = file.len() > 0
             && self.directory.can_be_replaced(file)
-            && !account::writers_may(Right::Read, file, self.directory.metadata());
+            && !self
+                .found
+                .as_ref()
+                .is_some_and(|it| account::writers_may(Right::Read, it, &self.directory.handle));
         let is_plain = self.via == Via::Name && self.is(file) && file.nlink() == 1;
         is_plain && !is_private && self.directory.require_changeable().is_ok()
     }
@@ -205,7 +209,7 @@ impl Entry {
     /// walked.
     pub(crate) fn socket_address(&self, path: &Path) -> io::Result<PathBuf> {
         let socket = self.handle()?;
-        self.check(&socket.metadata, Right::Write, Accept::Socket)?;
+        self.check(socket, Right::Write, Accept::Socket)?;
 
         let is_fixed = self.directory.is_fixed() && !self.directory.can_be_replaced(&socket.metadata);
         Ok(if is_fixed { path.to_owned() } else { socket.proc_path() })
@@ -215,7 +219,7 @@ impl Entry {
     pub(crate) fn set_socket_access(&self, uid: Option<u32>, gid: Option<u32>, mode: u32) -> io::Result<()> {
         let socket = self.handle()?;
         self.directory.require_changeable()?;
-        self.check(&socket.metadata, Right::Write, Accept::Socket)?;
+        self.check(socket, Right::Write, Accept::Socket)?;
 
         // Before Linux 6.6, only `/proc` can change the mode of a file that is open as a place.
         if socket.metadata.mode() & 0o7777 != mode && self.directory.can_be_replaced(&socket.metadata) {
@@ -236,6 +240,13 @@ impl Entry {
         }
         Ok(())
     }
+}
+
+/// Returns whether only a trusted user can have given a file its further names, as with `cp -al`. A file that
+/// is private to its owner does not depend on this setting of the host.
+fn is_trusted_hard_link(file: &Metadata) -> bool {
+    let is_protected = || fs::read("/proc/sys/fs/protected_hardlinks").is_ok_and(|it| it.starts_with(b"1"));
+    file.mode() & 0o077 != 0 && is_protected()
 }
 
 /// Returns whether a file is a pipe or terminal that is woodward's standard output or standard error.

@@ -1,9 +1,9 @@
 //! Tracks the symbolic links of other accounts that a walk has followed, and decides where they may lead.
 //!
-//! A link is harmless if it leads to a directory that its account controls, or to one directly inside such a
-//! directory. The account could have renamed that directory into the link's place. This is the case of a
-//! deploy account's `current` link. For any other link, the account must be allowed to enter every directory
-//! on the way and to use the file at the end.
+//! The account must be allowed to enter every directory on the way to the target. The link is then harmless if
+//! it leads to a directory that the account controls, or to one directly inside such a directory. This is the
+//! case of a deploy account's `current` link. For any other link, the account must also be allowed to use the
+//! file at the end.
 
 use std::fs::Metadata;
 use std::io;
@@ -11,7 +11,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::account::{self, Account, Right};
+use super::directory::Handle;
 use super::refusal;
+
+const REMEDY: &str = "if the link is intended, write its target instead";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ForeignLinks(Vec<ForeignLink>);
@@ -52,7 +55,7 @@ impl ForeignLinks {
         let is_public = account::is_sticky(directory) && account::is_world_writable(directory);
         if let Some(owner) = owner.filter(|_| is_public && link.uid() != directory.uid()) {
             return Err(refusal(format!(
-                "the symbolic link {} belongs to {owner}, and every user can write to its directory",
+                "the symbolic link {} belongs to {owner}, and every user can write to its directory; {REMEDY}",
                 path.display()
             )));
         }
@@ -68,7 +71,7 @@ impl ForeignLinks {
     }
 
     /// Notes that the walk looks up a name in a directory.
-    pub fn search(&mut self, directory: &Metadata) {
+    pub fn search(&mut self, directory: &Handle) {
         self.change(State::Undecided, State::Forbidden, |link| !link.account.may(Right::Search, directory));
     }
 
@@ -84,10 +87,12 @@ impl ForeignLinks {
     }
 
     /// Notes that the walk has entered a directory, with `parent` if it came from there.
-    pub fn enter(&mut self, directory: &Metadata, parent: Option<&Metadata>, components_left: usize) {
+    pub fn enter(&mut self, directory: &Handle, parent: Option<&Handle>, components_left: usize) {
         self.change(State::Undecided, State::Harmless, |link| {
             let is_resolved = components_left <= link.components_after;
-            is_resolved && [Some(directory), parent].into_iter().flatten().any(|it| link.account.controls(it))
+            let is_shared =
+                |parent| link.account.controls(parent) && link.account.may(Right::Search, directory);
+            is_resolved && (link.account.controls(directory) || parent.is_some_and(is_shared))
         });
     }
 
@@ -112,7 +117,7 @@ impl ForeignLinks {
         let place =
             if owner == account { String::new() } else { format!(" but is in a directory of {account}") };
         Err(refusal(format!(
-            "the symbolic link {} belongs to {owner}{place}, who may not {verb} its target",
+            "the symbolic link {} belongs to {owner}{place}, who may not {verb} its target; {REMEDY}",
             link.path.display()
         )))
     }

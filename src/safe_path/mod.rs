@@ -9,7 +9,8 @@
 //!
 //! * It *controls* a symbolic link if it owns the link or the directory that contains it. Such a link leads
 //!   only to files that the account could use in the same way itself (`links.rs`).
-//! * A file with several names may be the account's hard link, so the same applies to it (`entry.rs`).
+//! * A file with several names may be the account's hard link, so the same applies to it, unless Linux
+//!   forbids such links (`entry.rs`).
 //! * A FIFO or device that it may have put in place is refused (`entry.rs`).
 
 mod account;
@@ -109,8 +110,10 @@ pub(crate) fn check_for_other_program(path: &Path, is_read_only: bool) -> io::Re
         match entry.metadata() {
             Ok(file) if file.is_dir() => directory(path, None)?.require_changeable(),
             // A read-only mount does not restrict a socket or a device.
-            Ok(file) if is_read_only && file.is_file() => entry.check_right(file, account::Right::Read),
-            Ok(file) => entry.check_right(file, account::Right::Write),
+            Ok(file) if is_read_only && file.is_file() => {
+                entry.check_right(entry.handle()?, account::Right::Read)
+            }
+            Ok(_) => entry.check_right(entry.handle()?, account::Right::Write),
             Err(error) if is_refusal(&error) => Err(error),
             Err(_) => entry.directory().require_changeable(),
         }
@@ -135,6 +138,23 @@ pub(crate) fn check_own_directory(path: &Path) -> io::Result<()> {
         None => found.require_changeable(),
     };
     directory(path, None).and_then(check).or_else(only_refusal)
+}
+
+/// Returns whether another account can change what `path` contains, or create it if it is missing.
+#[cfg(feature = "full")]
+pub(crate) fn is_open_to_others(path: &Path) -> bool {
+    let is_open = |path: &Path| match resolve(path) {
+        Ok(entry) => {
+            let is_writable =
+                |file: &Metadata| account::is_shared(file) || entry.directory().can_be_replaced(file);
+            Some(
+                !entry.directory().is_fixed()
+                    || entry.metadata().map_or(entry.directory().is_shared(), is_writable),
+            )
+        }
+        Err(error) => is_refusal(&error).then_some(true),
+    };
+    path.ancestors().find_map(is_open).unwrap_or(false)
 }
 
 fn only_refusal(error: io::Error) -> io::Result<()> {

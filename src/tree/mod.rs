@@ -42,6 +42,7 @@ use crate::util::diagnostic::source::Relocation;
 pub use crate::util::diagnostic::{Diagnostic, Place, Severity};
 pub use crate::util::values::{encoding, moments, quantities};
 #[cfg(feature = "full")]
+pub(crate) use checks::access::unusable_paths;
 pub(crate) use checks::hints::{describe_foreign_key, suggest_key, why_unnecessary};
 pub use expansion::expand::relative;
 pub use files::Files;

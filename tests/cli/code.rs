@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::symlink;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use super::check;
 use crate::support::bed::{Bed, kill, write_program};
@@ -31,99 +31,72 @@ fn switch_link(bed: &Bed, target: &str) {
         .expect("switched");
 }
 
-/// Runs shell commands in the directory `checkout`, with a Git that has no settings of this user.
-fn in_checkout(bed: &Bed, script: &str) {
-    let mut shell = Command::new("sh");
-    shell.args(["-ec", &format!("mkdir -p checkout; cd checkout; {script}")]).current_dir(bed.path());
-    shell.env_clear().envs([("PATH", "/usr/local/bin:/usr/bin:/bin"), ("EMAIL", "test@example.org")]);
-    shell.envs([("GIT_AUTHOR_NAME", "A Test"), ("GIT_COMMITTER_NAME", "A Test")]);
-    let output = shell.output().expect("the shell starts");
-    assert!(output.status.success(), "{output:?}");
-}
+#[test]
+fn woodward_says_that_it_cannot_deploy_or_restore_code_without_the_key_files() {
+    let mut bed = Bed::new();
+    bed.write("app.sh", SLEEP);
+    start(&mut bed, "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sh app.sh ${n}'");
 
-fn assert_nothing_changed(bed: &Bed) {
-    let status = check(bed, &["status"], 0, &[]);
-    assert!(!status.contains("before a change on disk"), "{status}");
+    bed.write("app.sh", "exec sleep 2000");
+    assert!(!check(&bed, &["status"], 0, &[]).contains("note:"));
+    for command in [&["apply", "--dry-run"][..], &["apply"]] {
+        let text = check(&bed, command, 0, &["cannot tell whether services without `files` run old code"]);
+        assert!(!text.contains("t/a was started"), "{text}");
+    }
+
+    assert!(!check(&bed, &["apply", "--var", "n=2"], 0, &[]).contains("`files`"));
+    for command in [&["apply", "--undo", "--dry-run"][..], &["rollback"]] {
+        check(&bed, command, 0, &["going back restores no code"]);
+    }
 }
 
 #[test]
-fn a_switched_link_is_reported_until_the_restart_and_after_a_crash_of_the_daemon() {
+fn no_command_says_up_while_another_process_has_the_port_of_the_probe() {
+    let other = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = other.local_addr().expect("its address");
     let mut bed = Bed::new();
-    for release in ["1", "2"] {
-        fs::create_dir(bed.path().join(release)).expect("the directory can be created");
-        bed.write(&format!("{release}/app.sh"), SLEEP);
-    }
-    switch_link(&bed, "1");
+    bed.write("app.sh", SLEEP);
     start(
         &mut bed,
-        "id = 't'\n[[child]]\nid = 'web'\nworking_directory = '${dir}/current'\ncommand = 'sh app.sh'",
+        &format!(
+            "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sh app.sh'\nfiles = 'app.sh'\nready.tcp = '{address}'"
+        ),
     );
-    let generation = bed.generation("t/web");
 
-    switch_link(&bed, "1");
-    bed.write("1/data", "");
-    assert_nothing_changed(&bed);
+    let text =
+        check(&bed, &["restart", "a"], 0, &["warning: the readiness probe of t/a reaches another process"]);
+    assert!(!text.contains("is up"), "{text}");
 
-    switch_link(&bed, "2");
-    kill_the_daemon(&bed);
-    let commands: [&[&str]; 4] =
-        [&["status"], &["status", "web"], &["apply", "--dry-run"], &["apply", "--rollback"]];
-    for command in commands {
-        check(&bed, command, 0, &["/current now resolves to ", "/2; ", "woodward restart t/web\n"]);
+    bed.write("app.sh", &format!("echo Address already in use; {SLEEP}"));
+    for command in [&["apply"][..], &["restart", "a"]] {
+        let text = check(&bed, command, 1, &["reaches another process", "printed: Address already in use"]);
+        assert!(!text.contains("is up"), "{text}");
     }
-    assert_eq!(bed.generation("t/web"), generation);
-
-    check(&bed, &["restart", "t/web"], 0, &[]);
-    assert_nothing_changed(&bed);
 }
 
 #[test]
-fn a_changed_program_script_directory_or_commit_is_reported_and_changed_data_is_not() {
+fn a_failed_job_and_a_reload_show_the_output_of_the_service() {
     let mut bed = Bed::new();
-    for directory in ["site", "site.new"] {
-        fs::create_dir_all(bed.path().join(directory)).expect("the directory can be created");
-    }
-    for file in ["app.sh", "data"] {
-        bed.write(file, SLEEP);
-    }
-    in_checkout(
-        &bed,
-        "git init; echo 1 >a; git add a; GIT_COMMITTER_DATE='1700000000 +0000' git commit -m one",
-    );
-    write_program(&bed.path().join("tool"), &format!("#!/bin/sh\n{SLEEP}"));
     start(
         &mut bed,
-        r#"id = "t"
-        child = [
-          { id = "program", command = "${dir}/tool" },
-          { id = "script", command = "sh ${dir}/app.sh" },
-          { id = "reader", command = "tail -f ${dir}/data" },
-          { id = "moved", command = "sleep 1000", working_directory = "${dir}/site" },
-          { id = "pulled", command = "sh -c 'exec sleep 1000'", working_directory = "${dir}/checkout" },
-          { id = "database", command = "sleep 1000", working_directory = "${dir}/checkout" },
-        ]"#,
+        "id = 't'\n[[child]]\nid = 'job'\nkind = 'oneshot'\nschedule.at = '2199-01-01 UTC'\n\
+         command = ['sh', '-c', 'echo disk full; exit 3']\n\
+         [[child]]\nid = 'a'\ncommand = 'sleep 1000'\nreload.command = ['sh', '-c', 'echo bad directive; exit 1']",
     );
-    assert_nothing_changed(&bed);
-    for script in ["git -c gc.reflogExpire=never gc", "echo 2 >a; git stash"] {
-        in_checkout(&bed, script);
-        assert_nothing_changed(&bed);
-    }
+    check(&bed, &["start", "job"], 1, &["| disk full", "t/job was started, but its last run failed: exit 3"]);
+    check(&bed, &["reload", "a"], 1, &["bad directive"]);
+}
 
-    for file in ["app.sh", "data"] {
-        bed.write(file, SLEEP);
+#[test]
+fn check_refuses_a_path_or_an_argument_that_is_too_long_for_linux() {
+    let bed = Bed::new();
+    for line in [
+        format!("command = ['echo', '{}']", "x".repeat(128 << 10)),
+        format!("command = '/{}'", "x".repeat(256)),
+    ] {
+        bed.write("tree.toml", &format!("id = 't'\n[[child]]\nid = 'a'\n{line}"));
+        check(&bed, &["check", "tree.toml"], 78, &["in `command`: it is too long"]);
     }
-    in_checkout(&bed, "git commit --allow-empty -m two");
-    write_program(&bed.path().join("tool"), &format!("#!/bin/sh\n{SLEEP}"));
-    for (from, to) in [("site", "site.old"), ("site.new", "site")] {
-        fs::rename(bed.path().join(from), bed.path().join(to)).expect("the directory can be renamed");
-    }
-
-    let status =
-        check(&bed, &["status"], 0, &["/tool has changed", "/site has been replaced", "another commit"]);
-    let mut named: Vec<&str> =
-        status.lines().filter_map(|line| Some(line.split_once("woodward restart t/")?.1)).collect();
-    named.sort_unstable();
-    assert_eq!(named, ["moved", "program", "pulled", "script"], "{status}");
 }
 
 #[test]
@@ -150,27 +123,17 @@ fn a_service_that_inherits_the_directory_of_an_earlier_release_is_reported() {
         switch_link(&bed, "2");
         let commands: [&[&str]; 3] = [&["apply", "--dry-run"], &["apply"], &["status"]];
         for command in commands {
-            check(&bed, command, 0, &["t/web was started in an earlier release", "set working_directory"]);
+            check(
+                &bed,
+                command,
+                0,
+                &["t/web, t/db were started in an earlier release", "set working_directory"],
+            );
         }
 
         bed.write("2/t.toml", &format!("defaults.working_directory = '${{dir}}'\n{tree}"));
         assert!(!check(&bed, &["apply"], 0, &[]).contains("earlier release"));
         assert_eq!(bed.read("served"), "2\n");
-    }
-}
-
-#[test]
-fn a_rollback_says_that_it_does_not_restore_changed_code() {
-    let mut bed = Bed::new();
-    bed.write("app.sh", SLEEP);
-    start(&mut bed, "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sh app.sh ${n}'");
-    check(&bed, &["apply", "--var", "n=2"], 0, &[]);
-    assert!(!check(&bed, &["rollback", "--dry-run"], 0, &[]).contains("restores no code"));
-
-    bed.write("app.sh", "exec sleep 2000");
-    let commands: [&[&str]; 2] = [&["apply", "--undo", "--dry-run"], &["rollback"]];
-    for command in commands {
-        check(&bed, command, 0, &["restores no code: t/a", "app.sh has been modified since revision 1"]);
     }
 }
 

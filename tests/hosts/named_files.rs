@@ -112,6 +112,39 @@ fn a_failed_rollout_and_a_rollback_bring_the_previous_files_back() {
 }
 
 #[test]
+fn a_copy_leaves_unchanged_files_alone_and_a_rollback_leaves_new_data() {
+    let operator = Operator::new("");
+    let host = operator.host("a", super::TREE);
+    let apply = |name: &str| {
+        write_release(&operator, name);
+        operator.run(0, &["apply", "t.toml", "-H", "a"])
+    };
+    let set_mode = |bed: &Bed, name: &str, mode| {
+        fs::set_permissions(bed.path().join(name), fs::Permissions::from_mode(mode))
+            .expect("a mode can be set")
+    };
+    write(&operator.bed, "t.toml", TREE);
+    write(&operator.bed, "app/key", "unchanged");
+    apply("one");
+
+    set_mode(&host, "app/key", 0o600);
+    set_mode(&host, "app/name", 0o600);
+    set_mode(&operator.bed, "app/name", 0o644);
+    let key = || host.path().join("app/key").metadata().map(|it| (it.ino(), it.mode())).expect("a file");
+    let before = key();
+    write(&host, "app/cache.json", "{}");
+    write(&host, "app/name", "rewritten by the service");
+    write(&operator.bed, "app/plugin", "of the second release");
+    apply("two").shows("from 0600 to 0644");
+    assert_eq!(key(), before);
+
+    write(&host, "app/media/upload", "picture");
+    operator.run(0, &["rollback", "-H", "a"]);
+    assert_eq!((release_of(&host), key()), (both("one"), before));
+    assert!(host.read("app/media/upload") == "picture" && !host.path().join("app/plugin").exists());
+}
+
+#[test]
 fn a_copy_into_the_directory_of_the_tree_file_removes_only_what_was_copied() {
     let operator = Operator::new("");
     let mut host = Bed::new();

@@ -671,3 +671,61 @@ fn a_link_in_place_of_a_directory_is_named_and_never_offered_to_chown() {
     run(&mut bed, &child);
     bed.wait("the link to be named", |bed| bed.output().contains("a symbolic link of UID 65534"));
 }
+
+#[test]
+fn check_and_apply_refuse_a_link_before_anything_is_stopped() {
+    let mut bed = public_bed();
+    let service = "[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n";
+    run(&mut bed, service);
+    bed.wait_until_up();
+    let pid = bed.pid("t/a");
+
+    let trap = Trap::new(&bed, "key", Trick::MiddleLink, Target::File);
+    let lines = [
+        "environment_file = '@'",
+        "output.file = '@'",
+        "credentials.key = '@'",
+        "listen = [{ unix = '@' }]",
+        "files = '@'",
+        "directories = ['@']",
+    ];
+    for line in lines.map(|line| line.replace('@', &trap.path)) {
+        bed.write("tree.toml", &format!("id = 't'\n{service}{line}"));
+        for args in [&["check", "tree.toml"][..], &["apply", "--dry-run"], &["apply"]] {
+            assert_eq!(bed.client(args).status.code(), Some(78), "{line}: {args:?}");
+            assert!(printed(&bed, args).contains("write its target"), "{line}: {args:?}");
+        }
+    }
+    assert_eq!(bed.pid("t/a"), pid);
+    trap.assert_untouched();
+}
+
+#[test]
+fn a_link_does_not_lead_into_a_private_directory_beside_it_unless_an_acl_allows_that() {
+    let bed = public_bed();
+    let own = directory(bed.path().join("own"), NOBODY, 0o755);
+    let private = directory(own.join("private"), 0, 0o700);
+    link(&private, &own.join("logs"), NOBODY);
+    let args = ["units", "log-file", "--", "own/logs/a.log"];
+    assert!(printed(&bed, &args).contains("own/logs belongs to nobody"));
+
+    // The list is `u::rwx,u:nobody:rwx,g::-,m::rwx,o::-`.
+    let script = "import os, struct, sys\n\
+        entries = [(1, 7, -1), (2, 7, 65534), (4, 0, -1), (16, 7, -1), (32, 0, -1)]\n\
+        os.setxattr(sys.argv[1], 'system.posix_acl_access', struct.pack('<I', 2) + b''.join(struct.pack('<HHi', *it) for it in entries))";
+    assert!(Command::new("python3").args(["-c", script]).arg(&private).status().is_ok_and(|it| it.success()));
+    bed.client_ok(&args);
+}
+
+#[test]
+fn a_log_still_works_after_root_has_copied_the_project_with_hard_links() {
+    let bed = public_bed();
+    let own = directory(bed.path().join("own"), NOBODY, 0o755);
+    let args = ["units", "log-file", "--", "own/a.log"];
+    bed.client_ok(&args);
+    fs::hard_link(own.join("a.log"), bed.path().join("backup")).expect("a hard link can be made");
+
+    let is_protected =
+        fs::read_to_string("/proc/sys/fs/protected_hardlinks").is_ok_and(|it| it.trim() == "1");
+    assert_eq!(bed.client(&args).status.success(), is_protected);
+}

@@ -188,3 +188,54 @@ fn two_trees_that_name_the_same_file_are_deployed_separately() {
     assert_ne!(bed.pid("b/w"), before);
     bed.stop();
 }
+
+#[test]
+fn a_rollback_ignores_new_files_and_names_those_that_differ() {
+    let bed = start();
+    bed.write("one/upload.jpg", "picture");
+    assert!(bed.client_ok(&["status"]).contains("upload.jpg"));
+
+    let good = bed.read("one/app.sh");
+    bed.write("one/app.sh", "exit 1");
+    fail(&bed, 1, &["apply"]);
+    let text = fail(&bed, 1, &["rollback"]);
+    assert!(text.contains("(app.sh differs)") && text.contains("run `woodward apply "), "{text}");
+
+    bed.write("one/app.sh", &good);
+    assert!(bed.client_ok(&["rollback"]).contains("upload.jpg is new"));
+    assert_eq!((bed.state("t/web"), bed.read("one/upload.jpg")), ("up".into(), "picture".into()));
+    assert!(!bed.client_ok(&["revisions"]).contains("boot"));
+    bed.stop();
+}
+
+#[test]
+fn a_refused_release_is_a_problem_while_it_is_on_disk() {
+    let mut bed = Bed::new();
+    write_release(&bed, "one", "1");
+    write_release(&bed, "two", "2");
+    switch_to(&bed, "one");
+    let file = bed
+        .write("tree.toml", &TREE.replace("echo run >>${dir}/migrations", "grep -q 1 ${dir}/current/schema"));
+    bed.run(&[file]);
+    bed.wait_until_up();
+    let has_problem = |bed: &Bed| bed.client_ok(&["status", "--json"]).contains("failed_release");
+
+    switch_to(&bed, "two");
+    let text = fail(&bed, 1, &["apply"]);
+    assert!(text.contains("is still on disk") && text.contains("ln -sfn one"), "{text}");
+    kill_the_daemon(&bed);
+    bed.wait("the problem", has_problem);
+
+    switch_to(&bed, "one");
+    bed.wait("the end of the problem", |bed| !has_problem(bed));
+    bed.stop();
+}
+
+#[test]
+fn the_state_directory_is_never_code() {
+    let bed = Bed::up("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\nfiles = '.'\n");
+    bed.client_ok(&["restart", "a"]);
+    let notes = bed.client_ok(&["revisions", "--json"]);
+    assert!(!notes.contains("state/"), "{notes}");
+    bed.stop();
+}

@@ -282,6 +282,20 @@ fn a_takeover_restores_a_file_that_was_deleted_while_the_keeper_was_dead() {
 }
 
 #[test]
+fn a_saved_variable_that_the_file_no_longer_has_does_not_prevent_a_boot() {
+    let service = "[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n";
+    let mut bed = Bed::up(&format!("id = 't'\nvars.old = 1\n{service}"));
+    bed.client_ok(&["apply", "--var", "old=2", "--save"]);
+    bed.write("tree.toml", &format!("id = 't'\n{service}"));
+
+    reboot(&mut bed);
+    bed.wait_until_up();
+    assert!(bed.output().contains("starts without the saved variable old"), "{}", bed.output());
+    bed.client_ok(&["apply", "--unset", "old"]);
+    bed.stop();
+}
+
+#[test]
 fn a_takeover_does_not_restore_a_forgotten_variable() {
     let mut bed = Bed::up(TREE);
     bed.client_ok(&["apply", "--var", "speed=2", "--save"]);

@@ -69,7 +69,10 @@ impl Host {
         self.assert_serves(answer);
         let status = self.run("woodward status");
         assert!(!status.contains("note:"), "{status}");
+        self.assert_serves_after_a_reboot(answer);
+    }
 
+    fn assert_serves_after_a_reboot(&self, answer: &str) {
         self.0.bed("down", ["--timeout", "120"].map(OsStr::new));
         self.boot();
         self.0.wait("cd /; runuser -u ana -- woodward is-up --wait 60s");
@@ -143,7 +146,10 @@ fn the_guide_deploys_code_with_git_pull_and_with_a_switched_link() {
     let host = Host::new("code");
     host.0.sh("make -C /mnt/checkout install PROGRAM=/mnt/woodward && install -d -o ana /home/ana/shop");
     let app = |page: &str| {
-        let server = format!("mkdir -p $HOME/pages; echo {page} >$HOME/pages/index.html; cd $HOME/pages");
+        // Each start leaves an upload and a rotated log among the code.
+        let data = "d=$(dirname $0); mkdir -p $d/media; mktemp $d/media/XXXXXX; date | gzip >$d/web.log.2.gz; exec 2>>$d/web.log";
+        let server =
+            format!("{data}; mkdir -p $HOME/pages; echo {page} >$HOME/pages/index.html; cd $HOME/pages");
         let start = if page == "bad" { "exit 1" } else { "exec python3 -m http.server -b 127.0.0.1 8080" };
         format!("'{server}; {start}'")
     };
@@ -160,9 +166,12 @@ fn the_guide_deploys_code_with_git_pull_and_with_a_switched_link() {
         let failed = host.run(&format!("! {{ {}; }}\n! woodward rollback", deploy("bad")));
         host.run(&format!("{}\nwoodward rollback", advice(&failed)));
         host.assert_serves(pages[0]);
+        let status = host.run("woodward status");
+        assert!(status.contains("media/") && !status.contains("boot"), "{status}");
+        host.assert_serves_after_a_reboot(pages[0]);
 
         host.run(&deploy(pages[1]));
-        host.assert_serves_across_a_reboot(pages[1]);
+        host.assert_serves(pages[1]);
     };
 
     let git = "git -C ../origin -c user.name=ana -c user.email=ana@example.org";
@@ -174,6 +183,9 @@ fn the_guide_deploys_code_with_git_pull_and_with_a_switched_link() {
 
     let pull = deploying("git pull");
     good_bad_and_repaired(&|page| format!("{}; {pull}", commit(page)), ["v2", "v3"]);
+
+    let uploads = host.run("ls app/media");
+    assert!(uploads.lines().count() >= 6, "an upload was lost: {uploads}");
 
     host.run(&tree("current"));
     let switch = |page: &str| {

@@ -11,6 +11,7 @@
 
 mod courier;
 mod events;
+mod failed_release;
 pub(crate) mod finding;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

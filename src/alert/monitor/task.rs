@@ -256,6 +256,7 @@ impl Task {
             }
         }
 
+        survey.faults.extend(super::failed_release::finding(runtime));
         survey.faults.extend(self.cluster.faults.iter().cloned());
         survey.conditions.extend(self.cluster.conditions.clone());
         Some(survey)

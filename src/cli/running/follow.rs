@@ -89,6 +89,8 @@ struct Follower<'a> {
     has_outcome: bool,
     /// Whether the daemon has left out an invalid tree, which no revision shows.
     has_invalid_tree: bool,
+    /// Whether the probe of a service has reached another process.
+    has_taken_port: bool,
 }
 
 impl<'a> Follower<'a> {
@@ -107,6 +109,7 @@ impl<'a> Follower<'a> {
             is_rolling_back: false,
             has_outcome: false,
             has_invalid_tree: false,
+            has_taken_port: false,
         }
     }
 
@@ -131,6 +134,10 @@ impl<'a> Follower<'a> {
                 self.wait.look_for_busy_services(&self.endpoint.socket, &fact.path);
                 let open = self.close_line();
                 self.style.for_locale(&format!("{open}{}  {}\n", fact.path, printable(&fact.text)))
+            }
+            Step::Fact(fact) if fact.part::<Notice<'_>>().port_taken => {
+                self.has_taken_port = true;
+                self.progress(Step::Fact(fact))
             }
             Step::Fact(fact) if fact.marks().followed || fact.part::<Notice<'_>>().notice => {
                 let open = self.close_line();
@@ -213,7 +220,8 @@ impl<'a> Follower<'a> {
         }
         for (tree, succeeded) in self.running.iter().filter(|_| is_text) {
             let forecast = self.forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
-            wait::print(&self.style.for_locale(&final_summary(client, endpoint, tree, forecast)));
+            let is_certain = (*succeeded || self.is_rolling_back) && !self.has_taken_port;
+            wait::print(&self.style.for_locale(&final_summary(client, endpoint, tree, forecast, is_certain)));
         }
         for (tree, summary) in self.inactive.drain(..) {
             let elsewhere = locate_remote(client, endpoint, &tree);
@@ -315,7 +323,7 @@ fn follow_again(
             line["revision"] = number.into();
             wait::print(&format!("{line}\n"));
         } else if outcome.is_ok() {
-            wait::print(&final_summary(client, endpoint, tree, None));
+            wait::print(&final_summary(client, endpoint, tree, None, true));
         }
 
         result = result.and(outcome);
@@ -324,8 +332,14 @@ fn follow_again(
 }
 
 /// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not
-/// up.
-fn final_summary(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Option<&Forecast>) -> String {
+/// up. Unless it `is_certain`, a tree whose services all look ready is only said to be running.
+fn final_summary(
+    client: &Client,
+    endpoint: &Endpoint,
+    tree: &str,
+    forecast: Option<&Forecast>,
+    is_certain: bool,
+) -> String {
     let Ok(rows) = client.get::<Vec<Row>>(endpoint, &format!("/v1/status/{}", encode(tree))) else {
         return String::new();
     };
@@ -335,7 +349,8 @@ fn final_summary(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Opt
         rows.iter().filter(|row| row.kind != Kind::Supervisor && !row.is_as_planned()).collect();
     let named: Vec<String> = down.iter().take(MAX_NAMED).map(|row| describe(row)).collect();
     let summary = match down.len() {
-        0 => format!("{tree} is up\n"),
+        0 if is_certain => format!("{tree} is up\n"),
+        0 => format!("{tree} is running\n"),
         1..=MAX_NAMED => format!("{tree} is running, but {}\n", named.join("; ")),
         all => format!("{tree} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED),
     };

@@ -137,6 +137,15 @@ impl<H: DaemonApi> Backend<H> {
         own[own.len().saturating_sub(count)..].iter().map(|line| (***line).clone()).collect()
     }
 
+    /// Returns the first `count` lines that were printed at and below `path` since the wall clock showed `since`.
+    pub(super) async fn lines_since(&self, path: &str, since: u64, count: usize) -> Vec<Line> {
+        let path = [path.to_owned()];
+        self.read_out(&path).await;
+
+        let lines = self.lines(&path, usize::MAX);
+        lines.iter().filter(|line| line.at >= since).take(count).map(|line| (**line).clone()).collect()
+    }
+
     /// Returns the uptimes in the tree that contains `path`, or in all trees if `path` is empty.
     pub(super) fn uptimes(&self, proof: Proof, path: &str) -> Uptimes {
         if let Some(runtime) = &self.runtime {

@@ -14,17 +14,22 @@ use woodward_engine::effect::ErrorKind;
 use super::{CommandError, CommandTask, refusal};
 use crate::control::api::DaemonApi;
 use crate::control::message::{Problem, Step};
+use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
 use crate::record::typed::Marks;
 use crate::record::work::is_about_cut_work;
 use crate::runtime::dynamic::AddedChild;
-use crate::runtime::verdict::{Announcer, EndedEarly, Judge, Phase, Target, Unmet, Verdict, is_below_any};
+use crate::runtime::verdict::{
+    Announcer, EndedEarly, Judge, Phase, TakenPort, Target, Unmet, Verdict, is_below_any,
+};
 use woodward_engine::Exit;
 
 /// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time the
 /// request counts as accepted.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a reload waits for the output of the service, which is where it reports a broken configuration.
+const RELOAD_TIME: Duration = Duration::from_millis(300);
 /// The number of output lines reported with a failed start.
 const LAST_LINES: usize = 5;
 
@@ -41,6 +46,8 @@ enum Ending {
     Refused(ErrorKind),
     Unmet(Box<Unmet>),
     EndedEarly(Box<EndedEarly>),
+    /// The service has reported that another process has its port.
+    PortTaken(String),
 }
 
 /// The events that are forwarded to the client of a command.
@@ -98,6 +105,7 @@ impl<H: DaemonApi> Follower<'_, H> {
 
     /// Returns the outcome of a command whose reply is its result.
     pub(super) async fn until_reply(mut self, mut request: Request) -> Option<Step> {
+        let began = clock::wall();
         let ending = loop {
             tokio::select! {
                 biased;
@@ -106,7 +114,16 @@ impl<H: DaemonApi> Follower<'_, H> {
             }
         };
         self.forward_queued().await;
-        self.outcome(ending).await
+
+        let (task, is_reload) = (self.task, self.verb == "reload");
+        if is_reload && matches!(ending, Ending::Done) {
+            sleep(RELOAD_TIME).await;
+        }
+        let mut outcome = self.outcome(ending).await;
+        if let Some(Step::Outcome { lines, .. }) = outcome.as_mut().filter(|_| is_reload) {
+            *lines = task.daemon.lines_since(&task.path, began, LAST_LINES).await;
+        }
+        outcome
     }
 
     /// Returns the outcome once `judge` has reached its verdict on the children at and below `top`.
@@ -145,10 +162,22 @@ impl<H: DaemonApi> Follower<'_, H> {
     async fn follow_judge(&mut self, mut request: Request, judge: &mut Judge, top: &str) -> Ending {
         let CommandTask { daemon, path, sender, .. } = self.task;
         let mut announcer = Announcer::new();
+        let runtime = daemon.handle().ok().filter(|_| judge.goal.target == Target::Up);
+        let ports = runtime.as_ref().and_then(|runtime| runtime.begin_port_check(path));
 
         'judging: loop {
             let (awaited, mut wake) = match daemon.assess(judge, top).await {
-                (Verdict::Met, _) => break Ending::Done,
+                (Verdict::Met, _) => {
+                    let Some(runtime) = &runtime else { break Ending::Done };
+                    let doubts = match runtime.finish_port_check(ports, &judge.goal, path).await {
+                        Ok(doubts) => doubts,
+                        Err((_, why)) => break Ending::PortTaken(why),
+                    };
+                    for port in doubts {
+                        self.task.send(&Step::Fact(port.notice())).await;
+                    }
+                    break Ending::Done;
+                }
                 (Verdict::Failed(unmet), _) => break Ending::Unmet(unmet),
                 (Verdict::Pending { awaited, .. }, wake) => (awaited, wake),
             };
@@ -200,6 +229,9 @@ impl<H: DaemonApi> Follower<'_, H> {
             }
             Ending::Done => None,
             Ending::NotCarriedOut(error) => Some(error.into_problem(verb, about, &task.path)),
+            Ending::Refused(ErrorKind::StartFailed) if seen.has_failed_job && failure.is_none() => {
+                Some(refusal::of_failed_run(about, &task.daemon.states_around(about)))
+            }
             Ending::Refused(kind) => Some(refusal::of_engine(
                 verb,
                 about,
@@ -211,6 +243,7 @@ impl<H: DaemonApi> Follower<'_, H> {
                 failed = Some((about.to_owned(), early.run.generation));
                 Some(refusal::cannot(verb, about, &early.to_string()).hint(format!("woodward why {about}")))
             }
+            Ending::PortTaken(why) => Some(refusal::cannot(verb, about, &why).hint(TakenPort::HINT)),
             Ending::Unmet(unmet) => {
                 if seen.exited.contains(&unmet.generation()) {
                     failed = Some((unmet.cause.path.clone(), unmet.generation()));
@@ -277,6 +310,8 @@ pub(super) struct SeenEvents {
     exited: HashSet<u64>,
     /// The path of the last failed start, and its reason.
     failure: Option<(String, String)>,
+    /// Whether the run of a job has failed.
+    has_failed_job: bool,
 }
 
 impl SeenEvents {
@@ -291,6 +326,10 @@ impl SeenEvents {
             }
             EventKind::Ended if matches!(fact.exit_status(), Some(Exit::Code(_) | Exit::Signal(_))) => {
                 self.exited.insert(fact.generation);
+            }
+            EventKind::JobFailed => {
+                self.failed = self.exited.iter().max().map(|generation| (fact.path.clone(), *generation));
+                self.has_failed_job = true;
             }
             EventKind::StartFailed => {
                 self.failed = Some((fact.path.clone(), fact.generation));

@@ -35,6 +35,13 @@ pub(super) fn of_engine(
     }
 }
 
+/// Reports a job that was started, and whose run has failed.
+pub(super) fn of_failed_run(path: &str, rows: &[ChildState]) -> Problem {
+    let result = find(rows, path).and_then(|row| row.reason.as_deref()).unwrap_or("run failed");
+    Problem::with_code(Code::Failed, format!("{path} was started, but its {result}"))
+        .hint(format!("woodward logs {path}"))
+}
+
 /// Explains [`ErrorKind::Held`], which stands for any decision that keeps a child down.
 fn of_hold(verb: &str, path: &str, rows: &[ChildState]) -> Problem {
     // A deploy script's restart must not undo an operator's stop.

@@ -20,12 +20,15 @@ use super::protocol::Revert;
 use super::revert;
 use crate::control::message::Problem;
 use crate::os::clock;
+use crate::runtime::changes::store::last_rollback;
 use crate::util::atomic_file;
 
 /// Files that are stored, and whose apply has no outcome yet.
 pub(crate) struct Deploy {
     pub installation: Installation,
     stored: Option<Stored>,
+    /// The tree's last rollback before this deploy.
+    earlier_rollback: Option<u64>,
 }
 
 /// How the apply of a [`Deploy`] has ended.
@@ -79,7 +82,8 @@ impl Deploy {
     }
 
     fn store(installation: Installation, lock: File) -> Result<(Deploy, File), Problem> {
-        let mut deploy = Deploy { installation, stored: None };
+        let earlier_rollback = last_rollback(&installation.run, &installation.tree);
+        let mut deploy = Deploy { installation, stored: None, earlier_rollback };
         let mut previous = deploy.installation.old.clone();
         let mut previous_named = deploy.installation.named.digests_before();
         if let Some(overtaken) = deploy.newest() {
@@ -119,7 +123,10 @@ impl Deploy {
                 };
                 previous.write().and(restored)?;
 
-                let needs_rollback = !previous_named.is_empty() && self.installation.is_in_effect();
+                // If the release has only added files, the daemon has gone back while they were still there.
+                let has_gone_back = last_rollback(run, &self.installation.tree) > self.earlier_rollback;
+                let needs_rollback =
+                    !previous_named.is_empty() && (has_gone_back || self.installation.is_in_effect());
                 Ok(if needs_rollback { Finished::RestoredForRollback } else { Finished::Restored })
             }
             // If the later deploy fails, it goes back to this revision.

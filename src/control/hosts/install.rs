@@ -24,7 +24,7 @@ use crate::plan::{Plan, diff};
 use crate::runtime::applied::Applied;
 use crate::settings::Setting;
 use crate::tree::files::list_of_copied_layers;
-use crate::tree::named_files::Hashing;
+use crate::tree::named_files::{self, Hashing};
 use crate::tree::{self, Options, describe_io_error};
 use crate::util::atomic_file::{self, Access, Staged};
 use crate::util::diagnostic::Severity;
@@ -148,7 +148,7 @@ impl Installation {
         }
 
         let running = running_plan(&applied, &file);
-        let named = overlay.replacements(running.as_ref(), Some(&plan))?;
+        let named = overlay.replacements()?;
         for path in named.targets() {
             check_no_new_tree(&path, &trees)?;
             check_writable(&path)?;
@@ -292,7 +292,9 @@ impl Destination {
 fn directories(client: &Client, endpoint: &Endpoint) -> Result<(PathBuf, PathBuf), Problem> {
     let settings: Vec<Setting> = client.get(endpoint, "/v1/settings")?;
     let path = |key: &str| settings.iter().find(|one| one.key == key).map(|one| PathBuf::from(&one.value));
-    Ok((path("run state").unwrap_or_default(), path("trees").unwrap_or_default()))
+    let run = path("run state").unwrap_or_default();
+    named_files::leave_out_own(&run, path("history").as_deref());
+    Ok((run, path("trees").unwrap_or_default()))
 }
 
 /// Returns the files as they should be when the bundle's tree file is stored as `file`.

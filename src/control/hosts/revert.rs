@@ -2,22 +2,20 @@
 //!
 //! No edit is lost. A file is replaced or removed only if a stored revision has its present contents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::bundle::normalize;
-use super::copy::{Kept, Listing};
+use super::copy::{Kept, Replacement, Replacements};
 use super::install::{
     Destination, FileSet, Installation, cannot_write, copied_layers, is_layer, read_if_exists, real_path,
-    running_plan,
 };
 use super::protocol::Revert;
 use super::staged::Staged;
 use crate::control::message::Problem;
 use crate::plan::Plan;
 use crate::runtime::changes::store::stored_files;
-use crate::tree::named_files::{Hashing, Recorded};
+use crate::tree::named_files::{ChangedPath, Hashing, LeftOut, Recorded};
 use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::values::encoding::{from_path, to_path};
@@ -37,9 +35,10 @@ pub(super) fn restore(
     let is_stored = |path: &Path, bytes: &[u8]| {
         revisions.values().any(|revision| revision.files.get(path).is_some_and(|stored| stored == bytes))
     };
-    let read = |overlay: &Arc<Staged>, hashing| {
+    let read = |overlay: &Arc<Staged>| {
         let options =
-            Options { vars: target.source.vars.clone(), ..overlay.options(applied.options(), hashing) };
+            Options { vars: target.source.vars.clone(), ..overlay.options(applied.options(), Hashing::Off) };
+        options.files.record_named(&file, target.named.clone());
         (tree::read_without_keys(&file, &options).plan, options.files.used().paths())
     };
 
@@ -58,7 +57,7 @@ pub(super) fn restore(
 
     // Layers, and the files that `each` matches, take effect by existing.
     let overlay = Arc::new(Staged::new(&file, staged.clone(), BTreeMap::new()));
-    for path in read(&overlay, Hashing::Off).1.iter().map(|path| to_path(path)) {
+    for path in read(&overlay).1.iter().map(|path| to_path(path)) {
         let is_later = summary.is_empty() && !target.files.contains_key(&path);
         if is_later && on_disk(&path).ok().flatten().is_some_and(|(present, _)| is_stored(&path, &present)) {
             staged.0.insert(real_path(&path), None);
@@ -80,29 +79,54 @@ pub(super) fn restore(
         }
     }
 
-    let left_out = applied.named_files(&revert.tree).map(|(_, now)| now.left_out()).unwrap_or_default();
-    let kept = kept_files(&file, &target.named, &left_out);
-    let mut overlay = Staged::new(&file, staged.clone(), kept.unwrap_or_default());
-    overlay.left_out = left_out;
-
-    let overlay = Arc::new(overlay);
-    let plan = read(&overlay, Hashing::Lenient).0;
-    let named = overlay.replacements(running_plan(&applied, &file).as_ref(), plan.as_ref())?;
+    // The plan has the digests of the revision, as the daemon's will.
+    let overlay = Arc::new(Staged::new(&file, staged.clone(), BTreeMap::new()));
+    let plan = read(&overlay).0;
+    let running = applied.named_files(&revert.tree).map(|(_, running)| running).unwrap_or_default();
+    let named = Replacements::plan(kept_files(&file, &target.named, &running)?.unwrap_or_default())?;
 
     let tree = revert.tree.clone();
     let version = plan.as_ref().map_or(0, |plan| plan.version);
     Ok(Some((Installation { socket, file, summary, run, tree, version, staged, new, old, named }, plan)))
 }
 
-/// Returns the kept files for the named paths that differ from `recorded`, or `None` unless all of them are
+/// Returns the replacements that give the named paths the kept files of `target`, or `None` if some are not
 /// kept. The daemon then refuses the rollback.
-fn kept_files(file: &Path, recorded: &Recorded, left_out: &[PathBuf]) -> Option<BTreeMap<PathBuf, Listing>> {
-    let digests = recorded.digests();
-    let kept = |path: PathBuf| {
-        let digest = (*digests.get(from_path(&path).as_str())?)?;
-        Some((normalize(&path), Kept::of(file, &path).read(digest)?.0))
-    };
-    recorded.changed(file, left_out.to_vec()).into_iter().map(kept).collect()
+fn kept_files(
+    file: &Path,
+    target: &Recorded,
+    running: &Recorded,
+) -> Result<Option<Vec<Replacement>>, Problem> {
+    let digests = target.digests();
+    let left_out = Arc::new(LeftOut::new([target.left_out(), running.left_out()].concat()));
+
+    let mut all = Vec::new();
+    for changed in target.changed(file, &running.left_out()) {
+        let ChangedPath { root, files: differences } = &changed;
+        let Some(&Some(digest)) = digests.get(from_path(root).as_str()) else { return Ok(None) };
+        let (kept, files) = (Kept::of(file, root), target.files(root));
+        let needed: Vec<&PathBuf> =
+            differences.iter().filter(|it| it.before.is_some()).map(|it| &it.name).collect();
+
+        let listing = match &files {
+            Some(files) => kept.find(digest, files, &needed),
+            None => kept.read(digest).map(|(listing, _)| listing),
+        };
+        let Some(listing) = listing else {
+            if changed.has_only_new_files() {
+                continue;
+            }
+            return Ok(None);
+        };
+
+        // Files that have appeared since the last copy are this host's data.
+        let removable = files.zip(running.files(root)).map(|(files, running)| {
+            running.into_keys().filter(|name| !files.contains_key(name)).collect::<BTreeSet<_>>()
+        });
+        let compared = Replacement::compare(file, root, &listing, &left_out, removable.as_ref());
+        all.push(compared.map_err(|error| cannot_write(root, &error))?);
+    }
+    Ok(Some(all))
 }
 
 /// Returns what a rollback does to the files that the services name.

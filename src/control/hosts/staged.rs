@@ -1,6 +1,6 @@
 //! Reads a tree as if the files of a bundle or of a revision were in place.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,6 @@ use super::bundle::normalize;
 use super::copy::{Listing, Replacement, Replacements};
 use super::install::{FileSet, real_path};
 use crate::control::message::Problem;
-use crate::plan::{Plan, diff};
 use crate::tree::Options;
 use crate::tree::files::Overlay;
 use crate::tree::named_files::{Hashing, LeftOut};
@@ -23,8 +22,6 @@ pub(super) struct Staged {
     files: FileSet,
     /// The new files of named paths, by their absolute paths without `..`.
     named: BTreeMap<PathBuf, Listing>,
-    /// Paths that are not code, besides those that the tree shows.
-    pub left_out: Vec<PathBuf>,
     /// The replacements for the paths that the tree has turned out to name.
     replacements: Mutex<Vec<Replacement>>,
 }
@@ -32,7 +29,7 @@ pub(super) struct Staged {
 impl Staged {
     pub(super) fn new(tree_file: &Path, files: FileSet, named: BTreeMap<PathBuf, Listing>) -> Staged {
         let tree_file = tree_file.to_owned();
-        Staged { tree_file, files, named, left_out: Vec::new(), replacements: Mutex::default() }
+        Staged { tree_file, files, named, replacements: Mutex::default() }
     }
 
     /// Returns `options` with these files in front of the disk.
@@ -40,19 +37,9 @@ impl Staged {
         Options { files: options.files.overlaid(self.clone()).hashing(hashing), ..options }
     }
 
-    /// Returns what must happen to the named paths, once the tree has been read as `new`.
-    pub(super) fn replacements(
-        &self,
-        running: Option<&Plan>,
-        new: Option<&Plan>,
-    ) -> Result<Replacements, Problem> {
-        let new: HashMap<&str, _> =
-            new.iter().flat_map(|plan| &plan.workers).map(|it| (&*it.path, it)).collect();
-        let workers = running.iter().flat_map(|plan| &plan.workers);
-        let staying = workers.filter(|old| new.get(&*old.path).is_some_and(|new| diff::is_same(old, new)));
-        let in_use: Vec<PathBuf> = staying.filter_map(|worker| worker.working_directory.clone()).collect();
-
-        Replacements::plan(std::mem::take(&mut *self.replacements.locked()), &in_use)
+    /// Returns what must happen to the named paths, once the tree has been read.
+    pub(super) fn replacements(&self) -> Result<Replacements, Problem> {
+        Replacements::plan(std::mem::take(&mut *self.replacements.locked()))
     }
 }
 
@@ -84,12 +71,7 @@ impl Overlay for Staged {
 
     fn digest(&self, path: &Path, left_out: &Arc<LeftOut>) -> Option<io::Result<u64>> {
         let listing = self.named.get(&normalize(path))?;
-        let left_out = match self.left_out.as_slice() {
-            [] => left_out.clone(),
-            more => Arc::new(LeftOut::new(left_out.paths.iter().chain(more).cloned().collect())),
-        };
-
-        Some(Replacement::compare(&self.tree_file, path, listing, &left_out).map(|replacement| {
+        Some(Replacement::compare(&self.tree_file, path, listing, left_out, None).map(|replacement| {
             let digest = replacement.after;
             self.replacements.locked().push(replacement);
             digest

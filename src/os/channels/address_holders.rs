@@ -73,7 +73,6 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
 }
 
 /// Returns each listening TCP socket with its address. Sockets are named as in the links of `/proc/PID/fd`.
-#[cfg(feature = "full")]
 pub(super) fn tcp_listeners() -> Vec<(SocketAddr, String)> {
     let parse = |line: String| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();

@@ -4,7 +4,6 @@ pub(super) mod address_holders;
 pub mod held_sockets;
 #[cfg(feature = "full")]
 pub(crate) mod keepalive;
-#[cfg(feature = "full")]
 pub(crate) mod listeners;
 pub mod notify;
 pub mod pipe;

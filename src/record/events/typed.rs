@@ -148,6 +148,8 @@ parts! {
         rollback_to: Option<u64>,
         /// The variables to which a rollback gives older values.
         older_variables: Option<&'a str>,
+        /// Whether the readiness probe of the service has reached another process.
+        port_taken: bool,
     }
 
     /// An entry of the list of problems, as it was when the problem opened or closed.

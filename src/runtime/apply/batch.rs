@@ -74,6 +74,8 @@ pub(in crate::runtime) struct Batch {
     pub(super) skips_hooks: bool,
     /// The events to record when it takes effect.
     pub(super) notices: Vec<FactLine>,
+    /// What only the client learns, also in a dry run.
+    remarks: Vec<FactLine>,
     pub(super) terms: Terms,
 }
 
@@ -108,7 +110,7 @@ impl Batch {
     /// them.
     pub(in crate::runtime) fn warnings(&self) -> Vec<FactLine> {
         let all = self.proposals.iter().flat_map(|it| it.warnings.iter().map(|text| (&it.source.id, text)));
-        all.map(|(tree, text)| notice(tree, text.clone())).collect()
+        all.map(|(tree, text)| notice(tree, text.clone())).chain(self.remarks.iter().cloned()).collect()
     }
 
     /// Reads the files of all running trees, and those that were invalid at the start and are valid now.
@@ -197,6 +199,11 @@ impl Batch {
             }
         }
 
+        for proposal in self.proposals.iter().filter(|_| !self.changes_only_limits) {
+            let note = proposal.note_on_unnamed_code(&running);
+            self.remarks.extend(note.map(|text| notice(&proposal.source.id, text)));
+        }
+
         self.check_programs(handle)?;
         Ok(self.check_next_start(&handle.saved)?)
     }
@@ -236,12 +243,12 @@ impl Applier<'_> {
             limits: None,
             skips_hooks: false,
             notices: Vec::new(),
+            remarks: Vec::new(),
             terms,
         };
         let handle = self.runtime.clone();
         let read = spawn_blocking(move || batch.read(&handle, operation).map(|()| batch));
         let mut batch = read.await.map_err(|_| Refused::Closed)??;
-        self.announce_newer_code(&mut batch).await;
         self.runtime.wait_for_compared_files().await;
 
         let Batch { earlier, removals, proposals, terms, .. } = &mut batch;
@@ -257,6 +264,7 @@ impl Applier<'_> {
 
         self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
         self.require_digest(&terms.expect, removals, proposals, &terms.who).await?;
+        self.check_paths(&batch).await?;
         Ok(batch)
     }
 
@@ -284,7 +292,7 @@ impl Applier<'_> {
     ) -> Result<(Vec<FactLine>, Vec<Forecast>), Refusal> {
         let batch = self.read_batch(operation, terms.clone()).await;
         self.progress.notify_apply_finished();
-        let Batch { removals, proposals, announcements, .. } = batch?;
+        let Batch { removals, proposals, announcements, remarks, .. } = batch?;
         let mut reloads = Vec::new();
         for (tree, expected) in removals {
             reloads.push(self.remove_tree(tree, true, expected, terms.who.clone()).await?);
@@ -293,7 +301,7 @@ impl Applier<'_> {
             reloads.push(self.propose(proposal, true, &terms.who).await?);
         }
         digest::publish(&mut reloads);
-        Ok((announcements, reloads.into_iter().map(|reload| reload.forecast).collect()))
+        Ok(([announcements, remarks].concat(), reloads.into_iter().map(|reload| reload.forecast).collect()))
     }
 
     /// Describes the trees of a request for the machine.

@@ -1,21 +1,21 @@
 //! Reads a rollback or an undo from the stored revisions.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::proposal::{self, source_of};
-use super::{Applier, Batch, Proposal, Refused};
-use crate::plan::{Plan, WorkerPlan, diff};
+use super::{Batch, Proposal, Refused};
+use crate::plan::Plan;
 use crate::record::fact::FactLine;
 use crate::record::typed::Notice;
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::changes::machine::{Cause, Ledger, Revision, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Revisions, notice};
-use crate::runtime::{changed_code, set};
+use crate::runtime::set;
+use crate::tree::named_files::ChangedPath;
 use crate::util::input;
 use crate::util::report::{Code, Failure};
-use crate::util::secrets::hide;
+use crate::util::values::shell_quote;
 
 fn rollback_target<'l>(ledger: &'l Ledger, tree: &str, to: Option<u64>) -> Result<&'l Revision, Failure> {
     let why = match (to, to.map_or_else(|| ledger.rollback_target(), |number| ledger.get(number))) {
@@ -42,31 +42,48 @@ fn describe(revision: &Revision, snapshot: &Snapshot) -> String {
     format!("revision {} ({})", revision.number, parts.join(", "))
 }
 
-/// Fails if the files that the services of revision `number` name are no longer on disk. Going back would
-/// start other code under the name of that revision.
-fn check_named_files(snapshot: &Snapshot, number: u64, applied: &Applied) -> Result<(), Failure> {
+/// Fails if a named file of revision `number` is missing or different. Going back would start other code under
+/// the name of that revision. Files that have appeared since are usually data, so they only get a notice.
+fn check_named_files(
+    snapshot: &Snapshot,
+    number: u64,
+    applied: &Applied,
+) -> Result<Option<FactLine>, Failure> {
     let Source { id, file, .. } = &snapshot.source;
     let recorded = snapshot.seen.named(file);
     if recorded.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
 
     let left_out_now = applied.named_files(id).map(|(_, now)| now.left_out()).unwrap_or_default();
-    let changed = recorded.changed(file, left_out_now);
-    if changed.is_empty() {
-        return Ok(());
+    let changed = recorded.changed(file, &left_out_now);
+    let restore = recorded.command_to_restore(&changed);
+    let (extended, mut lost): (Vec<_>, Vec<_>) =
+        changed.into_iter().partition(ChangedPath::has_only_new_files);
+    let list = |paths: &[ChangedPath]| paths.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+
+    if lost.is_empty() {
+        let mut text = format!("files that revision {number} did not have stay in {}", list(&extended));
+        text.extend(
+            restore.map(|command| format!("; if they are code, run `{command}`, and roll back again")),
+        );
+        return Ok((!extended.is_empty()).then(|| notice(id, text)));
     }
 
-    let paths: Vec<String> = changed.iter().map(|path| path.display().to_string()).collect();
+    lost.iter_mut().for_each(|path| path.files.retain(|file| file.before.is_some()));
     let message = format!(
         "cannot roll back {id}: the files of revision {number} are no longer on disk at {}, so nothing was changed",
-        paths.join(", ")
+        list(&lost)
     );
-    let how = match recorded.commands_to_restore(&changed) {
-        Some(commands) => format!("with `{}`", commands.join(" && ")),
-        None => "from version control or a backup".to_owned(),
+    let apply = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
+    let hint = match restore {
+        Some(command) => {
+            format!("restore the files with `{command}`, then run woodward rollback {id} --to {number}")
+        }
+        None => format!(
+            "if the code on disk is right and only data differs, run `{apply}`; otherwise restore or rebuild those files, then run woodward rollback {id} --to {number}"
+        ),
     };
-    let hint = format!("restore the files {how}, then run woodward rollback {id} --to {number}");
     Err(Failure::new(Code::Failed, message).hint(hint))
 }
 
@@ -158,7 +175,7 @@ impl Batch {
                 .hint(format!("choose another one from woodward revisions {tree}"))
         })?;
 
-        check_named_files(&snapshot, number, &self.earlier)?;
+        self.notices.extend(check_named_files(&snapshot, number, &self.earlier)?);
 
         let source = source_of(&self.earlier, tree);
         let running_vars = source.map_or(&[][..], |source| &source.vars);
@@ -191,38 +208,6 @@ impl Batch {
         self.proposals.push(proposal);
         self.restores.insert(tree.to_owned(), number);
         Ok(snapshot)
-    }
-}
-
-impl Applier<'_> {
-    /// Adds a notice for each tree in which going back starts a service whose code is newer than the target.
-    /// Only the services that name their `files` are protected from that.
-    pub(super) async fn announce_newer_code(&self, batch: &mut Batch) {
-        for Proposal { plan, source, .. } in &batch.proposals {
-            let stored = self.runtime.revisions().stored();
-            let target =
-                batch.restores.get(&source.id).and_then(|number| stored.revision(&source.id, *number));
-            let Some(target) = target else { continue };
-
-            let running = self.runtime.plans.load_full();
-            let running: HashMap<&str, _> =
-                running.iter().flat_map(|it| &it.workers).map(|it| (&*it.path, it)).collect();
-            let is_started = |new: &&WorkerPlan| {
-                !new.apply_first
-                    && running.get(&*new.path).is_none_or(|old| !diff::is_same(&old.to_plan(), new))
-            };
-            let started = plan.workers.iter().filter(|it| it.files.is_empty()).filter(is_started);
-            let started: Arc<[WorkerPlan]> = started.cloned().collect();
-
-            if let Some((service, path)) = changed_code::modified_since(started, target.origin.at).await {
-                let text = format!(
-                    "going back restores no code: {service} starts from what is on disk now, and {} has been modified since revision {}",
-                    path.display(),
-                    target.number
-                );
-                batch.announcements.push(notice(&source.id, hide(&plan.secrets, &text)));
-            }
-        }
     }
 }
 

@@ -18,6 +18,8 @@ mod missing_programs;
 mod next_start;
 mod proposal;
 mod result;
+mod unnamed_code;
+mod unusable_paths;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

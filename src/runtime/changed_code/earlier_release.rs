@@ -3,25 +3,47 @@
 //! A process keeps its directory when a link to it is switched. A restart of such a service therefore starts
 //! the earlier release again.
 
+use std::fmt::{self, Display, Formatter};
 use std::path::{Path, PathBuf};
 
-use super::{ChangedCode, scripts};
 use crate::runtime::running_plan::WorkerRef;
 use crate::safe_path;
 use crate::tree::head::literal_tree_id;
 use crate::util::input;
 
-const REMEDY: &str = "to load the new code, set working_directory = \"${dir}\" and run woodward apply";
+pub(super) const REMEDY: &str =
+    "to load the new code, set working_directory = \"${dir}\" and run woodward apply";
 
-/// Returns whether a service may load its code through the directory that it inherits.
-fn depends_on_directory(worker: &WorkerRef, beside_tree: &str) -> bool {
-    let command = worker.command.to_argv();
-    let mut paths = scripts(&command);
-    paths.extend(command.first().filter(|program| program.contains('/')).cloned());
+/// What has become of woodward's working directory.
+pub(super) enum LeftBehind {
+    Replaced { here: PathBuf, by: PathBuf },
+    Deleted,
+}
 
-    let is_here = |path: &String| !path.starts_with('/') && safe_path::metadata(Path::new(path)).is_ok();
-    let is_anchored = command.iter().any(|word| word.contains(beside_tree));
-    paths.iter().any(is_here) || !worker.files.is_empty() && !is_anchored
+impl LeftBehind {
+    /// Returns whether a service of the tree file `file` inherits the directory, and may load code through it.
+    pub(super) fn affects(&self, worker: &WorkerRef, file: &Path) -> bool {
+        let inherits =
+            worker.working_directory.is_none() && worker.container.is_none() && worker.unit.is_none();
+        let beside_tree = file.parent().unwrap_or(file).to_string_lossy();
+        let is_anchored = || worker.command.to_argv().iter().any(|word| word.contains(&*beside_tree));
+        // A directory that has been deleted need not have been a release.
+        let is_release = matches!(self, LeftBehind::Replaced { .. }) || !worker.files.is_empty();
+
+        inherits && !worker.oneshot && is_release && !is_anchored()
+    }
+}
+
+impl Display for LeftBehind {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str("woodward's own working directory is ")?;
+        match self {
+            LeftBehind::Replaced { here, by } => {
+                write!(f, "{}, which {} has replaced", here.display(), by.display())
+            }
+            LeftBehind::Deleted => f.write_str("a directory that has been deleted"),
+        }
+    }
 }
 
 /// Returns the directory that has taken the place of `here`, if `here` is in another release of the tree.
@@ -50,18 +72,9 @@ fn successor(here: &Path, file: &Path) -> Option<PathBuf> {
     has_copy.then(|| current.join(own.as_path()).components().collect())
 }
 
-/// Returns those of the services of the tree file `file` that run in an earlier release. It blocks on the file
-/// system.
-pub(super) fn find(file: &Path, services: &[WorkerRef]) -> Option<ChangedCode> {
-    let change = match std::env::current_dir() {
-        Ok(here) => format!("{}, which {} has replaced", here.display(), successor(&here, file)?.display()),
-        Err(_) => "a directory that has been deleted".to_owned(),
-    };
-
-    let beside_tree = file.parent()?.to_string_lossy();
-    let affected = services.iter().filter(|worker| depends_on_directory(worker, &beside_tree));
-    let paths: Vec<String> = affected.map(|worker| worker.path.to_string()).collect();
-
-    let change = format!("woodward's own working directory is {change}");
-    (!paths.is_empty()).then(|| ChangedCode { paths, change, remedy: Some(REMEDY.to_owned()) })
+/// Returns whether a deploy of the tree file `file` has left woodward's working directory behind. It blocks on
+/// the file system.
+pub(super) fn find(file: &Path) -> Option<LeftBehind> {
+    let Ok(here) = std::env::current_dir() else { return Some(LeftBehind::Deleted) };
+    successor(&here, file).map(|by| LeftBehind::Replaced { here, by })
 }

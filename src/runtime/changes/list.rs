@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::failed_release::FailedRelease;
 use super::machine::{Cause, Machine, Revision, Stage};
 use super::store::{Snapshot, Store, digest_of, revisions_directory};
 use super::{Revisions, report};
@@ -17,6 +18,7 @@ use crate::tree;
 use crate::util::input::{self, hang};
 use crate::util::secrets::hide_value;
 use crate::util::sort::StableSort;
+use crate::util::sync::Locked;
 
 /// How long a query waits for a step that is being stored.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -194,7 +196,8 @@ impl Revisions {
                     listed.shared_digest = super::release::shared_digest(&self.applied.load(), tree);
                 }
                 listed.notices = self.next_start(tree, revision.stage, true).await;
-                listed.notices.extend(self.new_code(tree).await);
+                let failed = self.failed_releases.locked().get(tree).map(FailedRelease::describe);
+                listed.notices.extend(if failed.is_some() { failed } else { self.new_code(tree).await });
                 listed.notices.extend(self.store().error(tree));
                 if !self.store().has_state_directory() && revision.number > 1 {
                     listed.notices.push(

@@ -13,6 +13,7 @@
 //! | [`Following`] | Delivers the updates of one change to its client. |
 
 mod deferral;
+mod failed_release;
 mod first_start;
 mod following;
 mod list;
@@ -291,7 +292,10 @@ impl Changes {
         events.extend(undo.map(Event::Undoable));
         events.extend(self.fail_lost_deploys(&machine));
         let changes = self.clone();
-        spawn(async move { changes.advance(machine, events, snapshots).await });
+        spawn(async move {
+            changes.advance(machine, events, snapshots).await;
+            changes.look_for_failed_releases(&changes.revisions.stored());
+        });
     }
 
     /// Waits until the next apply or dry run has been read and handed to the engine, which takes a lot of
@@ -534,6 +538,18 @@ impl Changes {
             match self.runtime.restore_saved(&outcome.tree, ledger.saved_since(number), &who).await {
                 Ok(text) => notices.extend(text.map(|text| notice(&outcome.tree, text))),
                 Err(failure) => outcome.failure = Some(failure),
+            }
+        }
+
+        for part in &change.parts {
+            // A rollout restores the files on each host itself.
+            let release = self.failed_release(&part.tree).await;
+            let Some(release) = release.filter(|_| change.order.origin.rollout.is_none()) else { continue };
+            match &mut result {
+                Err(refusal) if refusal.failure.code != Code::Config => {
+                    refusal.failure.hint = Some(release.describe())
+                }
+                _ => notices.push(notice(&part.tree, release.describe())),
             }
         }
 

@@ -1,7 +1,6 @@
 //! Notices that the files which a tree's services name are no longer those of its revision.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use tokio::sync::Mutex;
 
 use super::Revisions;
 use crate::os::clock;
-use crate::tree::named_files::Recorded;
+use crate::tree::named_files::{ChangedPath, Recorded};
 use crate::util::task::spawn_blocking;
 use crate::util::values::shell_quote;
 
@@ -25,7 +24,7 @@ pub(super) type Comparisons = Arc<Mutex<BTreeMap<String, Comparison>>>;
 
 pub(super) struct Comparison {
     recorded: Recorded,
-    changed: Vec<PathBuf>,
+    changed: Vec<ChangedPath>,
     valid_until: Duration,
 }
 
@@ -45,7 +44,7 @@ impl Revisions {
 
             let compared = spawn_blocking(move || {
                 let began = clock::precise();
-                let changed = recorded.changed(&file, Vec::new());
+                let changed = recorded.changed(&file, &[]);
                 let took = clock::precise().saturating_sub(began);
                 if took > CHEAP {
                     let valid_until = began + took * REUSE_FACTOR;
@@ -57,7 +56,11 @@ impl Revisions {
         };
         let changed = tokio::time::timeout(TIMEOUT, compare).await.ok()??;
 
-        let path = changed.first()?.display();
-        Some(format!("{path} has changed since this revision; to deploy it, run {command}"))
+        let first = changed.first()?;
+        Some(format!(
+            "{} has changed since this revision{}; to deploy it, run {command}; if that is data, list its directory in `directories`",
+            first.root.display(),
+            first.details()
+        ))
     }
 }

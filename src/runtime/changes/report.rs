@@ -57,7 +57,7 @@ impl From<Refused> for Refusal {
             Refused::Instance { path, .. } => Failure::new(Code::Config, format!("{error}; nothing was changed"))
                 .hint(format!("fix the template, or run woodward stop {path}")),
             Refused::Hook { .. } => {
-                Failure::new(Code::Failed, error).hint("fix the cause and apply again; there is nothing to undo")
+                Failure::new(Code::Failed, error).hint("fix the cause and apply again")
             }
             Refused::Outdated { .. } => Failure::new(Code::Failed, error)
                 .hint("repeat the dry run, check what it shows, and apply with its digest"),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
+use super::failed_release::FailedReleases;
 #[cfg(feature = "full")]
 use super::machine::Cause;
 use super::machine::{Ledger, Machine};
@@ -26,6 +27,7 @@ pub(crate) struct Revisions {
     /// The saved variables, which the next start will use.
     pub(super) saved: Arc<Saved>,
     pub(super) comparisons: Comparisons,
+    pub(super) failed_releases: FailedReleases,
 }
 
 impl Revisions {
@@ -49,7 +51,15 @@ impl Revisions {
 
         let stored = ArcSwap::from_pointee(machine.clone());
         let comparisons = Comparisons::default();
-        Revisions { machine: Arc::new(Mutex::new(machine)), stored, store, applied, saved, comparisons }
+        Revisions {
+            machine: Arc::new(Mutex::new(machine)),
+            stored,
+            store,
+            applied,
+            saved,
+            comparisons,
+            failed_releases: FailedReleases::default(),
+        }
     }
 
     /// Locks the machine for a step. The caller holds the lock until the step has been stored.

@@ -94,6 +94,14 @@ pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles>
     all
 }
 
+/// Returns the number of the last rollback of a tree that has taken effect, from outside its daemon.
+#[cfg(feature = "full")]
+pub(crate) fn last_rollback(run: &Path, tree: &str) -> Option<u64> {
+    let machine = read_json::<RunFile<Machine>>(&run.join(MACHINE)).ok()?.machine;
+    let mut revisions = machine.ledgers.get(tree)?.before(u64::MAX);
+    revisions.find(|it| it.configuration.source.is_some()).map(|it| it.number)
+}
+
 /// Returns the directory in which the revisions of a tree or subtree are stored for the next boot.
 pub(crate) fn revisions_directory(state: &Path, tree: &str) -> PathBuf {
     state.join(".revisions").join(directory_name(tree))

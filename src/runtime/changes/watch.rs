@@ -179,6 +179,8 @@ impl Changes {
         let mut judge = self.judge_of(&watch);
         let Watch { subject, reload: Reload { forecast, mut done }, includes_unfinished, .. } = watch;
         let tree = &forecast.tree;
+        let ports =
+            if judge.goal.affected.children.is_empty() { None } else { self.runtime.begin_port_check(tree) };
 
         if self.runtime.applied.load().sources().iter().all(|source| source.id != *tree) {
             let is_removed = done.is_some() && next_phase(&mut done).await == Phase::CarriedOut;
@@ -234,6 +236,15 @@ impl Changes {
                         && include(&mut judge, self.runtime.unfinished_paths(tree).await.unwrap_or_default())
                     {
                         continue;
+                    }
+
+                    match self.runtime.finish_port_check(ports, &judge.goal, tree).await {
+                        Ok(doubts) => doubts.iter().for_each(|port| {
+                            self.notify_followers(tree, subject, || Update::Event(port.notice()))
+                        }),
+                        Err((path, why)) => {
+                            return Some(Err(Fault::NotUp { history: why.clone(), why, path }));
+                        }
                     }
                     return Some(root.filter(|_| !is_group).as_ref().and_then(tree_down).map_or(Ok(()), Err));
                 }

@@ -5,7 +5,6 @@
 //! service starts, and a difference is stored with the applied configuration.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -20,6 +19,7 @@ use crate::runtime::applied::{Applied, OtherFiles};
 use crate::runtime::apply::{Changed, Forecast, What};
 use crate::runtime::inbox::{ApplyStep, Input};
 use crate::runtime::running_plan::WorkerRef;
+use crate::tree::named_files::ChangedPath;
 use crate::util::task::{spawn, spawn_blocking};
 
 /// The starts that wait for the next comparison. One comparison runs at a time, and covers many starts.
@@ -39,17 +39,17 @@ struct Start {
 
 /// Returns the path of each start, and what differs from its revision. It blocks on the file system.
 fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFiles>)> {
-    let mut by_tree: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
+    let mut by_tree: BTreeMap<String, Vec<ChangedPath>> = BTreeMap::new();
     let mut results = Vec::new();
 
     for Start { path, generation, worker } in starts {
         let tree = ChildPath::new(&path).tree();
         let changed = by_tree.entry(tree.to_owned()).or_insert_with(|| {
             let named = applied.named_files(tree);
-            named.map(|(file, recorded)| recorded.changed(&file, Vec::new())).unwrap_or_default()
+            named.map(|(file, recorded)| recorded.changed(&file, &[])).unwrap_or_default()
         });
 
-        let named = worker.files.iter().find(|named| changed.contains(&named.path));
+        let named = worker.files.iter().find(|named| changed.iter().any(|it| it.root == named.path));
         let other =
             named.map(|it| OtherFiles { generation: generation.0, at: it.path.display().to_string() });
         results.push((path, other));

@@ -77,7 +77,6 @@ async fn final_status(
 }
 
 /// Returns the `host:port` of a URL.
-#[cfg(feature = "full")]
 pub(super) fn address(url: &str) -> Option<String> {
     let target = Target::of(url)?;
     let (host, port) = target.host_and_port();

@@ -88,7 +88,6 @@ pub(crate) fn is_resource_shortage(error: &std::io::Error) -> bool {
 }
 
 /// Returns the `host:port` that a probe connects to, if there is exactly one.
-#[cfg(feature = "full")]
 pub(crate) fn probed_address(probe: &Probe) -> Option<String> {
     match probe {
         Probe::Tcp(address) => Some(address.clone()),

@@ -48,6 +48,19 @@ impl Saved {
         Err(Failure::new(Code::Config, message).hint(discard_hint(&file)))
     }
 
+    /// Returns the saved variables of a tree that its file no longer declares. A cold start ignores them,
+    /// because they cannot affect any service. `options` has the other variables.
+    pub(crate) fn obsolete_variables(&self, tree: &str, file: &Path, options: &Options) -> Vec<String> {
+        let mut names: Vec<String> =
+            self.with_variables(tree, &[]).into_iter().map(|(name, _)| name).collect();
+        if !names.is_empty() {
+            let vars = self.with_variables(tree, &options.vars);
+            let declared = tree::read_without_keys(file, &Options { vars, ..options.clone() }).variables;
+            names.retain(|name| name != "host" && declared.iter().all(|known| known.name != *name));
+        }
+        names
+    }
+
     /// Returns the command that removes the saved variables with which a tree file cannot be loaded.
     /// `options` has the other variables. Returns `None` if the saved variables are not at fault.
     pub(crate) fn repair_hint(&self, file: &Path, options: &Options) -> Option<String> {

@@ -7,6 +7,7 @@
 
 mod ended;
 mod goal;
+mod ports;
 mod runs;
 mod source;
 #[cfg(test)]
@@ -25,6 +26,9 @@ use crate::record::format::from_rfc3339;
 use crate::record::state::{ChildState, Moment, Wanted};
 pub(crate) use ended::EndedEarly;
 pub(crate) use goal::{GRACE, GRACE_BEFORE_REPLY, Goal, Proof, Retries, Target, Uptimes, is_below_any};
+#[cfg(feature = "full")]
+pub(crate) use ports::{BIND_TIME, Probed};
+pub(crate) use ports::{PortCheck, TakenPort};
 use runs::Runs;
 pub(crate) use source::{Announcer, Wake};
 
@@ -74,6 +78,10 @@ pub(crate) enum Shortfall {
     ShortRun {
         generation: u64,
         required: Duration,
+    },
+    /// This generation crashed later, while the request was still waiting.
+    Crashed {
+        generation: u64,
     },
     /// The service still runs the previous configuration.
     NotReplaced,
@@ -214,8 +222,14 @@ impl Judge {
         }
     }
 
-    /// Returns the shortfall of a service whose runs have been too short more often than the goal allows.
+    /// Returns the shortfall of a service that has failed more often than the goal allows.
     fn short_run(&self, child: &ChildState) -> Option<Shortfall> {
+        if let Some(generation) =
+            self.runs.late_crash(&child.path).filter(|_| self.goal.retries == Retries::None)
+        {
+            return Some(Shortfall::Crashed { generation });
+        }
+
         let limit = if self.goal.retries == Retries::None { 1 } else { MAX_SHORT_RUNS };
         let generation = self.runs.last_short_run(&child.path, limit)?;
         Some(Shortfall::ShortRun { generation, required: self.goal.uptimes.required(child) })
@@ -299,7 +313,7 @@ impl Judge {
             (_, Shortfall::Down) => {
                 matches!(child.state, State::Parked | State::Backoff) && self.is_new(child)
             }
-            (_, Shortfall::ShortRun { .. }) => true,
+            (_, Shortfall::ShortRun { .. } | Shortfall::Crashed { .. }) => true,
             (_, Shortfall::NotReplaced) => false,
         }
     }

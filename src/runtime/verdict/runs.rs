@@ -22,6 +22,8 @@ struct History {
     has_long_run: bool,
     short_runs: u32,
     last_short_generation: u64,
+    /// The generation that has crashed after a long run.
+    crashed: Option<u64>,
 }
 
 impl Runs {
@@ -36,6 +38,7 @@ impl Runs {
             if matches!(child.cause().map(Cause::innermost), Some(Cause::Applied { .. })) {
                 history.short_runs = 0;
                 history.has_long_run = false;
+                history.crashed = None;
             }
         }
 
@@ -58,6 +61,11 @@ impl Runs {
     pub(super) fn last_short_run(&self, path: &str, count: u32) -> Option<u64> {
         let history = self.0.get(path)?;
         (history.short_runs >= count).then_some(history.last_short_generation)
+    }
+
+    /// Returns the generation of a service that has crashed although it had reached its uptime.
+    pub(super) fn late_crash(&self, path: &str) -> Option<u64> {
+        self.0.get(path)?.crashed
     }
 }
 
@@ -82,6 +90,12 @@ impl History {
             Some(Cause::ExitedBeforeReady { .. }) => true,
             _ => entered < due,
         };
+
+        // A worker may exit successfully in order to be restarted.
+        let is_crash = |cause: &Cause| cause.is_failure() && *cause.innermost() != Cause::Exited { code: 0 };
+        if (self.has_long_run || !is_short) && child.cause().is_some_and(is_crash) {
+            self.crashed = Some(generation);
+        }
 
         if !is_short {
             self.has_long_run = true;

@@ -124,3 +124,16 @@ fn a_stop_waits_only_for_the_generation_that_it_found() {
     assert_ne!(look(&mut judge, 1, &[&child("t/a", State::Stopping, 2, 1)]), "met");
     assert_eq!(look(&mut judge, 2, &[&child("t/a", State::Starting, 3, 2)]), "met");
 }
+
+#[test]
+fn a_crash_after_a_long_run_fails_a_request_that_is_still_waiting() {
+    for (retries, expected) in
+        [(Retries::None, "failed: t/a crashed after its start (exit 1)"), (Retries::WithinLimits, "met")]
+    {
+        let mut judge = judge("t", retries, Phase::CarriedOut);
+        look(&mut judge, 0, &[&child("t/a", State::Up, 2, 0), &child("t/b", State::Starting, 3, 0)]);
+
+        let restarted = after(CRASH, child("t/a", State::Up, 4, 6000));
+        assert_eq!(look(&mut judge, 9000, &[&restarted, &child("t/b", State::Up, 3, 7000)]), expected);
+    }
+}

@@ -24,7 +24,7 @@ impl Unmet {
     /// Returns the generation of `cause` whose output explains the failure.
     pub(crate) fn generation(&self) -> u64 {
         match self.shortfall {
-            Shortfall::ShortRun { generation, .. } => generation,
+            Shortfall::ShortRun { generation, .. } | Shortfall::Crashed { generation } => generation,
             Shortfall::Down | Shortfall::NotReplaced => self.cause.generation,
         }
     }
@@ -43,6 +43,9 @@ impl Unmet {
                     in_parentheses(child.reason.as_deref())
                 )
             }
+            Shortfall::Crashed { .. } => {
+                format!("{path} crashed after its start{}", in_parentheses(child.reason.as_deref()))
+            }
             Shortfall::Down if *path == cause.path => describe(cause),
             Shortfall::Down if path == subject && child.state == State::Waiting => {
                 format!("its dependency {}", describe(cause))
@@ -56,7 +59,7 @@ impl Unmet {
         let Unmet { child, cause, .. } = self;
         match (self.shortfall, cause.state, &cause.reason) {
             (Shortfall::NotReplaced, ..) => format!("{} was not restarted", child.path),
-            (Shortfall::ShortRun { .. }, ..) => self.describe(""),
+            (Shortfall::ShortRun { .. } | Shortfall::Crashed { .. }, ..) => self.describe(""),
             (_, State::Parked | State::Backoff, Some(reason)) => format!("{} failed ({reason})", cause.path),
             _ => format!("{} did not start because {}", child.path, describe(cause)),
         }

@@ -1,11 +1,9 @@
 //! Explains to the user of `run -d` why a start fails or takes long: which service, why, and its last lines.
 //!
 //! Two common causes are recognized: a probed port that belongs to another process, and a service that
-//! buffers the line that `ready.log` waits for. Both are only reported. A probe may rightly reach a proxy, so
-//! supervision is not affected.
+//! buffers the line that `ready.log` waits for. Both are only reported.
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,50 +14,31 @@ use crate::control::client::{Client, encode};
 use crate::control::places::Places;
 use crate::control::target::Target;
 use crate::os::clock;
-use crate::os::listeners::Listeners;
 use crate::plan::ChildPath;
 use crate::plan::external::External;
-use crate::plan::{Address, Plan, Probe, WorkerPlan};
+use crate::plan::{Plan, Probe, WorkerPlan};
 use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, parent, printable};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{self, Meaning};
 use crate::record::typed::{Event, StartFailure};
 use crate::record::{LAST_LINES, Line, history_tail};
-use crate::runtime::readiness::probed_address;
+use crate::runtime::verdict::{BIND_TIME, PortCheck, Probed, TakenPort};
 use crate::runtime::view::{Row, State};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::StableSort;
 
 /// A start that takes longer than this is examined, and then again at this interval.
 const SLOW: Duration = Duration::from_secs(3);
-/// How long a service whose probe reaches another process is given to listen itself, or to report that it
-/// cannot.
-const BIND_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of services that are explained. Later failures usually follow from the first ones.
 const MAX_EXPLAINED: usize = 3;
-/// The names of processes that listen on behalf of another one, as the kernel abbreviates them.
-const FORWARDERS: [&str; 12] = [
-    "systemd",
-    "ssh",
-    "sshd",
-    "sshd-session",
-    "socat",
-    "kubectl",
-    "docker-proxy",
-    "rootlessport",
-    "rootlesskit",
-    "slirp4netns",
-    "pasta",
-    "conmon",
-];
 
 const BUFFER_HINT: &str = "a program that writes to a pipe often buffers its output; for Python, set \
      environment = { PYTHONUNBUFFERED = \"1\" }, and start other programs with stdbuf -oL";
 const READY_HINT: &str =
     "add one, such as ready.tcp = 8080 or ready.log = \"started\"; see woodward help child.ready";
-const PORT_HINT: &str = "stop that process, or give the service and its probe another port";
+const PORT_HINT: &str = TakenPort::HINT;
 
 /// What is known about one start, and what has been reported.
 pub(super) struct Diagnosis {
@@ -67,21 +46,12 @@ pub(super) struct Diagnosis {
     plans: Vec<Plan>,
     /// When the start began, in milliseconds since 1970.
     began: u64,
-    /// The sockets that were listening before any service was started.
-    earlier: Listeners,
+    ports: PortCheck,
     last_look: Time,
     /// The services whose failure has been explained, in that order.
     explained: Vec<String>,
     /// The services that a likely cause has been named for.
     advised: HashSet<String>,
-}
-
-/// The socket that a service's probe reaches, and that is not the service's own.
-struct ForeignPort {
-    address: SocketAddr,
-    holder: String,
-    /// Whether the service may be the intended target of that socket, or listens on another port itself.
-    may_be_forwarded: bool,
 }
 
 impl Diagnosis {
@@ -93,7 +63,7 @@ impl Diagnosis {
             places: places.clone(),
             plans: Vec::new(),
             began: clock::wall(),
-            earlier: if is_fresh { Listeners::now() } else { Listeners::default() },
+            ports: if is_fresh { PortCheck::before_start() } else { PortCheck::default() },
             last_look: clock::now(),
             explained: Vec::new(),
             advised: HashSet::new(),
@@ -125,8 +95,8 @@ impl Diagnosis {
             rows.iter().filter(is_slow).filter(|row| !self.advised.contains(&row.path)).take(MAX_EXPLAINED)
         {
             let path = &row.path;
-            if let Some(port) = self.foreign_port(path, &rows).filter(|port| !port.may_be_forwarded) {
-                advice.push((path, format!("{}\nhint: {PORT_HINT}", port.describe(path))));
+            if let Some(port) = self.taken_port(path, &rows) {
+                advice.push((path, format!("{port}\nhint: {PORT_HINT}")));
             } else if self.awaited_line(path).is_some()
                 && output(target, row).is_some_and(|lines| lines.is_empty())
             {
@@ -167,8 +137,8 @@ impl Diagnosis {
             let is_late =
                 matches!(failure.event(), Event::StartFailed { why: Some(StartFailure::TooLate), .. })
                     || failure.meaning() == Meaning::Failure(meaning::Failure::TimedOut);
-            let advice = match self.foreign_port(path, &[]).filter(|port| !port.may_be_forwarded) {
-                Some(port) => Some(format!("{}\nhint: {PORT_HINT}", port.describe(path))),
+            let advice = match self.taken_port(path, &[]) {
+                Some(port) => Some(format!("{port}\nhint: {PORT_HINT}")),
                 None => (self.awaited_line(path).filter(|_| is_late))
                     .and_then(|awaited| sign_of_buffering(awaited, &lines, stop.map(|fact| fact.at)))
                     .map(|sign| format!("{sign}\nhint: {BUFFER_HINT}")),
@@ -209,19 +179,18 @@ impl Diagnosis {
         loop {
             let rows = rows(target);
             let mut doubts = Vec::new();
-            for (row, port) in self.foreign_ports(&rows) {
-                let is_refusal = |line: &Line| {
-                    line.text.to_lowercase().contains("in use") || line.text.contains("EADDRINUSE")
-                };
-                if let Some(line) = output(target, row).unwrap_or_default().into_iter().rfind(is_refusal) {
-                    let message = format!(
-                        "not everything is up: {}\nthe service printed: {}",
-                        port.describe(&row.path),
-                        printable(&line.text)
+            let up: Vec<&Row> =
+                rows.iter().filter(|row| row.state == State::Up && row.pid.is_some()).collect();
+            for port in self.ports.taken_ports(&self.probed(up.iter().copied()), |_| true) {
+                let row = up.iter().find(|row| row.path == port.service.path);
+                if let Some(why) =
+                    port.failure(row.and_then(|row| output(target, row)).unwrap_or_default().iter())
+                {
+                    return Err(
+                        Failure::new(Code::Failed, format!("not everything is up: {why}")).hint(PORT_HINT)
                     );
-                    return Err(Failure::new(Code::Failed, message).hint(PORT_HINT));
                 }
-                doubts.extend((!port.may_be_forwarded).then(|| port.describe(&row.path)));
+                doubts.extend((!port.may_be_forwarded).then_some(port));
             }
 
             if doubts.is_empty() || clock::now() >= end {
@@ -253,58 +222,26 @@ impl Diagnosis {
         ));
     }
 
-    /// Returns the services that are up although their probe reaches another process.
-    fn foreign_ports<'r>(&self, rows: &'r [Row]) -> Vec<(&'r Row, ForeignPort)> {
-        let mut probes: HashMap<SocketAddr, usize> = HashMap::new();
-        let workers = || self.plans.iter().flat_map(|plan| &plan.workers);
-        workers().filter_map(own_address).for_each(|address| *probes.entry(address).or_default() += 1);
-        // A large tree has thousands of ports, and a closer look at each would take seconds.
-        let is_suspect = |address: SocketAddr| probes[&address] > 1 || !self.earlier.at(address).is_empty();
-        let suspects = workers().filter(|worker| own_address(worker).is_some_and(is_suspect));
-        let up = suspects.filter_map(|worker| {
-            rows.iter().find(|row| row.path == worker.path && row.state == State::Up && row.pid.is_some())
-        });
-        up.filter_map(|row| Some((row, self.foreign_port(&row.path, rows)?))).take(MAX_EXPLAINED).collect()
+    /// Returns those of the services that should listen at the address of their probe.
+    fn probed<'r>(&self, rows: impl Iterator<Item = &'r Row>) -> Vec<Probed> {
+        let workers = self.plans.iter().flat_map(|plan| &plan.workers);
+        let own = workers.filter(|worker| External::of(worker).is_none());
+        let addresses: HashMap<&str, _> =
+            own.filter_map(|it| Some((&*it.path, Probed::address_of(it)?))).collect();
+
+        let probed = |row: &Row| {
+            let address = *addresses.get(ChildPath::new(&row.path).planned())?;
+            Some(Probed { path: row.path.clone(), address, pid: row.pid, generation: row.generation })
+        };
+        rows.filter_map(probed).collect()
     }
 
-    /// Returns the port that the service's probe reaches if it was taken before the start, or belongs to
-    /// another service.
-    fn foreign_port(&self, path: &str, rows: &[Row]) -> Option<ForeignPort> {
-        let address = own_address(self.worker(path)?)?;
-        let all = Listeners::now();
-        let sockets = Some(all.at(address)).filter(|sockets| !sockets.is_empty())?;
-
-        let processes =
-            |row: &Row| row.pid.map(|pid| woodward_keeper::process_tree(&[pid], &[])).unwrap_or_default();
-        let holds = |pids: &[i32], sockets: &Listeners| {
-            pids.iter().any(|pid| sockets.are_held_by(*pid) == Some(true))
-        };
-        let own = rows.iter().find(|row| row.path == path).map(processes).unwrap_or_default();
-        if holds(&own, &sockets) {
-            return None;
-        }
-
-        let listens = holds(&own, &all);
-        if sockets.are_all_in(&self.earlier) {
-            let holder = sockets.holder();
-            let forwards = holder.as_ref().is_some_and(|(_, name)| {
-                FORWARDERS.iter().any(|known| name.split('.').next() == Some(known))
-            });
-            let holder = holder.map_or_else(
-                || "a process of another user".to_owned(),
-                |(pid, name)| format!("{}, pid {pid}", printable(&name)),
-            );
-            return Some(ForeignPort { address, holder, may_be_forwarded: listens || forwards });
-        }
-
-        let is_rival =
-            |row: &&Row| row.path != path && self.worker(&row.path).and_then(own_address) == Some(address);
-        let rival = rows.iter().filter(is_rival).find(|row| holds(&processes(row), &sockets))?;
-        Some(ForeignPort {
-            address,
-            holder: format!("the service {}", rival.path),
-            may_be_forwarded: listens,
-        })
+    /// Returns the port that the service's probe reaches if it certainly belongs to another process. The service
+    /// need not be among the `rows`.
+    fn taken_port(&self, path: &str, rows: &[Row]) -> Option<TakenPort> {
+        let exited = rows.iter().all(|row| row.path != path).then(|| crate::record::view::blank(path));
+        let services = self.probed(rows.iter().chain(&exited));
+        self.ports.taken_ports(&services, |it| it.path == path).pop().filter(|port| !port.may_be_forwarded)
     }
 
     fn worker(&self, path: &str) -> Option<&WorkerPlan> {
@@ -327,15 +264,6 @@ impl Diagnosis {
             history_tail::read_back_to(history.as_deref(), Some(run), &mut is_older).unwrap_or_default();
         events.retain(|fact| fact.at >= self.began);
         events
-    }
-}
-
-impl ForeignPort {
-    fn describe(&self, path: &str) -> String {
-        format!(
-            "the readiness probe of {path} reaches another process: {} belongs to {}",
-            self.address, self.holder
-        )
     }
 }
 
@@ -376,16 +304,6 @@ fn sign_of_buffering(awaited: &str, lines: &[Line], stopped: Option<u64>) -> Opt
     } else {
         None
     }
-}
-
-/// Returns the address that a service's readiness probe connects to, if the service's own processes should
-/// listen on it.
-fn own_address(worker: &WorkerPlan) -> Option<SocketAddr> {
-    let is_plain = worker.listen.is_empty()
-        && worker.container.is_none()
-        && worker.unit.is_none()
-        && External::of(worker).is_none();
-    Address::parse(&probed_address(worker.ready.as_ref().filter(|_| is_plain)?)?).ok()
 }
 
 /// Returns the last failure of each service that has not become ready since, in the order of their first

@@ -330,12 +330,8 @@ fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, dir
         Err(error) if hang::is_unanswered(&error) => return report_unresponsive(report, span, directory),
         Err(_) => return,
     };
-    if let Err(refusal) = safe_path::directory(directory, None)
-        && safe_path::is_refusal(&refusal)
-    {
-        report
-            .host_problem(span, format!("cannot use the directory {}: {refusal}", directory.display()))
-            .hint("remove the link, or write its target in the tree file");
+    // `access.rs` reports the link, which must not be offered to chown.
+    if safe_path::directory(directory, None).is_err_and(|error| safe_path::is_refusal(&error)) {
         return;
     }
 

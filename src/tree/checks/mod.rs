@@ -1,5 +1,6 @@
 //! Rules that relate several keys, warnings, and suggestions for mistakes.
 
+pub(super) mod access;
 pub(super) mod advice;
 pub(super) mod hints;
 pub(super) mod paths;

@@ -10,10 +10,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 
+use super::index::{Checksum, Checksums, Index, IndexWriter};
 use super::walk::{Found, LeftOut, walk};
-use crate::safe_path::{Accept, Entry};
+use crate::safe_path::{self, Accept, Entry};
 use crate::util::hash::FastMap;
 use crate::util::input::hang;
+use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
 use crate::util::values::{FNV_START, fnv1a_continued};
 
@@ -64,11 +66,16 @@ impl Hasher {
         Hasher { tree, earlier, seen: Hashes::default() }
     }
 
-    /// Returns the digest of `root`, or `None` if it does not exist.
-    pub(super) fn digest(&mut self, root: &Path, left_out: &Arc<LeftOut>) -> io::Result<Option<u64>> {
+    /// Returns the digest and the index of `root`, or `None` if it does not exist.
+    pub(super) fn digest(
+        &mut self,
+        root: &Path,
+        left_out: &Arc<LeftOut>,
+    ) -> io::Result<Option<(u64, Index)>> {
         let (earlier, left_out) = (self.earlier.clone(), left_out.clone());
         let (digest, seen) = hang::while_advancing(root, move |root, steps| {
             let mut digest = Digest::EMPTY;
+            let mut index = IndexWriter::default();
             let mut seen = Vec::new();
             let mut buffer = vec![0; CHUNK];
 
@@ -82,10 +89,11 @@ impl Hasher {
                     None => read(entry, &mut buffer, steps)?,
                 };
                 digest.add(name, about.mode(), contents);
+                index.add(name, Checksum::new(about.mode(), contents));
                 seen.extend(is_settled(about).then_some((key, contents)));
                 Ok(())
             })?;
-            Ok((exists.then_some(digest.0), seen))
+            Ok((exists.then(|| (digest.0, index.finish())), seen))
         })?;
 
         self.seen.extend(seen);
@@ -101,6 +109,19 @@ impl Hasher {
             cache.insert(self.tree, Arc::new(self.seen));
         }
     }
+}
+
+/// Returns the checksums of only the files in `names`. A file that cannot be read has none.
+pub(super) fn checksums_of(root: &Path, names: Vec<PathBuf>) -> io::Result<Checksums> {
+    hang::while_advancing(root, move |root, steps| {
+        let mut buffer = vec![0; CHUNK];
+        let mut checksum = |name: &Path| {
+            steps.fetch_add(1, Ordering::Relaxed);
+            let entry = safe_path::resolve(&root.join(name).components().collect::<PathBuf>())?;
+            io::Result::Ok(Checksum::new(entry.metadata()?.mode(), read(&entry, &mut buffer, steps)?))
+        };
+        Ok(names.into_iter().filter_map(|name| checksum(&name).ok().map(|sum| (name, sum))).collect_map())
+    })
 }
 
 fn read(entry: &Entry, buffer: &mut [u8], steps: &AtomicUsize) -> io::Result<u64> {

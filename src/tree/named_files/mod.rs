@@ -6,10 +6,11 @@
 //!
 //! Only a reader that asks for it computes digests ([`Hashing`]), and the daemon does so on another thread.
 //!
-//! `runtime/apply/going_back.rs` compares the digests before a rollback, and `control/hosts/copy` takes the
+//! `runtime/apply/going_back.rs` compares the files before a rollback, and `control/hosts/copy` takes the
 //! files to other hosts.
 
 mod digest;
+mod index;
 mod origin;
 #[cfg(test)]
 mod tests;
@@ -18,7 +19,7 @@ mod walk;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
 
@@ -28,18 +29,34 @@ use super::expansion::variables::Variables;
 use super::syntax::decoded::DecodedTable;
 use crate::plan::WorkerPlan;
 use crate::plan::files::{NamedPath, normalize, written_paths};
+use crate::safe_path::{self, Accept};
 use crate::util::diagnostic::source::{Span, directory, is_toml};
 use crate::util::input::hang;
 use crate::util::sort::CollectMap;
+use crate::util::sync::Locked;
 use crate::util::values::encoding::{from_path, to_path};
 pub(crate) use digest::Digest;
 use digest::Hasher;
 #[cfg(feature = "full")]
 pub(crate) use digest::hash_contents;
-use origin::Origin;
-pub(crate) use walk::LeftOut;
 #[cfg(feature = "full")]
-pub(crate) use walk::{Found, walk};
+pub(crate) use index::Checksum;
+pub(crate) use index::{ChangedPath, Checksums};
+use index::{Index, IndexWriter};
+use origin::Origin;
+pub(crate) use walk::{Found, LeftOut, walk};
+
+/// The directories in which woodward keeps its own state.
+static OWN_DIRECTORIES: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+
+/// Leaves a daemon's run state and its state directory out of every named directory that this process reads.
+pub(crate) fn leave_out_own(run: &Path, history: Option<&Path>) {
+    // The history is in `STATE/TREE/history`, and the state directory itself may be that of the project.
+    let state = history.and_then(|history| history.ancestors().nth(2));
+    let mut own = OWN_DIRECTORIES.locked();
+    own.extend([Some(run), history, state].into_iter().flatten().map(Path::to_owned));
+    own.extend(state.map(|state| state.join(".revisions")));
+}
 
 /// Whether reading a tree also reads the files that its services name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,6 +84,59 @@ struct State {
     digest: Option<u64>,
     #[serde(default)]
     origin: Origin,
+    /// Release 0.5 has stored none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    index: Option<Index>,
+}
+
+impl State {
+    /// Returns how the files at `root` differ now, or `None` if they do not. The paths in `data` do not count.
+    fn compare(
+        &self,
+        hasher: &mut Hasher,
+        root: PathBuf,
+        left_out: &[PathBuf],
+        data: &[PathBuf],
+    ) -> Option<ChangedPath> {
+        let mut read = |left_out: LeftOut| {
+            let found = hasher.digest(&root, &Arc::new(left_out)).ok()?;
+            Some(found.unwrap_or_else(no_files))
+        };
+        let now = read(LeftOut::new(left_out.to_vec()));
+        if now.as_ref().map(|(digest, _)| *digest) == self.digest {
+            return None;
+        }
+
+        let Some(before) = self.index.as_ref().and_then(Index::decode) else {
+            let wider = (!data.is_empty()).then(|| [left_out, data].concat());
+            let is_same = [Some(left_out.to_vec()), wider].into_iter().flatten().any(|paths| {
+                [true, false].into_iter().any(|counts_archives| {
+                    let found = read(LeftOut { counts_archives, ..LeftOut::new(paths.clone()) });
+                    found.map(|(digest, _)| digest) == self.digest
+                })
+            });
+            return (!is_same).then_some(ChangedPath { root, files: Vec::new() });
+        };
+
+        // A new file that cannot be read, or that exceeds a limit, says nothing about those of the revision.
+        let now = now.and_then(|(_, index)| index.decode());
+        let now = now.or_else(|| digest::checksums_of(&root, before.keys().cloned().collect()).ok());
+        let Some(now) = now else { return Some(ChangedPath { root, files: Vec::new() }) };
+
+        let data = LeftOut::new(data.to_vec());
+        let mut changed = ChangedPath::between(root.clone(), &before, &now);
+        let roots = [normalize(&root), crate::util::input::resolved(&root)];
+        changed.files.retain(|file| {
+            let mut above = file.name.ancestors().filter(|name| !name.as_os_str().is_empty());
+            !above.any(|name| roots.iter().any(|root| data.paths.contains(&root.join(name))))
+        });
+        (!changed.files.is_empty()).then_some(changed)
+    }
+}
+
+/// Returns the digest and the index of a path that does not exist.
+fn no_files() -> (u64, Index) {
+    (Digest::EMPTY.0, IndexWriter::default().finish())
 }
 
 /// The first place in a tree file at which a path is named.
@@ -90,37 +160,33 @@ impl Recorded {
         self.left_out.iter().map(|path| to_path(path)).collect()
     }
 
-    /// Returns the named paths of the tree file `tree` whose files are different now. The paths in
-    /// `also_left_out` do not count. It blocks on the file system.
-    pub(crate) fn changed(&self, tree: &Path, also_left_out: Vec<PathBuf>) -> Vec<PathBuf> {
-        let mut hasher = Hasher::new(tree);
-        let mut changed: Vec<(PathBuf, Option<u64>)> =
-            self.paths.iter().map(|(path, state)| (to_path(path), state.digest)).collect();
-
-        // A later revision may have left out what this one counts, so its rules are only the second choice.
-        let wider = (!also_left_out.is_empty()).then(|| [self.left_out(), also_left_out].concat());
-        for left_out in [Some(self.left_out()), wider].into_iter().flatten() {
-            let left_out = Arc::new(LeftOut::new(left_out));
-            changed.retain(|(path, digest)| {
-                hasher.digest(path, &left_out).ok().map(|now| now.unwrap_or(Digest::EMPTY.0)) != *digest
-            });
-        }
-
-        hasher.finish();
-        changed.into_iter().map(|(path, _)| path).collect()
+    /// Returns the files of a named path, if they are known.
+    pub(crate) fn files(&self, path: &Path) -> Option<Checksums> {
+        self.paths.get(&from_path(path))?.index.as_ref()?.decode()
     }
 
-    /// Returns the shell commands that bring back the files at these paths, or `None` if they are not known for
-    /// every path. It blocks on the file system.
-    pub(crate) fn commands_to_restore(&self, paths: &[PathBuf]) -> Option<Vec<String>> {
+    /// Returns the named paths of the tree file `tree` whose files are different now. The paths in `data`,
+    /// which a later revision has left out, do not count. It blocks on the file system.
+    pub(crate) fn changed(&self, tree: &Path, data: &[PathBuf]) -> Vec<ChangedPath> {
+        let mut hasher = Hasher::new(tree);
+        let left_out = self.left_out();
+        let compare =
+            |(path, state): (&String, &State)| state.compare(&mut hasher, to_path(path), &left_out, data);
+        let changed = self.paths.iter().filter_map(compare).collect();
+
+        hasher.finish();
+        changed
+    }
+
+    /// Returns a shell command that brings back the links and the commits of these paths, if any have changed.
+    /// It blocks on the file system.
+    pub(crate) fn command_to_restore(&self, paths: &[ChangedPath]) -> Option<String> {
         let mut commands = Vec::new();
-        for path in paths {
-            let command = self.paths.get(&from_path(path))?.origin.command_to_restore(path)?;
-            if !commands.contains(&command) {
-                commands.push(command);
-            }
+        for ChangedPath { root, .. } in paths {
+            let command = self.paths.get(&from_path(root)).and_then(|it| it.origin.command_to_restore(root));
+            commands.extend(command.filter(|command| !commands.contains(command)));
         }
-        Some(commands)
+        (!commands.is_empty()).then(|| commands.join(" && "))
     }
 }
 
@@ -167,6 +233,10 @@ pub(super) fn add_digests(reader: &mut Reader, tree: &Path) -> Vec<u64> {
         files.record_named(tree, recorded.clone());
     } else if files.is_disk() {
         warn_of_missing(&mut reader.vars, &mentions);
+        if reader.vars.report.strict && !mentions.is_empty() {
+            let left_out = Arc::new(LeftOut::new(not_code(reader, tree)));
+            report_refusals(&mut reader.vars, &mentions, &left_out);
+        }
     }
 
     for named in reader.workers.iter_mut().flat_map(|worker| &mut worker.files) {
@@ -193,8 +263,11 @@ fn compute_missing(
             continue;
         };
         let (found, origin) = match vars.files.overlaid_digest(path, &left_out) {
-            Some(digest) => (digest.map(Some), Origin::default()),
-            None => (hasher.digest(path, &left_out), Origin::of(path)),
+            Some(digest) => (digest.map(|digest| Some((digest, None))), Origin::default()),
+            None => {
+                let found = hasher.digest(path, &left_out);
+                (found.map(|it| it.map(|(digest, index)| (digest, Some(index)))), Origin::of(path))
+            }
         };
 
         match &found {
@@ -202,7 +275,9 @@ fn compute_missing(
             Ok(_) => {}
             Err(error) => report(vars, path, mention, error),
         }
-        slot.insert(State { digest: found.ok().map(|digest| digest.unwrap_or(Digest::EMPTY.0)), origin });
+        let (empty_digest, empty_index) = no_files();
+        let (digest, index) = found.ok().map(|it| it.unwrap_or((empty_digest, Some(empty_index)))).unzip();
+        slot.insert(State { digest, origin, index: index.flatten() });
     }
     hasher.finish();
 }
@@ -212,6 +287,23 @@ fn warn_of_missing(vars: &mut Variables, mentions: &BTreeMap<PathBuf, Mention>) 
         let here = vars.relocation.as_ref().map_or_else(|| path.clone(), |moved| moved.origin(path));
         if let Some(error) = hang::stat(&here).err().filter(|error| error.kind() == io::ErrorKind::NotFound) {
             report(vars, &here, mention, &error);
+        }
+    }
+}
+
+/// Reports the named paths that an apply would refuse because of a link. No file is read.
+fn report_refusals(vars: &mut Variables, mentions: &BTreeMap<PathBuf, Mention>, left_out: &Arc<LeftOut>) {
+    for (path, mention) in mentions {
+        let left_out = left_out.clone();
+        let walked = hang::while_advancing(path, move |root, steps| {
+            walk(root, &left_out, &mut |_, found| {
+                steps.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                if let Found::File(entry, _) = found { entry.check_readable(Accept::Regular) } else { Ok(()) }
+            })
+        });
+
+        if let Some(error) = walked.err().filter(safe_path::is_refusal) {
+            vars.report.error(mention.span, format!("cannot read {} in `files`: {error}", path.display()));
         }
     }
 }
@@ -238,6 +330,8 @@ fn not_code(reader: &Reader, tree: &Path) -> Vec<PathBuf> {
     for file in paths.clone().iter().filter(|file| is_toml(file)) {
         paths.extend([file.with_extension("d"), super::files::list_of_copied_layers(file)]);
     }
+
+    paths.extend(OWN_DIRECTORIES.locked().iter().cloned());
 
     let beside_tree = directory(tree);
     for worker in &reader.workers {

@@ -62,6 +62,8 @@ fn data_caches_version_control_and_configuration_are_left_out() {
     let names =
         ["uploads/a", "out", "out.1", "app/a.db", "app/b.log.2", ".git/HEAD", "app/__pycache__/a.pyc"];
     names.iter().for_each(|name| write(dir, name, "data"));
+    let archives = [".out.rotated", "out.2.gz", "app/b.log-20260101.gz", "app/b.log.2026-01-01"];
+    archives.iter().for_each(|name| write(dir, name, "data"));
     write(dir, "env", "A=2");
     write(dir, "t.d/layer.toml", "intensity = 9");
     for (target, link) in [("../uploads", "app/shared"), ("..", "app/loop"), ("nowhere", "app/.#lock")] {
@@ -79,10 +81,37 @@ fn a_snapshot_keeps_its_digests_and_finds_what_has_changed() {
     let disk = Files::default().hashing(Hashing::Strict);
     let before = digest_with(dir, &disk);
     let recorded = disk.named(&dir.join("t.toml"));
-    assert!(recorded.changed(&dir.join("t.toml"), Vec::new()).is_empty());
+    assert!(recorded.changed(&dir.join("t.toml"), &[]).is_empty());
 
     write(dir, "app/main.py", "two");
     let json = serde_json::to_string(&disk.used()).expect("JSON");
     assert_eq!(digest_with(dir, &Files::as_seen(serde_json::from_str(&json).expect("the same"))), before);
-    assert_eq!(recorded.changed(&dir.join("t.toml"), Vec::new()), [dir]);
+    write(dir, "media/é 1.jpg", "");
+    let changed = recorded.changed(&dir.join("t.toml"), &[]);
+    assert_eq!(changed[0].details(), " (app/main.py differs, media/é 1.jpg is new)");
+
+    write(dir, "app/main.py", "one");
+    assert!(recorded.changed(&dir.join("t.toml"), &[])[0].has_only_new_files());
+    assert!(recorded.changed(&dir.join("t.toml"), &[dir.join("media")]).is_empty());
+}
+
+#[test]
+fn a_digest_without_an_index_still_matches_although_it_covers_an_archived_log() {
+    let project = project();
+    let dir = project.path();
+    write(dir, "app/a.log.2.gz", "old lines");
+    let disk = Files::default().hashing(Hashing::Strict);
+    digest_with(dir, &disk);
+    let mut recorded = disk.named(&dir.join("t.toml"));
+
+    let mut digest = super::Digest::EMPTY;
+    for (name, contents) in [("app/a.log.2.gz", "old lines"), ("app/main.py", "one")] {
+        digest.add(name.as_ref(), 0o644, crate::util::values::fnv1a(contents.bytes()));
+    }
+    let json = format!(r#"{{"digest": {}}}"#, digest.0);
+    recorded.paths.values_mut().for_each(|state| *state = serde_json::from_str(&json).expect("a state"));
+
+    assert!(recorded.changed(&dir.join("t.toml"), &[]).is_empty());
+    write(dir, "app/main.py", "two");
+    assert!(!recorded.changed(&dir.join("t.toml"), &[])[0].has_only_new_files());
 }

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::plan::files::{has_data_name, is_disposable, is_litter, rotated_from};
+use crate::plan::files::{archived_from, has_data_name, is_disposable, is_litter, rotated_from};
 use crate::safe_path::{self, Directory, Entry};
 use crate::tree::describe_io_error;
 use crate::util::input::hang;
@@ -18,6 +18,8 @@ use crate::util::sort::StableSort;
 pub(crate) struct LeftOut {
     /// The absolute paths, both as they are written and without symbolic links.
     pub paths: BTreeSet<PathBuf>,
+    /// Whether archived logs and their manifests count as code, as they do in the digests of release 0.5.
+    pub counts_archives: bool,
 }
 
 impl LeftOut {
@@ -27,13 +29,15 @@ impl LeftOut {
             hang::within(path, hang::CHECK_TIMEOUT, |path| safe_path::resolve(path).map(|it| it.path())).ok()
         };
         let resolved: Vec<PathBuf> = paths.iter().filter_map(resolve).collect();
-        LeftOut { paths: paths.into_iter().chain(resolved).collect() }
+        LeftOut { paths: paths.into_iter().chain(resolved).collect(), counts_archives: false }
     }
 
     /// Returns whether an entry of a named directory is left out, because of its path or its name.
     pub(crate) fn has(&self, path: &Path) -> bool {
         let is_rotated = || rotated_from(path).is_some_and(|log| self.paths.contains(&log));
-        self.paths.contains(path) || has_data_name(path) || is_litter(path) || is_rotated()
+        let is_log = |log: PathBuf| self.paths.contains(&log) || has_data_name(&log);
+        let is_archive = || !self.counts_archives && archived_from(path).is_some_and(is_log);
+        self.paths.contains(path) || has_data_name(path) || is_litter(path) || is_rotated() || is_archive()
     }
 }
 
@@ -72,9 +76,11 @@ pub(crate) fn walk(root: &Path, left_out: &LeftOut, visit: Visit<'_>) -> io::Res
     };
 
     // A failure leaves the walker at the path that has caused it.
-    walked.map(|()| true).map_err(|error| match walker.name.as_os_str().is_empty() {
-        true => error,
-        false => io::Error::other(format!("{}: {}", walker.name.display(), describe_io_error(&error))),
+    walked.map(|()| true).map_err(|error| {
+        if walker.name.as_os_str().is_empty() || safe_path::is_refusal(&error) {
+            return error;
+        }
+        io::Error::other(format!("{}: {}", walker.name.display(), describe_io_error(&error)))
     })
 }
 

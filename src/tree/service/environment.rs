@@ -186,7 +186,8 @@ impl Environments {
     ) {
         // Another account can cause a refusal, so it must not affect the services that do not use the file.
         let on_refusal = |vars: &mut Variables, span: Span, why: &str| {
-            vars.report.warning(span, format!("{why}; the services that use this file will not start"));
+            vars.report
+                .error_if_strict(span, format!("{why}; the services that use this file will not start"));
             to.refusal = Some(why.to_owned());
         };
         let files = self.read_files(vars, env_keys, context, on_refusal);

@@ -147,6 +147,9 @@ pub fn worker(
         advice::worker(&mut reader.vars.report, &mut reader.programs, own, &settings, &plan, mode);
         scheduling::check(&mut reader.vars.report, own, &settings, &plan);
         paths::advise(&mut reader.vars, own, &settings, &plan);
+        if reader.vars.report.strict {
+            crate::tree::checks::access::report(&mut reader.vars.report, own.span, &settings, &plan);
+        }
     }
 
     if !task && !is_external {

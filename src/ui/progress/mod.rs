@@ -36,6 +36,8 @@ pub(crate) struct ProgressPrinter {
     remote_state: Option<String>,
     /// Whether the caller summarizes a tree that is up, once it has looked at the services.
     pub(crate) leaves_out_up: bool,
+    /// Whether the probe of a service has reached another process, so that it may not be up.
+    has_taken_port: bool,
 }
 
 impl ProgressPrinter {
@@ -54,6 +56,7 @@ impl ProgressPrinter {
             outcomes,
             remote_state: None,
             leaves_out_up: false,
+            has_taken_port: false,
         }
     }
 
@@ -82,6 +85,10 @@ impl ProgressPrinter {
             Step::Fact(fact) if fact.marks().remote => {
                 self.remote_state = Some(printable(&fact.text).into_owned());
                 String::new()
+            }
+            Step::Fact(fact) if fact.part::<crate::record::typed::Notice<'_>>().port_taken => {
+                self.has_taken_port = true;
+                format!("{}warning: {}\n", self.close_line(), printable(&fact.text))
             }
             Step::Fact(fact) => self.format_event(fact),
             Step::Outcome { path, row, problem, lines } => {
@@ -222,14 +229,15 @@ impl ProgressPrinter {
 
         let Some(row) = row else { return format!("{path} is gone\n") };
         let zone = clock::zone(now);
+        let has_failed_start = problem.is_some() && matches!(self.verb, "start" | "restart");
         let state = match row.state {
             State::Up => match row.pid {
+                Some(pid) if self.has_taken_port || has_failed_start => format!("is running, pid {pid}"),
                 Some(pid) => format!("is up, pid {pid}"),
                 // A supervisor keeps running although its services have failed to start.
-                None if problem.is_some() && matches!(self.verb, "start" | "restart") => {
-                    "is running".to_owned()
-                }
+                None if has_failed_start => "is running".to_owned(),
                 None if self.leaves_out_up && row.held.is_none() => return String::new(),
+                None if self.has_taken_port => "is running".to_owned(),
                 None => "is up".to_owned(),
             },
             // Only a scheduled job is done after a failure.

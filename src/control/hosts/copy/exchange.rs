@@ -2,7 +2,7 @@
 //!
 //! A service may own the directories, so everything is done through descriptors.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Write};
@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, RenameFlags, openat, renameat2};
+use nix::fcntl::{OFlag, RenameFlags, openat, renameat, renameat2};
 use nix::sys::signal::kill;
 use nix::sys::stat::{Mode, mkdirat};
-use nix::unistd::{Pid, geteuid, syncfs};
+use nix::unistd::{Pid, UnlinkatFlags, geteuid, syncfs, unlinkat};
 
 use super::{Replacement, below};
 use crate::control::hosts::install::cannot_write;
@@ -30,47 +30,55 @@ const MAX_SYNCED_SINGLY: usize = 200;
 /// It makes the hidden names of this process unique.
 static NEXT_NUMBER: AtomicUsize = AtomicUsize::new(0);
 
-/// The files that have been put in place. The replaced ones stay under hidden names until this is dropped,
-/// because a service that still runs may have its working directory among them.
+/// The files that have been put in place. The replaced ones stay under hidden names until this is dropped, so
+/// that they can be brought back.
 #[derive(Default)]
 pub(in crate::control::hosts) struct Exchanged {
-    directories: BTreeMap<PathBuf, Directory>,
+    /// They are opened for each use, because there may be more of them than descriptors.
+    directories: BTreeSet<PathBuf>,
     pairs: Vec<Pair>,
 }
 
 /// A name and its hidden counterpart. Either may not exist.
 struct Pair {
-    directory: Directory,
+    directory: PathBuf,
     name: OsString,
     hidden: OsString,
 }
 
 impl Exchanged {
-    /// Writes what `replacement` wants at `name`, under a hidden name beside it.
-    pub(super) fn stage(&mut self, replacement: &Replacement, name: &Path) -> io::Result<()> {
-        let path = below(&replacement.root, name);
-        let (above, own_name) = path.parent().zip(path.file_name()).ok_or(Errno::EBUSY)?;
-        let directory = self.open(above)?;
+    /// Writes what `replacement` wants at each of the `steps`, under a hidden name beside it.
+    pub(super) fn stage(&mut self, replacement: &Replacement, steps: &[PathBuf]) -> io::Result<()> {
+        let syncs_singly = steps.len() <= MAX_SYNCED_SINGLY;
+        let mut file_systems = Vec::new();
 
-        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
-        let hidden = OsString::from(format!("{STAGING_PREFIX}{}-{number}", std::process::id()));
-        self.pairs.push(Pair { directory: directory.clone(), name: own_name.into(), hidden: hidden.clone() });
+        for name in steps {
+            let path = below(&replacement.root, name);
+            let (above, own_name) = path.parent().zip(path.file_name()).ok_or(Errno::EBUSY)?;
+            let directory = self.prepare(above)?;
 
-        let writer = Writer { replacement, above: directory.metadata() };
-        if replacement.wanted.directories.contains_key(name) {
-            writer.directory(&directory, &hidden, name)
-        } else if replacement.wanted.has(name) {
-            writer.file(directory.as_fd(), Path::new(&hidden), name)?.sync_all()
-        } else {
-            Ok(())
+            let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+            let hidden = OsString::from(format!("{STAGING_PREFIX}{}-{number}", std::process::id()));
+            self.pairs.push(Pair { directory: above.into(), name: own_name.into(), hidden: hidden.clone() });
+
+            let writer = Writer { replacement, above: directory.metadata() };
+            if replacement.wanted.directories.contains_key(name) {
+                writer.directory(&directory, &hidden, name)?;
+            } else if replacement.wanted.has(name) {
+                let file = writer.file(directory.as_fd(), Path::new(&hidden), name)?;
+                let device = directory.metadata().dev();
+                if syncs_singly {
+                    file.sync_all()?;
+                } else if file_systems.iter().all(|(known, _)| *known != device) {
+                    file_systems.push((device, file));
+                }
+            }
         }
+        file_systems.iter().try_for_each(|(_, file)| Ok(syncfs(file)?))
     }
 
-    /// Opens a directory, and removes what killed copies have left in it.
-    fn open(&mut self, path: &Path) -> io::Result<Directory> {
-        if let Some(directory) = self.directories.get(path) {
-            return Ok(directory.clone());
-        }
+    /// Opens or creates a directory, and removes what killed copies have left in it.
+    fn prepare(&mut self, path: &Path) -> io::Result<Directory> {
         let new = NewDirectories { device: None, set_up: &|_, _| Ok(()) };
         let directory = safe_path::directory(path, Some(new))?;
         directory.require_changeable()?;
@@ -80,9 +88,9 @@ impl Exchanged {
                 name.to_str().and_then(|it| it.strip_prefix(STAGING_PREFIX)?.split_once('-')?.0.parse().ok());
             pid.is_some_and(|pid| kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH))
         };
-        directory.names().iter().filter(is_abandoned).for_each(|name| remove(&directory, name));
-
-        self.directories.insert(path.to_owned(), directory.clone());
+        if self.directories.insert(path.to_owned()) {
+            directory.names().iter().filter(is_abandoned).for_each(|name| remove(&directory, name));
+        }
         Ok(directory)
     }
 
@@ -91,12 +99,12 @@ impl Exchanged {
         for (done, pair) in self.pairs.iter().enumerate() {
             if let Err(error) = pair.exchange() {
                 self.pairs[..done].iter().for_each(|pair| drop(pair.exchange()));
-                return Err(cannot_write(&pair.directory.path().join(&pair.name), &error));
+                return Err(cannot_write(&pair.directory.join(&pair.name), &error));
             }
         }
 
         // Some network file systems cannot sync a directory, because their server makes each change itself.
-        for directory in self.directories.values() {
+        for directory in self.directories.iter().filter_map(|path| open_changeable(path).ok()) {
             let _ = open_directory(directory.as_fd(), Path::new(".")).and_then(|file| file.sync_all());
         }
         Ok(())
@@ -110,31 +118,77 @@ impl Exchanged {
 
 impl Drop for Exchanged {
     fn drop(&mut self) {
-        self.pairs.iter().for_each(|pair| remove(&pair.directory, &pair.hidden));
+        for pair in &self.pairs {
+            if let Ok(directory) = open_changeable(&pair.directory) {
+                remove(&directory, &pair.hidden);
+            }
+        }
     }
 }
 
 impl Pair {
     fn exchange(&self) -> io::Result<()> {
-        let Pair { directory, name, hidden } = self;
+        let Pair { name, hidden, .. } = self;
+        let directory = &open_changeable(&self.directory)?;
+        let rename = |from: &OsStr, to: &OsStr| move_entry(directory, from, directory, to);
         if !directory.locate(name)?.exists() {
-            return directory.rename(hidden, name);
+            return rename(hidden, name);
         }
         if !directory.locate(hidden)?.exists() {
-            return directory.rename(name, hidden);
+            return rename(name, hidden);
         }
 
         match renameat2(directory, &**name, directory, &**hidden, RenameFlags::RENAME_EXCHANGE) {
             // On a file system such as NFS, the name is missing for a moment.
-            Err(Errno::EINVAL | Errno::ENOSYS) => {
+            Err(Errno::EINVAL | Errno::ENOSYS | Errno::EXDEV) => {
                 let aside = OsString::from(format!("{}-old", hidden.display()));
-                directory.rename(name, &aside)?;
-                directory.rename(hidden, name).inspect_err(|_| drop(directory.rename(&aside, name)))?;
-                directory.rename(&aside, hidden)
+                rename(name, &aside)?;
+                rename(hidden, name).inspect_err(|_| drop(rename(&aside, name)))?;
+                rename(&aside, hidden)
             }
             result => Ok(result?),
         }
     }
+}
+
+fn open_changeable(path: &Path) -> io::Result<Directory> {
+    let directory = safe_path::directory(path, None)?;
+    directory.require_changeable().map(|()| directory)
+}
+
+/// Renames a file or a directory. overlayfs cannot rename a directory of a lower layer, so such a directory is
+/// created again and its entries are moved.
+fn move_entry(from: &impl AsFd, name: &OsStr, to: &impl AsFd, new_name: &OsStr) -> io::Result<()> {
+    let (from, to) = (from.as_fd(), to.as_fd());
+    match renameat(from, name, to, new_name) {
+        Err(Errno::EXDEV) => {}
+        result => return Ok(result?),
+    }
+
+    let old = open_directory(from, name.as_ref())?;
+    mkdirat(to, new_name, Mode::S_IRWXU)?;
+    let new = open_directory(to, new_name.as_ref())?;
+    require_private(&new)?;
+    for entry in
+        fs::read_dir(format!("/proc/self/fd/{}", old.as_raw_fd()))?.collect::<io::Result<Vec<_>>>()?
+    {
+        move_entry(&old, &entry.file_name(), &new, &entry.file_name())?;
+    }
+
+    let about = old.metadata()?;
+    // Only root may change the owner.
+    let _ = fchown(&new, Some(about.uid()), Some(about.gid()));
+    new.set_permissions(about.permissions())?;
+    Ok(unlinkat(from, name, UnlinkatFlags::RemoveDir)?)
+}
+
+/// Fails if another account has put a directory in the place of one that was just created.
+fn require_private(directory: &File) -> io::Result<()> {
+    let about = directory.metadata()?;
+    if about.uid() != geteuid().as_raw() || about.mode() & 0o077 != 0 {
+        return Err(io::Error::other("the directory for the new files is not private"));
+    }
+    Ok(())
 }
 
 /// Removes a file or a directory without following a link. After a failure, a later copy tries again.
@@ -161,10 +215,7 @@ impl Writer<'_> {
     fn directory(&self, above: &Directory, hidden: &OsStr, name: &Path) -> io::Result<()> {
         mkdirat(above, hidden, Mode::S_IRWXU)?;
         let top = open_directory(above.as_fd(), hidden.as_ref())?;
-        let about = top.metadata()?;
-        if about.uid() != geteuid().as_raw() || about.mode() & 0o077 != 0 {
-            return Err(io::Error::other("the directory for the new files is not private"));
-        }
+        require_private(&top)?;
 
         let wanted = &self.replacement.wanted;
         let from_here = (Bound::Included(name), Bound::Unbounded);
@@ -185,8 +236,7 @@ impl Writer<'_> {
         }
         for (path, name, mode) in directories.iter().rev() {
             let directory = open_directory(top.as_fd(), path)?;
-            let special = self.replacement.present.about.get(*name).filter(|it| it.is_dir());
-            self.hand_over(&directory, name, mode & 0o777 | special.map_or(0, |it| it.mode() & 0o3000))?;
+            self.hand_over(&directory, name, mode & 0o777 | self.above.mode() & libc::S_ISGID)?;
             sync(directory)?;
         }
 

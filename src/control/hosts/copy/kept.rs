@@ -3,7 +3,8 @@
 //! | File in `.woodward-kept/HASH-OF-THE-PATH`, beside the tree file | Contents |
 //! |---|---|
 //! | `DIGEST.json` | The files that had this digest |
-//! | `copied` | The names that were ever copied, if the path contains the tree file |
+//! | `copied` | The names that were ever copied |
+//! | `modes` | The mode with which each file was last sent |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,14 +15,15 @@ use serde::{Deserialize, Serialize};
 
 use super::Listing;
 use crate::plan::files::KEPT_DIRECTORY;
+use crate::tree::named_files::{Checksum, Checksums};
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::input;
 use crate::util::sort::CollectMap;
 use crate::util::values::encoding::{from_path, to_path};
 use crate::util::values::fnv1a;
 
-/// How many earlier states of a path are kept.
-const COUNT: usize = 5;
+/// How many states of a path are kept. A copy adds one, or two if the files have changed on this host.
+const COUNT: usize = 10;
 
 /// The earlier states of one named path.
 #[derive(Debug)]
@@ -45,8 +47,32 @@ impl Kept {
 
     /// Returns the files that had this digest, and the paths that were left out then.
     pub(in crate::control::hosts) fn read(&self, digest: u64) -> Option<(Listing, Vec<PathBuf>)> {
-        let stored: Stored = serde_json::from_str(&input::read_recording(&self.file(digest)).ok()?).ok()?;
+        let stored: Stored = read_json(&self.file(digest))?;
         Some((stored.listing, stored.left_out.iter().map(|path| to_path(path)).collect()))
+    }
+
+    /// Returns those of a revision's `files` that a kept state has, if they include all `needed` ones. The state
+    /// with the revision's `digest` is tried first.
+    pub(in crate::control::hosts) fn find(
+        &self,
+        digest: u64,
+        files: &Checksums,
+        needed: &[&PathBuf],
+    ) -> Option<Listing> {
+        let mut states = [self.file(digest)].into_iter().chain(self.states().ok()?);
+        states.find_map(|state| {
+            let mut listing = read_json::<Stored>(&state)?.listing;
+            listing.files.retain(|name, (mode, hash)| files.get(name) == Some(&Checksum::new(*mode, *hash)));
+            needed.iter().all(|name| listing.files.contains_key(*name)).then_some(listing)
+        })
+    }
+
+    /// Returns the files of the states, newest first.
+    fn states(&self) -> io::Result<Vec<PathBuf>> {
+        let files = input::list(&self.0)?.into_iter().filter(|file| file.extension().is_some());
+        let by_age: BTreeSet<_> =
+            files.filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file))).collect();
+        Ok(by_age.into_iter().rev().map(|(_, file)| file).collect())
     }
 
     /// Stores files, and drops the oldest ones.
@@ -55,20 +81,28 @@ impl Kept {
         atomic_file::create_directory(&self.0, 0o700)?;
         atomic_file::replace(&self.file(digest), serde_json::to_vec(&stored)?, PRIVATE)?;
 
-        let files = input::list(&self.0)?.into_iter().filter(|file| file.extension().is_some());
-        let by_age: BTreeMap<_, _> =
-            files.filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file))).collect_map();
-        by_age.values().rev().skip(COUNT).try_for_each(fs::remove_file)
+        self.states()?.iter().skip(COUNT).try_for_each(fs::remove_file)
     }
 
     pub(super) fn copied(&self) -> BTreeSet<PathBuf> {
-        let list = input::read_recording(&self.0.join("copied")).ok();
-        list.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+        read_json(&self.0.join("copied")).unwrap_or_default()
     }
 
-    pub(super) fn add_copied(&self, listing: &Listing) -> io::Result<()> {
+    pub(super) fn sent_modes(&self) -> BTreeMap<PathBuf, u32> {
+        read_json(&self.0.join("modes")).unwrap_or_default()
+    }
+
+    /// Records the names and the modes of the files that are being copied.
+    pub(super) fn note_copy(&self, listing: &Listing) -> io::Result<()> {
         let mut names = self.copied();
         names.extend(listing.names().cloned());
-        atomic_file::replace(&self.0.join("copied"), serde_json::to_vec(&names)?, PRIVATE)
+        atomic_file::replace(&self.0.join("copied"), serde_json::to_vec(&names)?, PRIVATE)?;
+
+        let modes: BTreeMap<_, _> = listing.files.iter().map(|(name, (mode, _))| (name, mode)).collect_map();
+        atomic_file::replace(&self.0.join("modes"), serde_json::to_vec(&modes)?, PRIVATE)
     }
+}
+
+fn read_json<T: serde::de::DeserializeOwned>(file: &Path) -> Option<T> {
+    serde_json::from_str(&input::read_recording(file).ok()?).ok()
 }

@@ -2,7 +2,7 @@
 //!
 //! 1. The operator's machine reads each path into a [`Listing`], which travels in the bundle.
 //! 2. The host compares the listing with its disk (`replacement.rs`). Its own data is never touched.
-//! 3. It keeps the present files for a rollback (`kept.rs`).
+//! 3. It keeps the present and the new files for a rollback (`kept.rs`).
 //! 4. It writes all new files under hidden names, and only then renames them into place (`exchange.rs`).
 
 mod exchange;

@@ -1,7 +1,7 @@
-//! Decides how a named path on this host becomes what a listing says, with as few renames as possible.
+//! Decides how a named path on this host becomes what a listing says.
 //!
-//! The smallest directory that contains all changes is replaced as a whole, so no process sees a mixture. A
-//! directory that must stay, for example because it has data, has its entries replaced in the same way.
+//! Only the files that differ are replaced. The others, and the directories that stay, are not touched, so
+//! they keep their owners, modes, capabilities and other attributes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
@@ -18,7 +18,6 @@ use crate::plan::files::normalize;
 use crate::safe_path;
 use crate::tree::named_files::LeftOut;
 use crate::util::input::limits::COPY_SIZE;
-use crate::util::mounts;
 use crate::util::sort::CollectMap;
 
 /// How many changed files of a path the check names.
@@ -37,7 +36,8 @@ pub(in crate::control::hosts) struct Replacement {
     pub(super) wanted: Listing,
     /// The files that are part of the digest, but that belong to this host.
     foreign: BTreeSet<PathBuf>,
-    has_tree_file: bool,
+    /// Whether it brings kept files back, whose modes are those that they had on this host.
+    is_restore: bool,
     changed: BTreeSet<PathBuf>,
     /// The digests before and after the replacement.
     before: u64,
@@ -70,12 +70,14 @@ fn resolve_for_writing(path: &Path) -> io::Result<PathBuf> {
 }
 
 impl Replacement {
-    /// Compares the path `named` of the tree in `tree_file` with `listing`. It writes nothing.
+    /// Compares the path `named` of the tree in `tree_file` with `listing`. It writes nothing. A
+    /// rollback gives the files that it may remove, because any others are this host's data.
     pub(in crate::control::hosts) fn compare(
         tree_file: &Path,
         named: &Path,
         listing: &Listing,
         left_out: &Arc<LeftOut>,
+        removable: Option<&BTreeSet<PathBuf>>,
     ) -> io::Result<Replacement> {
         listing.check_names()?;
         let root = resolve_for_writing(named)?;
@@ -90,27 +92,32 @@ impl Replacement {
 
         // The directory of a tree file also has other things, such as other trees.
         let has_tree_file = real_path(tree_file).starts_with(&root);
-        let mut foreign = BTreeSet::new();
-        if has_tree_file {
-            let copied = kept.copied();
-            let is_foreign = |name: &&PathBuf| !wanted.has(name) && !copied.contains(*name);
-            foreign.extend(present.listing.names().filter(is_foreign).cloned());
-            present.others.extend(foreign.iter().cloned());
-        }
+        let copied = (has_tree_file || removable.is_some()).then(|| kept.copied());
+        let is_foreign = |name: &&PathBuf| {
+            let is_own = copied.as_ref().is_none_or(|copied| copied.contains(*name))
+                && removable.is_none_or(|removable| within(removable, name).next().is_some());
+            !wanted.has(name) && !is_own
+        };
+        let foreign: BTreeSet<PathBuf> = present.listing.names().filter(is_foreign).cloned().collect();
+        present.others.extend(foreign.iter().cloned());
 
         let mut result = wanted.clone();
         let staying = present.listing.files.iter().filter(|(name, _)| foreign.contains(*name));
         result.files.extend(staying.map(|(name, file)| (name.clone(), *file)));
 
-        let differs = |name: &&PathBuf| {
-            let is_occupied = within(&present.others, name).next().is_some();
-            let has_same_directory =
-                match (present.listing.directories.get(*name), wanted.directories.get(*name)) {
-                    (Some(_), _) if is_occupied => true,
-                    (old, new) => old == new,
-                };
-            !foreign.contains(*name)
-                && (present.listing.files.get(*name) != wanted.files.get(*name) || !has_same_directory)
+        // A mode that differs is this host's choice, unless the sender has changed it since the last copy.
+        let sent_modes = if removable.is_none() { kept.sent_modes() } else { BTreeMap::new() };
+        let differs = |name: &&PathBuf| match (present.listing.files.get(*name), wanted.files.get(*name)) {
+            _ if foreign.contains(*name) => false,
+            (Some(&(old_mode, old)), Some(&(mode, new))) => {
+                let has_new_mode =
+                    old_mode != mode && sent_modes.get(*name).is_some_and(|sent| *sent != mode);
+                old != new || (old_mode ^ mode) & 0o100 != 0 || has_new_mode
+            }
+            (None, None) if present.listing.has(name) => {
+                !wanted.has(name) && within(&present.others, name).next().is_none()
+            }
+            _ => true,
         };
         let changed: BTreeSet<PathBuf> =
             present.listing.names().chain(wanted.names()).filter(differs).cloned().collect();
@@ -129,14 +136,13 @@ impl Replacement {
             present,
             wanted,
             foreign,
-            has_tree_file,
+            is_restore: removable.is_some(),
             changed,
         })
     }
 
-    /// Adds the paths at or below `name` that are each replaced or removed with one rename. The directories in
-    /// `fixed` must stay, as must those above them.
-    fn add_steps(&self, name: &Path, fixed: &BTreeSet<PathBuf>, steps: &mut Vec<PathBuf>) -> io::Result<()> {
+    /// Adds the paths at or below `name` that are each replaced or removed with one rename.
+    fn add_steps(&self, name: &Path, steps: &mut Vec<PathBuf>) -> io::Result<()> {
         let is_occupied = within(&self.present.others, name).next().is_some();
         let has_directory = self.present.listing.directories.contains_key(name);
         let stays_directory =
@@ -155,38 +161,51 @@ impl Replacement {
         let depth = name.iter().count();
         let children: BTreeSet<_> =
             within(&self.changed, name).filter_map(|it| it.iter().nth(depth)).collect();
-        let may_go = !is_occupied && within(fixed, &below(&self.root, name)).next().is_none();
-        if may_go && (children.len() > 1 || self.changed.contains(name)) {
-            steps.push(name.to_owned());
-            return Ok(());
-        }
-        children.into_iter().try_for_each(|child| self.add_steps(&name.join(child), fixed, steps))
+        children.into_iter().try_for_each(|child| self.add_steps(&name.join(child), steps))
     }
 
     fn describe(&self) -> Vec<String> {
+        let links = &self.present.links;
         let line = |name: &PathBuf| {
-            let action =
-                match (self.present.listing.files.contains_key(name), self.wanted.files.contains_key(name)) {
-                    (true, true) => "replace",
-                    (false, true) => "create",
-                    (true, false) => "remove",
-                    (false, false) => return None,
-                };
-            Some(format!("{action} {}", below(&self.root, name).display()))
+            let path = below(&self.root, name);
+            let path = path.display();
+            match (self.present.listing.files.get(name), self.wanted.files.get(name)) {
+                // The files behind a link stay where they are.
+                _ if name.ancestors().skip(1).any(|above| links.contains(above)) => None,
+                _ if links.contains(name) && self.wanted.has(name) => {
+                    Some(format!("replace the link {path}"))
+                }
+                _ if links.contains(name) => Some(format!("remove the link {path}")),
+                (Some((old, _)), Some((new, _))) if old != new => {
+                    Some(format!("replace {path}, and change its mode from {old:04o} to {new:04o}"))
+                }
+                (Some(_), Some(_)) => Some(format!("replace {path}")),
+                (None, Some(_)) => Some(format!("create {path}")),
+                (Some(_), None) => Some(format!("remove {path}")),
+                (None, None) => None,
+            }
         };
 
-        let mut lines: Vec<String> = self.changed.iter().filter_map(line).collect();
+        let replaced_links = links.iter().filter(|link| within(&self.changed, link).next().is_some());
+        let names: BTreeSet<&PathBuf> = self.changed.iter().chain(replaced_links).collect();
+        let mut lines: Vec<String> = names.into_iter().filter_map(line).collect();
         let more = lines.split_off(lines.len().min(MAX_LISTED)).len();
         lines.extend((more > 0).then(|| format!("change {more} more files in {}", self.root.display())));
         lines
     }
 
-    /// Keeps the present files for a rollback.
-    fn keep_present(&self) -> io::Result<()> {
+    /// Keeps the present files for a rollback. The new ones are kept too, because a service may alter them.
+    fn keep(&self) -> io::Result<()> {
         let is_own = |name: &Path| !self.foreign.contains(name);
         let mut listing = Scan::of(&self.named, &self.left_out, &is_own, &mut 0)?.listing;
         listing.retain(&is_own);
-        self.kept.add(self.before, listing, &self.left_out.paths)
+        self.kept.add(self.before, listing, &self.left_out.paths)?;
+        if self.is_restore {
+            return Ok(());
+        }
+
+        self.kept.add(self.after, self.wanted.clone(), &self.left_out.paths)?;
+        self.kept.note_copy(&self.wanted)
     }
 }
 
@@ -195,16 +214,8 @@ impl Replacement {
 pub(in crate::control::hosts) struct Replacements(Vec<(Replacement, Vec<PathBuf>)>);
 
 impl Replacements {
-    /// Plans the steps. `in_use` has the working directories of processes that will not restart.
-    pub(in crate::control::hosts) fn plan(
-        mut all: Vec<Replacement>,
-        in_use: &[PathBuf],
-    ) -> Result<Replacements, Problem> {
-        let mut fixed: BTreeSet<PathBuf> = in_use.iter().map(|path| real_path(path)).collect();
-        if !all.is_empty() {
-            fixed.extend(mounts::read().unwrap_or_default().into_iter().map(|mount| mount.point));
-        }
-
+    /// Plans the steps.
+    pub(in crate::control::hosts) fn plan(mut all: Vec<Replacement>) -> Result<Replacements, Problem> {
         let mut planned: Vec<(Replacement, Vec<PathBuf>)> = Vec::new();
         while let Some(outermost) = (0..all.len()).min_by_key(|at| all[*at].root.iter().count()) {
             let next = all.swap_remove(outermost);
@@ -217,8 +228,7 @@ impl Replacements {
 
             let mut steps = Vec::new();
             if !next.changed.is_empty() {
-                next.add_steps(Path::new(""), &fixed, &mut steps)
-                    .map_err(|it| cannot_write(&next.root, &it))?;
+                next.add_steps(Path::new(""), &mut steps).map_err(|it| cannot_write(&next.root, &it))?;
             }
             planned.push((next, steps));
         }
@@ -253,11 +263,7 @@ impl Replacements {
         let mut exchanged = Exchanged::default();
         for (one, steps) in self.changing() {
             let cannot = |error| cannot_write(&one.root, &error);
-            one.keep_present().map_err(cannot)?;
-            if one.has_tree_file {
-                one.kept.add_copied(&one.wanted).map_err(cannot)?;
-            }
-            steps.iter().try_for_each(|name| exchanged.stage(one, name)).map_err(cannot)?;
+            one.keep().and_then(|()| exchanged.stage(one, steps)).map_err(cannot)?;
         }
 
         exchanged.commit()?;
@@ -274,9 +280,9 @@ impl Replacements {
             // Nothing is kept of files that were never replaced.
             let Some((listing, left_out)) = Kept::of(tree_file, named).read(*digest) else { continue };
             let compared =
-                Replacement::compare(tree_file, named, &listing, &Arc::new(LeftOut::new(left_out)));
+                Replacement::compare(tree_file, named, &listing, &Arc::new(LeftOut::new(left_out)), None);
             all.push(compared.map_err(|error| cannot_write(named, &error))?);
         }
-        Replacements::plan(all, &[])?.carry_out().map(drop)
+        Replacements::plan(all)?.carry_out().map(drop)
     }
 }

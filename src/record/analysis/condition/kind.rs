@@ -69,6 +69,8 @@ problem_kinds! {
     NotKept "not_kept",
     /// An alert channel keeps failing. It has no events of its own.
     ChannelFailing "channel_failing",
+    /// The next start would run a release that was refused or rolled back. It has no events of its own.
+    FailedRelease "failed_release",
 
     // The problems of the cluster.
     GroupGiven "group_given",

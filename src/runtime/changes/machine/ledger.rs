@@ -238,6 +238,21 @@ impl Ledger {
         self.served().find(differs).or(first_start.filter(differs))
     }
 
+    /// Returns the revisions whose files may still be on disk although they do not run: the last one that was
+    /// refused since the revision in effect, and the one that a rollback has given up.
+    pub(crate) fn abandoned(&self) -> Vec<&Revision> {
+        let Some(current) = self.current() else { return Vec::new() };
+        let differs = |other: &&Revision| !other.is_same(current);
+
+        let since = if self.goes_back(current) { self.restored_by(current) } else { None };
+        let later =
+            || self.revisions.iter().rev().take_while(|it| it.number > since.unwrap_or(current.number));
+        let refused = later().filter(|it| it.stage == Stage::Refused).find(differs);
+        let given_up = later().filter(|it| it.took_effect()).find(differs);
+
+        refused.into_iter().chain(given_up).collect()
+    }
+
     /// Returns the variables that were saved in revision `number` or in a later one.
     pub(crate) fn saved_since(&self, number: u64) -> BTreeSet<String> {
         let since = self.revisions.iter().filter(|revision| revision.number >= number);

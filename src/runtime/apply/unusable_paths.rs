@@ -1,0 +1,54 @@
+//! Refuses a change that would start a service with a path that cannot be used, before anything is stopped.
+
+use std::collections::HashMap;
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use super::{Applier, Batch, Purpose, Refused, What};
+use crate::plan::Plan;
+use crate::runtime::changes::Refusal;
+use crate::tree::unusable_paths;
+use crate::util::report::{Code, Failure};
+use crate::util::secrets::hide;
+use crate::util::task::spawn_blocking;
+
+/// Returns the first error of each service that has one. It blocks on the file system.
+fn errors(plan: &Plan) -> HashMap<String, String> {
+    let may_create_files = !plan.before_apply.is_empty()
+        || plan.workers.iter().any(|worker| worker.oneshot && worker.schedule.is_none());
+
+    let mut errors = HashMap::new();
+    for worker in &plan.workers {
+        let may_appear = may_create_files || !worker.before_start.is_empty();
+        let mut unusable = unusable_paths(worker).into_iter();
+        let first = unusable.find(|it| it.error.kind() != ErrorKind::NotFound || !may_appear);
+
+        let error = worker.environment_refusal.clone().or(first.map(|it| it.to_string()));
+        errors.extend(error.map(|error| (worker.path.clone(), error)));
+    }
+    errors
+}
+
+impl Applier<'_> {
+    /// Fails if a service that the change starts or alters has such a path. Another account can cause that, so
+    /// the other services can still be deployed, and going back is never refused.
+    pub(super) async fn check_paths(&self, batch: &Batch) -> Result<(), Refusal> {
+        for proposal in batch.proposals.iter().filter(|proposal| proposal.purpose == Purpose::Files) {
+            let plan = Arc::clone(&proposal.plan);
+            let errors = spawn_blocking(move || errors(&plan)).await.map_err(|_| Refused::Closed)?;
+            if errors.is_empty() {
+                continue;
+            }
+
+            let forecast = self.preview(proposal, &batch.terms.who).await?;
+            let mut affected =
+                forecast.paths.iter().filter(|it| it.what != What::Stay || !it.changed.is_empty());
+            if let Some((path, error)) = affected.find_map(|it| errors.get_key_value(&it.path)) {
+                let error = hide(&proposal.plan.secrets, error);
+                let message = format!("cannot apply {path}: {error}; nothing was changed");
+                return Err(Refusal::invalid(Failure::new(Code::Config, message)));
+            }
+        }
+        Ok(())
+    }
+}

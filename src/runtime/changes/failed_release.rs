@@ -1,0 +1,240 @@
+//! Finds out whether a release that was refused or rolled back is still on disk, where the next start would run
+//! it. That is a problem until the files are restored, or another apply takes effect.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::machine::{Machine, Revision, Stage};
+use super::store::Snapshot;
+use super::{Changes, Listed, Revisions, notice};
+use crate::os::clock;
+use crate::plan::Plan;
+use crate::runtime::boot::NextStart;
+use crate::runtime::set;
+use crate::safe_path;
+use crate::settings::boot;
+use crate::tree;
+use crate::tree::files::Files;
+use crate::tree::named_files::ChangedPath;
+use crate::util::input::hang;
+use crate::util::report::{Code, Failure};
+use crate::util::secrets::hide;
+use crate::util::sync::Locked;
+use crate::util::task::spawn;
+use crate::util::values::encoding::{from_path, to_path};
+use crate::util::values::shell_quote;
+
+/// How often the disk is examined at most while it has a failed release.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after an examination is at least this multiple of the time that it took.
+const REST_FACTOR: u32 = 20;
+/// How long a client waits for an examination.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The failed releases that are on disk, by tree.
+pub(super) type FailedReleases = Mutex<BTreeMap<String, FailedRelease>>;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct FailedRelease {
+    /// What is on disk, and what the next start would do with it.
+    pub cause: String,
+    /// The command that ends the problem, and the whole instruction.
+    pub command: String,
+    pub advice: String,
+}
+
+impl FailedRelease {
+    fn new(cause: String, restore: Option<String>, file: &Path) -> FailedRelease {
+        let apply = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
+        let advice = match &restore {
+            Some(command) => format!("restore the files with `{command}`, or fix them and run {apply}"),
+            None => format!("restore or fix the files, and run {apply}"),
+        };
+        FailedRelease { cause, command: restore.unwrap_or(apply), advice }
+    }
+
+    pub(super) fn describe(&self) -> String {
+        format!("{}; {}", self.cause, self.advice)
+    }
+}
+
+/// Returns a tree file or environment file whose contents on disk are those of `failed`, and do not run.
+fn edited_file(running: &Snapshot, failed: &Snapshot) -> Option<String> {
+    let file = &running.source.file;
+    let own = running.files();
+    let layers: Vec<String> = Files::default().layers(file).iter().map(|layer| from_path(layer)).collect();
+
+    let is_left = |(path, content): &(&str, &[u8])| {
+        let is_read = own.contains_key(path) || layers.iter().any(|layer| layer == path);
+        is_read
+            && own.get(path) != Some(content)
+            && to_path(path) != set::layer_of(file)
+            && safe_path::read(&to_path(path)).is_ok_and(|bytes| bytes == *content)
+    };
+    failed.files().into_iter().find(is_left).map(|(path, _)| path.to_owned())
+}
+
+/// Returns the first of the `changed` paths that has code of `failed`, with those files only.
+fn named_path(running: &Snapshot, failed: &Snapshot, changed: &[ChangedPath]) -> Option<ChangedPath> {
+    let [own, theirs] = [running, failed].map(|it| it.seen.named(&it.source.file));
+
+    changed.iter().find_map(|path| {
+        let files = theirs.files(&path.root).filter(|_| !path.files.is_empty());
+        let Some(files) = files else {
+            // Without the names of the files, the whole path must be that of the failed release.
+            let is_named = theirs.digests().contains_key(from_path(&path.root).as_str());
+            let differs = theirs.changed(&failed.source.file, &[]).iter().any(|it| it.root == path.root);
+            return (is_named && !differs).then(|| path.clone());
+        };
+
+        let mut left = path.clone();
+        left.files.retain(|file| file.now == files.get(&file.name).copied());
+        // New files may be uploads. They count while the commit or the link is another one, or if the failed
+        // release had no other change, as with a new migration.
+        let is_whole_change = || {
+            let before = own.files(&path.root).unwrap_or_default();
+            running.files() == failed.files()
+                && running.vars() == failed.vars()
+                && theirs.command_to_restore(std::slice::from_ref(path)).is_none()
+                && before.iter().all(|(name, checksum)| files.get(name) == Some(checksum))
+        };
+        let is_data = left.has_only_new_files()
+            && own.command_to_restore(std::slice::from_ref(path)).is_none()
+            && !is_whole_change();
+        (!left.files.is_empty() && !is_data).then_some(left)
+    })
+}
+
+/// Fails if a service would not start because a path is refused.
+fn check_links(plan: &Plan) -> Result<(), Failure> {
+    let refusal = plan.workers.iter().find_map(|worker| {
+        let refused = tree::unusable_paths(worker).into_iter().find(|it| safe_path::is_refusal(&it.error));
+        worker.environment_refusal.clone().or(refused.map(|it| it.to_string()))
+    });
+    refusal.map_or(Ok(()), |why| Err(Failure::new(Code::Config, hide(&plan.secrets, &why))))
+}
+
+impl Revisions {
+    /// Returns the failed release of a tree that is on disk now. It blocks on the file system.
+    fn find_failed_release(&self, tree: &str) -> Option<FailedRelease> {
+        let stored = self.stored();
+        let abandoned: Vec<&Revision> = stored.ledgers.get(tree)?.abandoned();
+        let applied = self.applied.load_full();
+        let running = applied.snapshot(tree).filter(|_| !abandoned.is_empty())?;
+        let file = &running.source.file;
+        if !applied.start_command()?.reads(file) && boot::entry_of_file(file).is_none() {
+            return None;
+        }
+
+        let recorded = running.seen.named(file);
+        let changed = recorded.changed(file, &[]);
+        abandoned.into_iter().find_map(|revision| {
+            let identity = &revision.configuration.identity;
+            if identity.is_empty() {
+                let invalid = NextStart::new(&applied, &self.saved).rejected_trees(check_links);
+                let error = &invalid.iter().find(|it| it.file == *file)?.error;
+                let cause = format!("the next start of {tree}, such as at a boot, would fail: {error}");
+                return Some(FailedRelease::new(cause, recorded.command_to_restore(&changed), file));
+            }
+
+            let failed = self.store().read_snapshot(tree, identity).ok()?;
+            let named = named_path(&running, &failed, &changed).map(|path| path.to_string());
+            let place = named.or_else(|| edited_file(&running, &failed))?;
+            let fate = if revision.stage == Stage::Refused { "was refused" } else { "was rolled back" };
+            let cause = format!(
+                "revision {} of {tree} {fate}, but is still on disk at {place}, and the next start, such as at a boot, would run it",
+                revision.number
+            );
+            Some(FailedRelease::new(cause, recorded.command_to_restore(&changed), file))
+        })
+    }
+
+    /// Returns the failed releases that were on disk when it was last examined.
+    #[cfg(feature = "full")]
+    pub(crate) fn failed_releases(&self) -> BTreeMap<String, FailedRelease> {
+        self.failed_releases.locked().clone()
+    }
+}
+
+impl Changes {
+    /// Examines the disk for each tree that has an abandoned revision.
+    pub(super) fn look_for_failed_releases(&self, machine: &Machine) {
+        for tree in machine.ledgers.keys().cloned() {
+            let changes = self.clone();
+            spawn(async move { changes.examine_disk(tree).await });
+        }
+    }
+
+    /// Like [`Revisions::list`], with an up-to-date notice about a failed release.
+    pub(crate) async fn list_revisions(&self, tree: &str, number: Option<u64>) -> Vec<Listed> {
+        let is_known = || self.revisions.failed_releases.locked().contains_key(tree);
+        if is_known() {
+            self.failed_release(tree).await;
+        }
+
+        let all = self.revisions.list(tree, number).await;
+        // A failed release that has come back to the disk shows as a difference from what runs.
+        let has_differences = all.iter().any(|revision| !revision.notices.is_empty());
+        if has_differences && !is_known() && self.failed_release(tree).await.is_some() {
+            return self.revisions.list(tree, number).await;
+        }
+        all
+    }
+
+    /// Brings the problem of a tree up to date, and returns it. A slow examination goes on in the background.
+    pub(super) async fn failed_release(&self, tree: &str) -> Option<FailedRelease> {
+        let (changes, tree) = (self.clone(), tree.to_owned());
+        let examination = spawn(async move { changes.examine_disk(tree).await });
+        tokio::time::timeout(TIMEOUT, examination).await.ok()?.ok()?
+    }
+
+    async fn examine_disk(&self, tree: String) -> Option<FailedRelease> {
+        let (found, is_new) = self.update_failed_release(&tree).await;
+        if is_new {
+            spawn(self.clone().await_restored_files(tree));
+        }
+        found
+    }
+
+    /// Nothing announces a change of the files, so they are examined until the problem is over.
+    async fn await_restored_files(self, tree: String) {
+        let mut pause = INTERVAL;
+        loop {
+            tokio::time::sleep(pause).await;
+            let began = clock::precise();
+            if self.update_failed_release(&tree).await.0.is_none() {
+                return;
+            }
+            pause = INTERVAL.max(clock::precise().saturating_sub(began) * REST_FACTOR);
+        }
+    }
+
+    /// Returns the failed release on disk, and whether the tree had none before.
+    async fn update_failed_release(&self, tree: &str) -> (Option<FailedRelease>, bool) {
+        let has_abandoned =
+            self.revisions.stored().ledgers.get(tree).is_some_and(|it| !it.abandoned().is_empty());
+        let mut found = None;
+        if has_abandoned {
+            let (revisions, tree) = (Arc::clone(&self.revisions), tree.to_owned());
+            found = hang::in_background("failed release", &[], move || revisions.find_failed_release(&tree))
+                .await;
+        }
+
+        let mut known = self.revisions.failed_releases.locked();
+        let earlier = match &found {
+            Some(release) => known.insert(tree.to_owned(), release.clone()),
+            None => known.remove(tree),
+        };
+        drop(known);
+
+        // The event wakes the monitor, which lists the problem.
+        let is_new = earlier.is_none() && found.is_some();
+        if let Some(release) = found.as_ref().filter(|_| is_new) {
+            self.runtime.record.fact(notice(tree, release.cause.clone()));
+            self.runtime.record.keep();
+        }
+        (found, is_new)
+    }
+}
