@@ -12,9 +12,11 @@ use crate::record::format::printable;
 use crate::record::is_journal_unreadable;
 use crate::runtime::changes::Listed;
 use crate::runtime::saved;
+use crate::safe_path;
 use crate::settings::boot::{self, Environment};
 use crate::tools::systemd::boot_unit::{self, BootUnit};
 use crate::tree::{self, Options, head};
+use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
 use crate::util::report::{self, Code, Failure, print_stderr};
 use crate::util::sort::{CollectMap, StableSort};
@@ -55,6 +57,13 @@ fn enable(args: &Args) -> Result<(), Failure> {
         .map_or_else(|| load(&file, &options).map(|it| it.tree.id.to_string()), Ok)?;
     crate::tools::systemd::claim::Claims::read().take(&id, false)?;
     let entry = choose_entry(&file, &id)?;
+    let unit = BootUnit::of(&entry);
+    if let Some((name, _)) =
+        unit.iter().filter(|it| it.is_shared()).flat_map(BootUnit::directory_variables).next()
+    {
+        let message = format!("cannot enable {id}: woodward.service does not get your {name} at boot");
+        return Err(Failure::new(Code::Failed, message).hint(format!("unset {name}, and repeat the command")));
+    }
 
     let client = match args.target.client() {
         Err(failure) if failure.code == Code::NoDaemon => None,
@@ -101,12 +110,37 @@ fn enable(args: &Args) -> Result<(), Failure> {
         print_revision_notes(client, endpoint, &id);
     }
 
-    match BootUnit::of(&entry) {
+    if nix::unistd::geteuid().is_root() {
+        warn_about_other_accounts(&options, &environment);
+    }
+
+    match unit {
         Some(unit) => enable_unit(&unit, &entry, &id, working_directory.as_deref(), running.is_some()),
         None => {
             explain_missing_unit(&entry, &id, working_directory.as_deref());
             Ok(())
         }
+    }
+}
+
+/// Names the files and directories through which another account could choose what root runs at boot.
+fn warn_about_other_accounts(options: &Options, environment: &Environment) {
+    let seen = options.files.seen();
+    let tree_files = seen.contents().map(|(path, _)| encoding::to_path(path)).filter(|path| is_toml(path));
+    for file in tree_files.filter(|file| safe_path::is_open_to_others(file)) {
+        print_stderr(format_args!(
+            "warning: another account can change {}, and so run commands as root at boot\n\
+             hint: give the file and the directories above it to root, or run woodward enable as that account",
+            file.display()
+        ));
+    }
+
+    let search_path = environment.get("PATH").into_iter().flat_map(|path| path.split(':'));
+    for directory in search_path.filter(|directory| safe_path::is_open_to_others(Path::new(directory))) {
+        print_stderr(format_args!(
+            "warning: the kept PATH has {directory}, where another account can put programs that root runs at boot\n\
+             hint: start woodward without that directory in PATH, and repeat the command"
+        ));
     }
 }
 
@@ -257,7 +291,7 @@ fn enable_unit(
 ) -> Result<(), Failure> {
     // Lingering may start the user's systemd, which must not find the unit enabled and start it now.
     let lingers = unit.linger();
-    unit.enable(working_directory)?;
+    unit.enable(entry, working_directory)?;
     report::print(&format!("enabled {}\n", unit.name));
 
     if unit.is_shared() {

@@ -22,12 +22,18 @@ const SHARED: &str = "woodward.service";
 const TEMPLATE: &str = "woodward@.service";
 const DROP_IN: &str = "woodward-enable.conf";
 
+/// The variables that choose woodward's directories. A shell's profile may set them, but a boot does not read it.
+const DIRECTORY_VARIABLES: [&str; 4] =
+    ["XDG_CONFIG_HOME", "XDG_STATE_HOME", "WOODWARD_STATE_DIRECTORY", "WOODWARD_RUNTIME_DIRECTORY"];
+
 /// The unit that starts one entry of the `trees` directory.
 pub(crate) struct BootUnit {
     pub name: String,
     scope: Scope,
     /// The directory for the administrator's units, or for the user's.
     directory: PathBuf,
+    /// Whether systemd is known to look for units where this process's `XDG_*` variables say.
+    follows_xdg: bool,
 }
 
 pub(crate) fn cannot_write(path: &Path, error: &io::Error) -> Failure {
@@ -62,9 +68,21 @@ impl BootUnit {
             return None;
         }
         let scope = if geteuid().is_root() { Scope::System } else { Scope::User };
-        let directory = Manager::new(scope, None).unit_directory().ok()?;
+        let manager = Manager::new(scope, None);
+        let mut directory = manager.unit_directory().ok()?;
 
-        let shared = BootUnit { name: SHARED.to_owned(), scope, directory };
+        let usual = crate::settings::home().map(|home| home.join(".config/systemd/user"));
+        let is_searched = || {
+            let unit_path =
+                manager.systemctl(&["show", "--property=UnitPath", "--value"], []).unwrap_or_default();
+            unit_path.split(' ').any(|searched| Path::new(searched) == directory)
+        };
+        let follows_xdg = scope == Scope::User && usual.as_ref() != Some(&directory) && is_searched();
+        if scope == Scope::User && !follows_xdg {
+            directory = usual?;
+        }
+
+        let shared = BootUnit { name: SHARED.to_owned(), scope, directory, follows_xdg };
         let is_elsewhere =
             scope == Scope::System && entry.parent() != Some(Path::new(boot::SYSTEM_DIRECTORY));
         if is_elsewhere || shared.is_enabled() {
@@ -90,7 +108,14 @@ impl BootUnit {
             Scope::System => "/run".to_owned(),
             Scope::User => format!("/run/user/{}", geteuid()),
         };
-        Path::new(&format!("{run}/systemd/units/invocation:{}", self.name)).is_symlink()
+        if Path::new(&format!("{run}/systemd/units/invocation:{}", self.name)).is_symlink() {
+            return true;
+        }
+
+        // The user managers of older releases, such as 239, have no such links.
+        let manager = self.manager();
+        let state = || manager.properties("ActiveState", [self.name.as_str()]).unwrap_or_default();
+        manager.is_running() && state().iter().any(|unit| unit.is_active())
     }
 
     /// Returns a `systemctl` command for this unit, as an operator would type it.
@@ -98,16 +123,44 @@ impl BootUnit {
         format!("systemctl{} {verb} {}", self.manager().scope_flag(), self.name)
     }
 
-    /// Enables the unit without starting it. A woodward of its own gets `working_directory`.
-    pub(crate) fn enable(&self, working_directory: Option<&Path>) -> Result<(), Failure> {
+    /// Returns the variables of this process that the unit needs in order to find the same directories.
+    pub(crate) fn directory_variables(&self) -> Vec<(&'static str, String)> {
+        let home = crate::settings::home().unwrap_or_default();
+        let is_needed = |(name, value): &(&str, String)| match *name {
+            "XDG_CONFIG_HOME" => {
+                self.scope == Scope::User && !self.follows_xdg && Path::new(value) != home.join(".config")
+            }
+            "XDG_STATE_HOME" => self.scope == Scope::User && Path::new(value) != home.join(".local/state"),
+            _ => true,
+        };
+
+        let set = DIRECTORY_VARIABLES.into_iter().filter_map(|name| Some((name, std::env::var(name).ok()?)));
+        set.filter(|(_, value)| !value.is_empty()).filter(is_needed).collect()
+    }
+
+    /// Enables the unit without starting it. A woodward of its own gets `working_directory`, and the variables
+    /// with which it finds `entry` and its state.
+    pub(crate) fn enable(&self, entry: &Path, working_directory: Option<&Path>) -> Result<(), Failure> {
         let file = self.install()?;
 
-        if let Some(directory) = working_directory.filter(|_| !self.is_shared()) {
-            let directory = escape::text(&directory.to_string_lossy());
-            let text = format!("# Written by woodward enable.\n[Service]\nWorkingDirectory=-{directory}\n");
-            write(&self.drop_in(), &text, 0o644)?;
-        } else {
+        let mut variables = self.directory_variables();
+        if variables.iter().any(|(name, _)| *name == "XDG_CONFIG_HOME") {
+            variables.push(("TREE_FILE", entry.to_string_lossy().into_owned()));
+        }
+        let assign = |(name, value): &(&str, String)| {
+            let value =
+                escape::specifiers(value).replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+            format!("Environment=\"{name}={value}\"\n")
+        };
+        let mut lines: String = variables.iter().map(assign).collect();
+        if let Some(directory) = working_directory {
+            lines += &format!("WorkingDirectory=-{}\n", escape::text(&directory.to_string_lossy()));
+        }
+
+        if lines.is_empty() || self.is_shared() {
             remove(&self.drop_in())?;
+        } else {
+            write(&self.drop_in(), &format!("# Written by woodward enable.\n[Service]\n{lines}"), 0o644)?;
         }
 
         if !self.is_enabled() {
@@ -196,7 +249,8 @@ impl BootUnit {
 
     fn search_path(&self) -> Vec<PathBuf> {
         unit_directories(self.scope, |name| {
-            std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from)
+            let is_ignored = !self.follows_xdg && ["XDG_CONFIG_HOME", "XDG_DATA_HOME"].contains(&name);
+            std::env::var_os(name).filter(|it| !it.is_empty() && !is_ignored).map(PathBuf::from)
         })
     }
 
