@@ -221,12 +221,17 @@ pub fn daemon_not_running() -> Failure {
 /// Returns the error for a path that is in a history but that no daemon has. Either its daemon is not
 /// running, or the path was removed from the running tree.
 pub fn path_not_running(client: &Client, path: &str) -> Failure {
-    let tree = ChildPath::new(path).tree();
-    if path != tree && client.locate(tree).is_ok_and(|(_, found)| found == tree) {
+    if is_in_running_tree(client, path) {
         let message = format!("cannot find {path}: it is no longer part of the running tree");
         return Failure::new(Code::NoDaemon, message).hint("run `woodward status --all` to list all paths");
     }
     daemon_not_running()
+}
+
+/// Returns whether `path` is below the root of a tree that runs.
+pub(crate) fn is_in_running_tree(client: &Client, path: &str) -> bool {
+    let tree = ChildPath::new(path).tree();
+    path != tree && client.locate(tree).is_ok_and(|(_, found)| found == tree)
 }
 
 /// Resolves `asked` to one tree and a full path in it.

@@ -100,6 +100,22 @@ pub struct Host {
 }
 
 impl Host {
+    /// Returns, for root, the other users who have a socket in one of their default directories.
+    #[cfg(feature = "full")]
+    pub(crate) fn other_users(&self) -> std::collections::BTreeSet<u32> {
+        let entries =
+            |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+        let searched = ["/run/user"].into_iter().chain(SHARED).filter(|_| self.uid == 0 && !self.named);
+        let user_of = |path: PathBuf| {
+            let uid: u32 = path.file_name()?.to_str()?.trim_start_matches("woodward-").parse().ok()?;
+            let directory = if path.starts_with("/run/user") { path.join("woodward") } else { path };
+            let has_socket =
+                entries(&directory).any(|file| file.extension().is_some_and(|end| end == "sock"));
+            (uid != 0 && has_socket && !self.others.contains(&directory)).then_some(uid)
+        };
+        searched.flat_map(|dir| entries(Path::new(dir))).filter_map(user_of).collect()
+    }
+
     /// Determines the directories from this process's user, its environment and the settings.
     pub fn here(settings: &Settings) -> Host {
         let uid = geteuid().as_raw();

@@ -12,8 +12,10 @@ use crate::control::client::{Client, Endpoint, encode, replaceable_daemon_pid};
 use crate::control::message::Daemon;
 use crate::control::target::Target;
 use crate::os::clock;
+use crate::plan::accounts;
 use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{Code, Failure, end, print, print_stderr};
+use crate::util::values::shell_quote;
 use crate::util::version::describe;
 
 /// The time between two checks of whether the new daemon responds.
@@ -53,6 +55,10 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
     let file = file.map_err(|e| cannot(e.to_string()))?;
     let inode = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino()));
     let wanted = inode(&file).map_err(|e| cannot(format!("{}: {e}", file.display())))?;
+
+    if !args.target.has_explicit_socket() {
+        name_other_users(&file);
+    }
 
     let client = args.target.client()?;
     let mut code = Code::Done;
@@ -111,6 +117,19 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
         left_out(silent.clone().into());
     }
     Ok(code)
+}
+
+/// Tells root which users have daemons of their own. Root does not search their directories for daemons.
+fn name_other_users(file: &Path) {
+    for uid in crate::control::target::host().other_users() {
+        let user =
+            accounts::user_numbered(uid).ok().flatten().map_or_else(|| format!("#{uid}"), |user| user.name);
+        let command = ["sudo", "-i", "-u", &user, &file.display().to_string(), "upgrade"].map(str::to_owned);
+        print_stderr(format_args!(
+            "note: the daemons of {user} are not upgraded; run {}",
+            shell_quote(&command)
+        ));
+    }
 }
 
 /// Waits for the daemon that replaces this one. Returns `None` after `timeout`.

@@ -198,7 +198,7 @@ fn find_group(text: &str) -> Result<u32, SpawnError> {
 /// created, but the mount point itself is, because a hook may be about to mount it.
 pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<(), SpawnError> {
     for directory in directories.iter().filter(|d| !d.is_dir()) {
-        let step = |source| SpawnError::Step { step: format!("directory {}", directory.display()), source };
+        let step = |source| directory_error(directory, source);
         // Resolve the user first. Existing directories are never changed, so one that was created for an
         // unknown user would stay owned by root.
         let ids = resolve_ids(identity)?;
@@ -221,6 +221,16 @@ pub(in crate::os) fn create_public_dirs(directory: &Path) -> io::Result<Director
         directory,
         Some(NewDirectories { device: None, set_up: &|made, _| make_public(made) }),
     )
+}
+
+fn directory_error(directory: &Path, mut source: io::Error) -> SpawnError {
+    // Root gets this error from chown, whereas a directory that may not be created gives EACCES.
+    if source.raw_os_error() == Some(libc::EPERM) {
+        let text = "woodward is not permitted to give it to the service's user, as on NFS with root_squash; \
+                    create it with that owner on the file server";
+        source = io::Error::new(source.kind(), text);
+    }
+    SpawnError::Step { step: format!("directory {}", directory.display()), source }
 }
 
 fn make_public(directory: &File) -> io::Result<()> {
@@ -334,6 +344,14 @@ pub(in crate::os) fn start_error(attempt: &StartDetails, step: u8, errno: i32) -
         Some(Step::Execute) => {
             let whole = directory.join(&attempt.file);
             match (errno, (errno == libc::ENOENT).then(|| interpreter(&whole)).flatten()) {
+                // The daemon sees both files, so the service has another view of the file system.
+                (_, Some(interpreter))
+                    if ["/tmp", "/var/tmp"].iter().any(|tmp| whole.starts_with(tmp))
+                        && input::hang::stat(Path::new(&interpreter)).is_ok() =>
+                {
+                    let why = "the private /tmp of `harden` or `private_tmp` hides it; move it out of /tmp and /var/tmp";
+                    return SpawnError::Step { step: name, source: io::Error::other(why) };
+                }
                 (_, Some(interpreter)) => {
                     return SpawnError::NoInterpreter { program: name, interpreter };
                 }

@@ -157,7 +157,13 @@ impl<'a> Search<'a> {
             let stream = Stream { store, first: runs.get(&(&*store.path, store.stream.as_deref())).copied() };
             match (&store.file, store.journal_uid) {
                 (Some(file), _) => files.entry(&file.name).or_insert((file, Vec::new())).1.push(stream),
-                (None, Some(uid)) => journals.entry(uid).or_default().push(stream),
+                (None, Some(uid)) => {
+                    // The history does not say whether the output has gone to the journal.
+                    if let Some(log) = store.detached_log.as_ref().filter(|_| store.opened == u64::MAX) {
+                        detached.entry(log).or_default().push(Stream { store, first: stream.first });
+                    }
+                    journals.entry(uid).or_default().push(stream);
+                }
                 (None, None) => match &store.detached_log {
                     Some(log) => detached.entry(log).or_default().push(stream),
                     None => unstored.push(stream),
@@ -188,7 +194,9 @@ impl<'a> Search<'a> {
                 Ok(cursor) => journal_cursors.push(cursor),
                 Err(error) => {
                     search.warnings.unreadable("the journal", &error);
-                    unstored.extend(streams);
+                    let is_in_log =
+                        |it: &Stream<'_>| it.store.opened == u64::MAX && it.store.detached_log.is_some();
+                    unstored.extend(streams.into_iter().filter(|stream| !is_in_log(stream)));
                 }
             }
         }

@@ -102,7 +102,8 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
         let hidden =
             |path: &&PathBuf| ["/tmp", "/var/tmp"].iter().any(|tmp| Path::new(path).starts_with(tmp));
         let key = ["private_tmp", "harden"].into_iter().find_map(|key| settings.span(key));
-        let directories = plan.directories.iter().chain(&plan.working_directory);
+        let program = plan.command.first().map(PathBuf::from);
+        let directories = plan.directories.iter().chain(&plan.working_directory).chain(&program);
         if let (Some(hidden), Some(span)) = (directories.into_iter().find(hidden), key) {
             let message = format!(
                 "{} is not visible to {}, because the service has a private /tmp",

@@ -92,6 +92,15 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
                 .error(span, message)
                 .hint("use a name without colons, because they separate the names in LISTEN_FDNAMES");
         }
+        let is_private = listen.mode & 0o066 == 0 && listen.user.is_none();
+        if let Some(user) =
+            plan.identity.user.as_ref().filter(|user| is_private && !["root", "0"].contains(&user.as_str()))
+        {
+            let at = tables.get(n).and_then(|table| table.span("mode")).unwrap_or(span);
+            let message =
+                format!("{path}: only woodward's own user can connect to this socket, and {user} cannot");
+            report.warning(at, message).hint("add `user` to the socket, with the user of its clients");
+        }
         if plan.listen[..n].iter().any(|other| other.name == listen.name) {
             let message = format!("{path}: two sockets are called \"{}\"", listen.name);
             report.error(span, message).hint("give each socket its own `name`");

@@ -97,7 +97,11 @@ fn logs(args: &Args) -> Result<(), Failure> {
         }
         ResolvedScope::Stored { known, paths, failure } => {
             from_histories(args, &filter, known, &paths);
-            Err(failure)
+            // The output of a service that an apply has removed is complete.
+            let is_removed = |path: &String| {
+                client.as_ref().is_ok_and(|it| crate::control::offline::is_in_running_tree(it, path))
+            };
+            if !paths.is_empty() && paths.iter().all(is_removed) { Ok(()) } else { Err(failure) }
         }
     }
 }
