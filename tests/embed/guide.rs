@@ -1,21 +1,26 @@
-//! The first program of the embedding guide, in the situations that the guide describes.
+//! The programs of the embedding guide, in the situations that the guide describes.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use woodward::embed::{ActorHandle, Outcome, Probe, Service, Shutdown, State, Strategy, Supervisor, Task};
 
 use crate::ending::Program;
-use crate::harness::tests;
+use crate::harness::{HOUR, row_when, start, tests};
 use crate::wait;
 
 tests![
     the_guide_shows_the_first_program,
     the_first_program_survives_a_camera_that_is_off_and_a_frozen_driver,
     the_first_program_prints_to_its_console_beside_a_journal,
+    the_check_of_an_actor_replaces_its_frozen_driver,
 ];
 
 async fn the_guide_shows_the_first_program() {
@@ -102,4 +107,50 @@ async fn the_first_program_prints_to_its_console_beside_a_journal() {
     controller.wait_for(0, "cannot open the camera: no such device");
     controller.wait_for(0, "parked, next retry");
     controller.interrupt();
+}
+
+/// An actor that passes each ping on to the driver at this socket.
+struct Pinger(PathBuf);
+
+struct Ping(RpcReplyPort<()>);
+
+impl Actor for Pinger {
+    type Msg = Ping;
+    type State = ();
+    type Arguments = ();
+
+    async fn pre_start(&self, _: ActorRef<Ping>, (): ()) -> Result<(), ActorProcessingErr> {
+        Ok(())
+    }
+
+    async fn handle(&self, _: ActorRef<Ping>, Ping(reply): Ping, _: &mut ()) -> Outcome {
+        let mut driver = tokio::net::UnixStream::connect(&self.0).await?;
+        driver.write_all(b"ping\n").await?;
+        driver.read_u8().await?;
+
+        let _ = reply.send(());
+        Ok(())
+    }
+}
+
+async fn the_check_of_an_actor_replaces_its_frozen_driver() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let socket = directory.path().join("sock");
+    let soon = Duration::from_millis(200);
+    let driver =
+        Service::program("driver", Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/camerad.py"));
+    let driver = driver.arg(&socket).ready(Probe::Unix(socket.clone()), HOUR).shutdown(Shutdown::Time(soon));
+
+    let handle = ActorHandle::new();
+    let actor = Task::actor("actor", &handle, move |_| (Pinger(socket.clone()), ()));
+    let actor = actor.health(handle.check(Ping).every(soon).timeout(5 * soon)).shutdown(Shutdown::Time(soon));
+    let tree = Supervisor::new("t").strategy(Strategy::OneForAll).intensity(1000, HOUR);
+    let running = start(tree.child(driver).child(actor)).await;
+
+    let frozen = row_when(&running, "t/driver", |row| row.state == State::Up).await.pid;
+    kill(Pid::from_raw(frozen.expect("a PID")), Signal::SIGSTOP).expect("the driver runs");
+    row_when(&running, "t/driver", |row| row.state == State::Up && row.pid != frozen).await;
+
+    while handle.call(Ping, wait::timeout()).await.is_err() {}
+    running.stop().await.expect("the tree stops");
 }
