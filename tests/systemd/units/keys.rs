@@ -217,7 +217,8 @@ fn a_key_that_becomes_one_directive_works_in_native_units() {
         "[[child]]\nid = 'a'\ncommand = ['sh', '-c', '{script}']\nready.log = 'ready'\n{}",
         keys.join("\n")
     );
-    let mut bed = super::bed::Bed::with_tree("", &tree, "--now");
+    // systemd mounts the credentials from another mount namespace, which relies on shared propagation.
+    let mut bed = super::bed::Bed::with_tree("mount --make-shared /run", &tree, "--now");
 
     let shown = bed.sh("systemctl show t-a t-b");
     for (keys, property) in DIRECTIVES {
