@@ -13,7 +13,7 @@ use crate::support::wait;
 use crate::systemd::Systemd;
 
 const CONTAINERS: [&str; 3] = ["aragornContainer", "bilboContainer", "frodoContainer"];
-/// A layer that finds faults sooner. It keeps the timeouts generous, except that of a frozen container's stop.
+/// A layer that finds faults sooner. It keeps the timeouts generous, so that no cleanup is cut off.
 const IMPATIENT: &str = r#"
 [vars]
 account = "root"
@@ -23,7 +23,7 @@ ACS_STARTUP_TIMEOUT_MULTIPLIER = "2"
 ACS_LOGIN_TIME = "6"
 [[child]]
 id = "containers"
-defaults.health = { every = "3s", retry_every = "1s", shutdown = "2s" }
+defaults.health = { every = "3s", retry_every = "1s" }
 "#;
 /// The same for the check of the components, which earlier trees do not have.
 const FREQUENT_CHECK: &str = "[[child]]\nid = 'components'\nhealth = { every = '3s', retry_every = '1s' }";
@@ -522,10 +522,8 @@ fn imported_containers_on_two_hosts_restart_with_the_central_services() {
     // These probes are too rare to see any outage, so the container's own check must find each one.
     let blind =
         ["manager", "notify"].map(|id| format!("[[child.child]]\nid = '{id}'\nhealth.every = '1h'\n"));
-    // The failed check then stops a container that is not frozen, and its components need time to clean up.
-    let patient = "defaults.health.shutdown = '2m'";
     let dome = Acs::install(&sample_tree("dome01"), "127.0.0.2")
-        .with_layer(&format!("[[child]]\nid = 'containers'\n{patient}\n{}", blind.concat()))
+        .with_layer(&format!("[[child]]\nid = 'containers'\n{}", blind.concat()))
         .boot();
     assert_eq!(central.count_calls("-Factory TelemetryNotifyEventChannelFactory"), 1);
     assert_eq!(central.lines("USED_NOTIFY_PORTS"), ["Telemetry 3020 127.0.0.1"]);
