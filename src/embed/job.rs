@@ -69,7 +69,9 @@ impl JobError {
 
 /// The value in the error of a job. The error's type has no parameter, and its clones share the value.
 #[derive(Clone, Debug, Default)]
-pub struct JobValue(Option<Arc<Mutex<Option<Box<dyn Any + Send>>>>>);
+pub struct JobValue(Option<Arc<Mutex<Option<AnyValue>>>>);
+
+type AnyValue = Box<dyn Any + Send>;
 
 impl JobValue {
     fn new<T: Send + 'static>(value: T) -> JobValue {

@@ -188,7 +188,7 @@ pub(crate) fn leave_remaining(code: u8) -> u8 {
     let has_children = || unsafe { libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) } >= 0;
 
     while std::process::id() == 1 && has_children() && sys::now() < until {
-        std::thread::sleep(Duration::from_nanos(RETRY_DELAY));
+        sys::sleep(Duration::from_nanos(RETRY_DELAY));
     }
     code
 }

@@ -277,8 +277,9 @@ impl World {
             // A hang that began before the stop had an effect cannot be told from that effect.
             let hang = service.hangs_since;
             let first_check = service.started + START_AFTER;
-            let is_ambiguous =
-                |stop| service.needs_lamp || hang.is_some_and(|at| at <= stop.max(first_check) + CHECK_EVERY);
+            let is_ambiguous = |stop: u64| {
+                service.needs_lamp || hang.is_some_and(|at| at <= stop.max(first_check) + CHECK_EVERY)
+            };
             let is_stop_excuse = service.sign == Sign::FailedCheck && lamp_stopped.is_some_and(is_ambiguous);
             if hang.is_none() || service.is_held || is_stop_excuse {
                 service.last_fine = now;

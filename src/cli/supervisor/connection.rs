@@ -95,8 +95,9 @@ impl Server {
     }
 
     pub fn connect(&self) -> Result<Connection, Problem> {
-        let local =
-            |socket, takes_any| Local::open(socket, self.file.as_deref(), takes_any).map(Connection::Local);
+        let local = |socket, takes_any| {
+            Local::open(socket, self.file.as_deref(), takes_any).map(Box::new).map(Connection::Local)
+        };
 
         match &self.address {
             None => local(None, !self.is_file_given),
@@ -124,7 +125,7 @@ fn serves(port: &Port, host: &str, number: u16) -> bool {
 }
 
 pub(super) enum Connection {
-    Local(Local),
+    Local(Box<Local>),
     Remote(Remote),
 }
 

@@ -12,12 +12,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, io};
 
 use super::log_file::{LogFile, LogFileHandle};
 use super::loss_tracking::{AppendOutcome, error_message};
 use super::rotate::{PartialWrite, RotatingFile};
+use crate::os::clock;
 use crate::record::destinations::sink_thread::JobHandler;
 use crate::record::output::stream::Batch;
 use crate::record::recent::{InheritedEvent, history_marker};
@@ -69,7 +70,7 @@ pub(in crate::record) struct FileWriter {
     /// The log files that cannot be written, each with the path of the service that noticed.
     failing: Vec<(Arc<LogFileHandle>, String)>,
     /// When a write last failed or was retried.
-    last_attempt: Instant,
+    last_attempt: Duration,
     callback: EventCallback,
 }
 
@@ -82,7 +83,7 @@ impl FileWriter {
             dirty: false,
             refused: Arc::default(),
             failing: Vec::new(),
-            last_attempt: Instant::now(),
+            last_attempt: clock::precise(),
             callback,
         }
     }
@@ -118,7 +119,7 @@ impl FileWriter {
                     );
                     self.callback.note_about(file.name(), &batch.source.path, "output_lost", text);
                     self.failing.push((share.clone(), batch.source.path.to_string()));
-                    self.last_attempt = Instant::now();
+                    self.last_attempt = clock::precise();
                 }
             }
             AppendOutcome::Recovered { missed } => self.report_recovery(file, &batch.source.path, missed),
@@ -141,7 +142,7 @@ impl FileWriter {
 
     /// Tries again to write the log files and the history that have failed.
     fn retry(&mut self) {
-        self.last_attempt = Instant::now();
+        self.last_attempt = clock::precise();
 
         for (handle, path) in self.failing.clone() {
             if let Some(missed) = handle.retry() {
@@ -308,7 +309,7 @@ impl JobHandler for FileWriter {
     }
 
     fn on_idle(&mut self) {
-        if self.idle_interval().is_some_and(|interval| self.last_attempt.elapsed() >= interval) {
+        if self.idle_interval().is_some_and(|interval| clock::precise() >= self.last_attempt + interval) {
             self.retry();
         }
 
