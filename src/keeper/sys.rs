@@ -347,6 +347,19 @@ pub(crate) fn is_root() -> bool {
     unsafe { libc::geteuid() == 0 }
 }
 
+/// Returns the access control list of a file in the format of Linux, or `None` if it has none.
+#[doc(hidden)]
+pub fn access_control_list(path: &std::ffi::CStr) -> Option<Vec<u8>> {
+    const XATTR_SIZE_MAX: usize = 64 << 10;
+
+    let name = c"system.posix_acl_access";
+    let mut list = vec![0u8; XATTR_SIZE_MAX];
+    // SAFETY: both strings end with NUL, and `list` is writable for the given length.
+    let size = unsafe { libc::getxattr(path.as_ptr(), name.as_ptr(), list.as_mut_ptr().cast(), list.len()) };
+    list.truncate(usize::try_from(size).ok()?);
+    Some(list)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -384,17 +397,4 @@ mod tests {
             assert_eq!(flags, libc::FD_CLOEXEC, "close_range answers {errno}");
         }
     }
-}
-
-/// Returns the access control list of a file in the format of Linux, or `None` if it has none.
-#[doc(hidden)]
-pub fn access_control_list(path: &std::ffi::CStr) -> Option<Vec<u8>> {
-    const XATTR_SIZE_MAX: usize = 64 << 10;
-
-    let name = c"system.posix_acl_access";
-    let mut list = vec![0u8; XATTR_SIZE_MAX];
-    // SAFETY: both strings end with NUL, and `list` is writable for the given length.
-    let size = unsafe { libc::getxattr(path.as_ptr(), name.as_ptr(), list.as_mut_ptr().cast(), list.len()) };
-    list.truncate(usize::try_from(size).ok()?);
-    Some(list)
 }
