@@ -291,6 +291,14 @@ impl TreeUnderTest {
             self.diverged = true;
             self.story.require_reset();
         }
+        // Both sides park a service whose manual start fails. The units restart its group once more, and they do not
+        // keep it parked when a supervisor restarts, so the next incidents reset the tree.
+        let parked = woodward.failed().filter(|_| matches!(incident, Incident::Start(_)));
+        if parked.is_some_and(|path| !self.shape.restarts_with(path).is_empty()) {
+            *self.verdict.deviations.entry("parking-restarts-the-group").or_default() += 1;
+            self.diverged = true;
+        }
+        let ends_comparison = parked.is_some();
         // woodward retries a transient supervisor whose start has failed, and its unit stays down.
         if !found.is_empty() && woodward.failed().is_some_and(|path| self.shape.is_below_transient(path)) {
             *self.verdict.deviations.entry("transient-stays-down").or_default() += 1;
@@ -320,7 +328,7 @@ impl TreeUnderTest {
         if !wrong.is_empty() {
             self.failed = true;
             self.verdict.wrong = format!("{}{}\n{}", self.describe(), self.transcript, wrong.join("\n"));
-        } else if found.is_empty() {
+        } else if found.is_empty() && !ends_comparison {
             self.verdict.same += usize::from(!self.diverged);
             self.diverged &= !at_root;
         } else {

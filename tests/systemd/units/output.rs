@@ -56,7 +56,8 @@ fn log_files_are_created_and_streams_can_be_opened_again() {
     let mut bed = Bed::up();
     let units = super::render(&super::plan("t", TREE)).units;
     bed.load(&units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect::<Vec<_>>());
-    assert_eq!(bed.sh("systemctl start t.target t-pool-w@7 2>/dev/null; echo $?"), "0");
+    // The target fails, because `lenient` cannot start without `manual`.
+    assert_eq!(bed.sh("systemctl start t.target t-pool-w@7 2>/dev/null; echo $?"), "1");
     bed.wait("[ \"$(sort /var/log/new/deep/out.log | xargs)\" = 'hook out' ] && grep -qx error /var/log/other/errors.log");
     assert_eq!(
         bed.sh("stat -c '%a %U %G' /var/log/new/deep /var/log/new/deep/out.log /var/log/other/errors.log"),
@@ -68,7 +69,7 @@ fn log_files_are_created_and_streams_can_be_opened_again() {
     bed.sh("rm -r /var/log/new; systemctl kill --kill-whom=main -s KILL t-file");
     bed.wait("grep -qx out /var/log/new/deep/out.log");
 
-    assert_eq!(bed.sh("systemctl is-active t-lenient"), "inactive");
+    bed.wait("[ $(systemctl is-active t-lenient) = inactive ]");
     bed.sh("systemctl start t-manual");
     bed.wait("systemctl -q is-active t-lenient");
 }
