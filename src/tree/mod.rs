@@ -41,8 +41,8 @@ pub use crate::plan::{accounts, background, cut, diff, failing, outline, patienc
 use crate::util::diagnostic::source::Relocation;
 pub use crate::util::diagnostic::{Diagnostic, Place, Severity};
 pub use crate::util::values::{encoding, moments, quantities};
-#[cfg(feature = "full")]
 pub(crate) use checks::access::unusable_paths;
+#[cfg(feature = "full")]
 pub(crate) use checks::hints::{describe_foreign_key, suggest_key, why_unnecessary};
 pub use expansion::expand::relative;
 pub use files::Files;

@@ -26,9 +26,9 @@ use crate::record::format::from_rfc3339;
 use crate::record::state::{ChildState, Moment, Wanted};
 pub(crate) use ended::EndedEarly;
 pub(crate) use goal::{GRACE, GRACE_BEFORE_REPLY, Goal, Proof, Retries, Target, Uptimes, is_below_any};
+pub(crate) use ports::TakenPort;
 #[cfg(feature = "full")]
-pub(crate) use ports::{BIND_TIME, Probed};
-pub(crate) use ports::{PortCheck, TakenPort};
+pub(crate) use ports::{BIND_TIME, PortCheck, Probed};
 use runs::Runs;
 pub(crate) use source::{Announcer, Wake};
 
