@@ -57,11 +57,14 @@ impl Account {
         if file.uid() == self.0 {
             return true;
         }
-        if by_group == by_others {
-            return by_others;
+        if !by_group && !by_others {
+            return false;
         }
 
-        let list = access_control_list(handle).unwrap_or_else(|| vec![(ACL_GROUP_OBJ, 0o7, 0)]);
+        // An entry can also deny a right that all others have.
+        let Some(list) = access_control_list(handle) else {
+            return if by_group != by_others && self.is_in_group(file.gid()) { by_group } else { by_others };
+        };
         let own = list.iter().find(|(tag, _, id)| *tag == ACL_USER && *id == self.0);
         let of_group = |(tag, _, id): &&(u16, u16, u32)| match *tag {
             ACL_GROUP_OBJ => self.is_in_group(file.gid()),

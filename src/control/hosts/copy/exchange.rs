@@ -157,7 +157,7 @@ fn open_changeable(path: &Path) -> io::Result<Directory> {
 }
 
 /// Renames a file or a directory. overlayfs cannot rename a directory of a lower layer, so such a directory is
-/// created again and its entries are moved.
+/// created again and its entries are moved. After a failure, they are moved back.
 fn move_entry(from: &impl AsFd, name: &OsStr, to: &impl AsFd, new_name: &OsStr) -> io::Result<()> {
     let (from, to) = (from.as_fd(), to.as_fd());
     match renameat(from, name, to, new_name) {
@@ -169,17 +169,29 @@ fn move_entry(from: &impl AsFd, name: &OsStr, to: &impl AsFd, new_name: &OsStr) 
     mkdirat(to, new_name, Mode::S_IRWXU)?;
     let new = open_directory(to, new_name.as_ref())?;
     require_private(&new)?;
-    for entry in
-        fs::read_dir(format!("/proc/self/fd/{}", old.as_raw_fd()))?.collect::<io::Result<Vec<_>>>()?
-    {
-        move_entry(&old, &entry.file_name(), &new, &entry.file_name())?;
-    }
 
-    let about = old.metadata()?;
-    // Only root may change the owner.
-    let _ = fchown(&new, Some(about.uid()), Some(about.gid()));
-    new.set_permissions(about.permissions())?;
-    Ok(unlinkat(from, name, UnlinkatFlags::RemoveDir)?)
+    let move_all = || -> io::Result<()> {
+        for entry in entry_names(&old)? {
+            move_entry(&old, &entry, &new, &entry)?;
+        }
+
+        let about = old.metadata()?;
+        // Only root may change the owner.
+        let _ = fchown(&new, Some(about.uid()), Some(about.gid()));
+        new.set_permissions(about.permissions())?;
+        Ok(unlinkat(from, name, UnlinkatFlags::RemoveDir)?)
+    };
+    move_all().inspect_err(|_| {
+        for entry in entry_names(&new).unwrap_or_default() {
+            let _ = move_entry(&new, &entry, &old, &entry);
+        }
+        let _ = unlinkat(to, new_name, UnlinkatFlags::RemoveDir);
+    })
+}
+
+fn entry_names(directory: &File) -> io::Result<Vec<OsString>> {
+    let entries = fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))?;
+    entries.map(|entry| entry.map(|it| it.file_name())).collect()
 }
 
 /// Fails if another account has put a directory in the place of one that was just created.
