@@ -324,12 +324,22 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Option<T> {
     Some(tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?.block_on(future))
 }
 
-/// Prints a message on a line of its own on standard error. `resume`: repeat the interrupted line on a
-/// terminal.
+/// Prints a message on a line of its own on standard error. `resume`: repeat the interrupted line, if
+/// both streams go to one place.
 pub(super) fn say(text: &str, resume: bool) {
     let open = OPEN_LINE.locked();
     report::print_stderr(format_args!("{}{text}", if open.is_empty() { "" } else { "\n" }));
-    if resume && std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {
+    if resume && is_one_stream() {
         report::print(&open);
     }
+}
+
+/// Returns whether standard output and standard error are mixed, as on a terminal or after `2>&1`.
+fn is_one_stream() -> bool {
+    let (output, errors) = (std::io::stdout(), std::io::stderr());
+    let is_same_file = match (nix::sys::stat::fstat(&output), nix::sys::stat::fstat(&errors)) {
+        (Ok(one), Ok(other)) => (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino),
+        _ => false,
+    };
+    is_same_file || (output.is_terminal() && errors.is_terminal())
 }
