@@ -39,13 +39,12 @@ fn woodward_says_that_it_cannot_deploy_or_restore_code_without_the_key_files() {
 
     bed.write("app.sh", "exec sleep 2000");
     assert!(!check(&bed, &["status"], 0, &[]).contains("note:"));
-    for command in [&["apply", "--dry-run"][..], &["apply"]] {
-        let text = check(&bed, command, 0, &["cannot tell whether services without `files` run old code"]);
-        assert!(!text.contains("t/a was started"), "{text}");
-    }
+    assert_eq!(bed.client_ok(&["apply", "--dry-run", "--json"]).lines().count(), 1);
+    let text = check(&bed, &["apply"], 0, &["cannot tell whether services without `files` run old code"]);
+    assert!(!text.contains("t/a was started"), "{text}");
 
     assert!(!check(&bed, &["apply", "--var", "n=2"], 0, &[]).contains("`files`"));
-    for command in [&["apply", "--undo", "--dry-run"][..], &["rollback"]] {
+    for command in [&["rollback", "--dry-run"][..], &["rollback"]] {
         check(&bed, command, 0, &["going back restores no code"]);
     }
 }

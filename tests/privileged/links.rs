@@ -186,8 +186,9 @@ fn lines(key: ServiceKey, path: &str, server: &str) -> String {
         _ => format!("'{path}'"),
     };
     let options = match (key.table.map(|table| table.name), key.key.name) {
-        (Some("ready"), "file") => "contains = 'MARKER', within = '12s', ",
-        (Some("ready"), _) => "within = '12s', ",
+        // `status` has the result of a probe while it waits, so no deadline has to pass.
+        (Some("ready"), "file") => "contains = 'MARKER', within = '1h', ",
+        (Some("ready"), _) => "within = '1h', ",
         (Some("health" | "busy"), _) => "every = '200ms', ",
         (Some("output" | "stderr"), _) => "user = 'nobody', max_size = '1K', ",
         (Some("listen"), _) => "user = 'nobody', ",
@@ -709,11 +710,17 @@ fn a_link_does_not_lead_into_a_private_directory_beside_it_unless_an_acl_allows_
     let args = ["units", "log-file", "--", "own/logs/a.log"];
     assert!(printed(&bed, &args).contains("own/logs belongs to nobody"));
 
-    // The list is `u::rwx,u:nobody:rwx,g::-,m::rwx,o::-`.
+    // The list is `u::rwx,u:nobody:RIGHTS,g::-,m::rwx,o::OTHERS`.
     let script = "import os, struct, sys\n\
-        entries = [(1, 7, -1), (2, 7, 65534), (4, 0, -1), (16, 7, -1), (32, 0, -1)]\n\
+        entries = [(1, 7, -1), (2, int(sys.argv[2]), 65534), (4, 0, -1), (16, 7, -1), (32, int(sys.argv[3]), -1)]\n\
         os.setxattr(sys.argv[1], 'system.posix_acl_access', struct.pack('<I', 2) + b''.join(struct.pack('<HHi', *it) for it in entries))";
-    assert!(Command::new("python3").args(["-c", script]).arg(&private).status().is_ok_and(|it| it.success()));
+    let set_list = |rights: &str, others: &str| {
+        let status = Command::new("python3").args(["-c", script]).arg(&private).args([rights, others]).status();
+        assert!(status.is_ok_and(|it| it.success()));
+    };
+    set_list("0", "5");
+    assert!(printed(&bed, &args).contains("own/logs belongs to nobody"));
+    set_list("7", "0");
     bed.client_ok(&args);
 }
 

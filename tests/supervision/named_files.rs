@@ -205,6 +205,13 @@ fn a_rollback_ignores_new_files_and_names_those_that_differ() {
     assert!(bed.client_ok(&["rollback"]).contains("upload.jpg is new"));
     assert_eq!((bed.state("t/web"), bed.read("one/upload.jpg")), ("up".into(), "picture".into()));
     assert!(!bed.client_ok(&["revisions"]).contains("boot"));
+
+    std::fs::create_dir(bed.path().join("one/media")).expect("a directory");
+    for number in 0..6 {
+        bed.write(&format!("one/media/{number}.jpg"), "picture");
+    }
+    bed.write("one/version.sh", "");
+    assert!(bed.client_ok(&["rollback", "--to", "1"]).contains("version.sh is new"));
     bed.stop();
 }
 

@@ -74,7 +74,7 @@ pub(in crate::runtime) struct Batch {
     pub(super) skips_hooks: bool,
     /// The events to record when it takes effect.
     pub(super) notices: Vec<FactLine>,
-    /// What only the client learns, also in a dry run.
+    /// What only the client learns.
     remarks: Vec<FactLine>,
     pub(super) terms: Terms,
 }
@@ -292,7 +292,12 @@ impl Applier<'_> {
     ) -> Result<(Vec<FactLine>, Vec<Forecast>), Refusal> {
         let batch = self.read_batch(operation, terms.clone()).await;
         self.progress.notify_apply_finished();
-        let Batch { removals, proposals, announcements, remarks, .. } = batch?;
+        let Batch { removals, proposals, mut announcements, remarks, cause, .. } = batch?;
+        // Programs read the preview of an apply as forecasts alone. That of a rollback has always had events.
+        if cause == Cause::Rollback {
+            announcements.extend(remarks);
+        }
+
         let mut reloads = Vec::new();
         for (tree, expected) in removals {
             reloads.push(self.remove_tree(tree, true, expected, terms.who.clone()).await?);
@@ -301,7 +306,7 @@ impl Applier<'_> {
             reloads.push(self.propose(proposal, true, &terms.who).await?);
         }
         digest::publish(&mut reloads);
-        Ok(([announcements, remarks].concat(), reloads.into_iter().map(|reload| reload.forecast).collect()))
+        Ok((announcements, reloads.into_iter().map(|reload| reload.forecast).collect()))
     }
 
     /// Describes the trees of a request for the machine.

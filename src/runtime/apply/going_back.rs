@@ -77,9 +77,10 @@ fn check_named_files(
     );
     let apply = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
     let hint = match restore {
-        Some(command) => {
-            format!("restore the files with `{command}`, then run woodward rollback {id} --to {number}")
-        }
+        // Git restores no file that it ignores, and woodward cannot tell a cache from a build's output.
+        Some(command) => format!(
+            "restore the files with `{command}`; if data such as a cache still differs, run `{apply}`, and otherwise run woodward rollback {id} --to {number}"
+        ),
         None => format!(
             "if the code on disk is right and only data differs, run `{apply}`; otherwise restore or rebuild those files, then run woodward rollback {id} --to {number}"
         ),

@@ -117,7 +117,14 @@ impl ChangedPath {
 
     /// Returns the first few files in parentheses, after a space. It is empty if there are none to name.
     pub(crate) fn details(&self) -> String {
-        let named = self.files.iter().filter(|file| !file.name.as_os_str().is_empty()).take(MAX_NAMED);
+        let all = self.files.iter().filter(|file| !file.name.as_os_str().is_empty());
+        // Each subdirectory gets a place first, so that many uploads cannot hide one file of code.
+        let mut tops = std::collections::HashSet::new();
+        let is_cut = self.files.len() > MAX_NAMED;
+        let (first, rest): (Vec<&ChangedFile>, Vec<&ChangedFile>) =
+            all.partition(|file| !is_cut || tops.insert(file.name.iter().next().map(ToOwned::to_owned)));
+
+        let named = first.into_iter().chain(rest).take(MAX_NAMED);
         let mut parts: Vec<String> = named.map(ToString::to_string).collect();
         if self.files.len() > MAX_NAMED {
             parts.push(format!("and {} more", self.files.len() - MAX_NAMED));
