@@ -249,6 +249,11 @@ fn clients_wait_for_a_server_that_fails_its_check_even_if_they_notice_first() {
             assert_eq!((&root["path"], &root["planned"]), (&json!("t/server"), &json!(is_held)));
         }
 
+        let waiting = bed.row("t/a")["generation"].clone();
+        kill_the_daemon(&bed);
+        bed.wait("the next daemon", |bed| bed.row("t/a")["waits_for"] == "t/server");
+        assert_eq!(bed.row("t/a")["generation"], waiting);
+
         repair(&bed, "server");
         bed.client_ok(&["restart", "--only", "server"]);
         bed.wait_until_up();
@@ -274,6 +279,7 @@ fn an_unhealthy_server_with_three_clients_is_one_alert_and_one_recovery() {
     repair(&bed, "server");
     message(&bed, "t/server is up again");
     assert_eq!(messages(&bed).len(), 2, "{}", bed.read("messages"));
+    assert!(availability(&bed, "t/c")["down_ms"].as_u64() > Some(0));
     bed.stop();
 }
 
@@ -362,5 +368,28 @@ fn a_log_file_is_tried_again_although_its_service_prints_nothing_more() {
     std::fs::remove_dir(&file).expect("it is empty");
     bed.wait("the retry", |bed| bed.client_ok(&["events", "--json"]).contains("output_back"));
     assert!(bed.read("a.log").contains("1 lines dropped"));
+    bed.stop();
+}
+
+#[test]
+fn the_exit_of_a_client_belongs_to_the_incident_of_its_unhealthy_server() {
+    let server = checked("server", "report", "").replace("misses = 2", "misses = 100000");
+    let bed = Bed::up(&format!(
+        "id = 't'\norder = 'dependencies'\n{server}[[child]]\nid = 'a'\nafter = ['server']\ncommand = 'sleep 1000'\n"
+    ));
+    bed.write("server.hangs", "");
+    wait_for_checks(&bed, "t/server", "failing", 1);
+
+    kill(bed.pid("t/a"), libc::SIGKILL);
+    bed.wait("the client to wait", |bed| bed.row("t/a")["waits_for"] == "t/server");
+    repair(&bed, "server");
+    bed.wait_until_up();
+
+    let incidents = bed.client_ok(&["incidents"]);
+    assert!(
+        incidents.contains("t/server: its health check failed") && !incidents.contains("t/a:"),
+        "{incidents}"
+    );
+    assert!(bed.client_ok(&["why", "a"]).contains("while t/server failed its health check"));
     bed.stop();
 }

@@ -221,12 +221,25 @@ impl Engine {
 
         let extensions = self.child[child_index].extensions();
         extensions.checking_since = None;
-        if has_passed {
-            extensions.failing_since = None;
-        } else {
-            extensions.failing_since.get_or_insert(now);
+        let was_failing = extensions.failing_since.is_some();
+        extensions.failing_since = if has_passed { None } else { extensions.failing_since.or(Some(now)) };
+
+        if was_failing == has_passed {
+            self.mark_dirty(child_index);
+        }
+        if !has_passed {
+            // The exits that it causes must not pass as part of its last start.
+            if !was_failing {
+                self.child[child_index].incident = self.new_incident();
+            }
             self.take_back_charges(child_index);
         }
+    }
+
+    /// Returns since when the child at this path has failed its health checks, also under earlier engines.
+    #[doc(hidden)]
+    pub fn failing_since(&self, id: PathId) -> Option<Time> {
+        self.child[self.paths[id].child?].extensions.as_ref()?.failing_since
     }
 
     /// Notes that the result of a health check is about to arrive.

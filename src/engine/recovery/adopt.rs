@@ -101,6 +101,8 @@ pub struct SavedPath {
     pub is_outdated: bool,
     /// The child had exited for good, and stays down when a supervisor above it returns with a dependency.
     pub stays_finished: bool,
+    /// Since when the child has failed its health checks.
+    pub failing_since: Option<Time>,
     /// The counted restarts of a supervisor, or of a child with its own limit.
     pub window: SavedWindow,
     /// The child that currently exists at this path.
@@ -225,6 +227,7 @@ impl Engine {
             trial_by_operator: saved_path.trial_by_operator,
             is_outdated: saved_path.is_outdated,
             stays_finished: saved_path.stays_finished,
+            failing_since: self.failing_since(id),
             // A restart of the previous second may have been taken back.
             window: SavedWindow { len, runs: self.latest_window_entries(id, 2) },
             child: place.child.map(|child_index| self.saved_child(child_index)),

@@ -80,6 +80,9 @@ impl Engine {
         if let Some(child) = &child {
             self.restore_saved_fields(child_index, child);
         }
+        if let Some(since) = saved_path.as_ref().and_then(|saved_path| saved_path.failing_since) {
+            self.child[child_index].extensions().failing_since = Some(since);
+        }
 
         let sup = self.child[child_index].item.supervisor().filter(|sup| sup.valid).cloned();
         match (sup, memory.found.remove(&path)) {

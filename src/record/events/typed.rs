@@ -131,6 +131,8 @@ parts! {
         node: Option<&'a str>,
         /// The file or the data that cannot be written, or can be written again.
         subject: Option<&'a str>,
+        /// The dependency that suspends a service's checks, or that has caused its exit while it was running.
+        down_dependency: Option<&'a str>,
         /// For how long a service has done no work, if it was up for some of that time.
         down_ms: Option<u64>,
         /// Whether woodward exits although that data is not written.

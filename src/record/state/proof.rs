@@ -19,8 +19,10 @@ impl ChildState {
     /// Returns whether the child is up, and its current run has shown that it works.
     pub(crate) fn works(&self, now: Moment) -> bool {
         let proof = self.proof.unwrap_or(Proof { uptime: STEADY_AFTER, ..Proof::default() });
+        // A check that a dependency excuses has failed nevertheless.
+        let is_excused = self.health.as_ref().is_some_and(|health| health.now().waits_for.is_some());
 
-        self.state == State::Up && !self.awaits_first_check() && self.age(now) >= proof.uptime
+        self.state == State::Up && !self.awaits_first_check() && !is_excused && self.age(now) >= proof.uptime
     }
 
     /// Returns whether the service has a health check that its current run has not passed yet.

@@ -16,6 +16,7 @@ use super::workers::LiveGeneration;
 use crate::os::clock;
 use crate::plan::probe_options::MemoryMark;
 use crate::record::fact::FactLine;
+use crate::record::kinds::EventKind;
 use crate::record::typed;
 use crate::runtime::Who;
 
@@ -96,6 +97,7 @@ impl Dispatcher {
     fn update_watches(&mut self) {
         let Dispatcher { engine, publisher, table, monitor, live, configuration, .. } = self;
         let mut unchecked = Vec::new();
+        let mut resumed = Vec::new();
 
         for &id in publisher.take_engine_changes(engine) {
             let Some(row) = engine.row(id) else {
@@ -112,8 +114,14 @@ impl Dispatcher {
             if let Some(watched) = live.watched.take_if(|watched| !up || !watched.matches_plan(&worker.plan))
             {
                 monitor.stop_watch(row.generation, &watched);
+                if up && watched.health_record.now().waits_for.is_some() {
+                    resumed.push(row.generation);
+                }
             }
             if up && live.watched.is_none() {
+                if let Some(since) = engine.failing_since(id) {
+                    monitor.inherit_failure(id, since);
+                }
                 let plans = configuration.plans.load();
                 let said = live.notified().and_then(NotifiedState::watchdog);
                 let secrets = secrets(&plans, &live.worker.child.path);
@@ -138,6 +146,10 @@ impl Dispatcher {
             update_memory_watch(live, worker.plan.probing().memory.filter(|_| up));
         }
 
+        for generation in resumed {
+            let event = typed::Event::Plain(EventKind::Resumed);
+            self.record_health_change(generation, event, "its health check has changed".to_owned());
+        }
         for generation in unchecked {
             self.end_report(generation, "it has no health check any more");
             self.save_unhealthy_since(generation);
@@ -319,7 +331,10 @@ impl Dispatcher {
             match outcome {
                 Outcome::Fact(kind, text) => {
                     let path = &live.worker.child.path;
-                    self.record.fact(FactLine::note(clock::wall(), 0, path, generation.0, kind, text));
+                    let line = FactLine::note(clock::wall(), 0, path, generation.0, kind, text);
+                    let awaited = live.health_record().and_then(|record| record.now().waits_for);
+                    let marks = typed::Marks { down_dependency: awaited.as_deref(), ..Default::default() };
+                    self.record.fact(line.with_part(marks));
                 }
                 Outcome::Unhealthy(why) if live.worker.plan().probing().reports_only => {
                     self.begin_report(generation, why)

@@ -102,9 +102,13 @@ impl Dispatcher {
 
         let path = self.engine.path(blame.path);
         let dependency = self.engine.path(blame.dependency);
-        self.record.fact(FactLine::of_blame(clock::wall(), blame.incident, &path, &dependency));
-
         let missing = self.engine.row(blame.dependency).filter(|row| row.state != State::Up);
+        let is_unhealthy = missing.is_none() && self.engine.failing_since(blame.dependency).is_some();
+        let marks =
+            Marks { down_dependency: is_unhealthy.then_some(dependency.as_str()), ..Marks::default() };
+        self.record
+            .fact(FactLine::of_blame(clock::wall(), blame.incident, &path, &dependency).with_part(marks));
+
         let missing_for = missing.map(|row| clock::now().since(row.since)).unwrap_or_default();
         self.annotations.blame(&path, blame.incident, dependency, missing_for);
     }

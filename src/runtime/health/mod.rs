@@ -171,6 +171,11 @@ impl HealthMonitor {
         self.failing.remove(&path);
     }
 
+    /// Continues with a path whose checks have failed under an earlier daemon.
+    pub(super) fn inherit_failure(&mut self, path: PathId, since: Time) {
+        self.failing.entry(path).or_insert(since);
+    }
+
     /// Notes that a child has failed, which may be the first sign that one of its dependencies has.
     pub(super) fn suspect_dependencies_of(&mut self, path: PathId) {
         if self.next_due().is_some() && self.suspicious.last() != Some(&path) {

@@ -304,6 +304,9 @@ pub(in crate::runtime) struct SavedPath {
     is_outdated: bool,
     #[serde(skip_serializing_if = "is_default")]
     stays_finished: bool,
+    /// Since when its health checks have failed, on the monotonic clock.
+    #[serde(skip_serializing_if = "is_default")]
+    failing_since: Option<u64>,
 }
 
 /// The stored form of [`SavedChild`].
@@ -476,6 +479,7 @@ impl SavedPath {
             trial_by_operator: saved.trial_by_operator,
             is_outdated: saved.is_outdated,
             stays_finished: saved.stays_finished,
+            failing_since: saved.failing_since.map(|since| since.0),
         }
     }
 
@@ -513,6 +517,7 @@ impl SavedPath {
             trial_by_operator: self.trial_by_operator,
             is_outdated: self.is_outdated,
             stays_finished: self.stays_finished,
+            failing_since: self.failing_since.map(Time),
             window: window(self.window),
             child: self.child.map(|child| SavedChild { key, ..child.into() }),
         }
@@ -717,6 +722,7 @@ mod tests {
             trial_by_operator: true,
             is_outdated: true,
             stays_finished: true,
+            failing_since: Some(Time(9)),
             window: SavedWindow { len: 1, runs: vec![(1, 2)] },
             child: Some(child),
         };

@@ -148,6 +148,17 @@ fn a_worker_waits_until_a_dependency_passes_its_check_again() {
 }
 
 #[test]
+fn a_new_daemon_keeps_a_worker_waiting_for_a_dependency_that_fails_its_check() {
+    for shape in all_shapes() {
+        let mut stage = shape.after("DB check fails, WORKER exit 1, at 900000").succeed(&shape.tree);
+
+        let worker = row(&stage, shape.worker);
+        assert_eq!((worker.state, worker.waits_for), (State::Waiting, Some(row(&stage, shape.db).path)));
+        shape.check(&mut stage, "DB check passes", "start WORKER");
+    }
+}
+
+#[test]
 fn a_worker_exceeds_its_limit_only_after_its_dependency_has_been_checked() {
     for shape in all_shapes() {
         for (result, expected) in [("fails", "WORKER blames DB"), ("passes", "limit ")] {

@@ -279,6 +279,10 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
         return Some(format!("because this node lost its lease{why}"));
     }
 
+    if let Some(dependency) = chain.own_events().filter_map(|fact| fact.marks().down_dependency).next_back() {
+        return Some(format!("because it exited while {dependency} failed its health check"));
+    }
+
     let itself = cause.path == chain.path;
     let subject = |fact: &FactLine| if fact.path == chain.path { "it".to_owned() } else { fact.path.clone() };
     let is_over_limit = chain.own_events().any(|fact| fact.has_kind(EventKind::LimitExceeded));

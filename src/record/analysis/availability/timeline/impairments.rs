@@ -12,6 +12,8 @@ use crate::record::typed::Event;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Impairment {
     Unhealthy,
+    /// Its checks fail while a dependency is down.
+    Suspended,
     LeftDrained,
     Overdue,
 }
@@ -19,7 +21,7 @@ pub(super) enum Impairment {
 impl Impairment {
     fn describe(self) -> &'static str {
         match self {
-            Impairment::Unhealthy => "its health check failed",
+            Impairment::Unhealthy | Impairment::Suspended => "its health check failed",
             Impairment::LeftDrained => "it was left drained",
             Impairment::Overdue => "it stayed busy or drained for too long",
         }
@@ -34,6 +36,11 @@ impl TimelineBuilder {
         match (fact.event(), meaning) {
             (Event::HealthFailing { check: true }, _) => self.impair(path, Impairment::Unhealthy, self.at),
             (Event::HealthRestored { check: true }, _) => self.restore(path, Impairment::Unhealthy, self.at),
+            (Event::Plain(EventKind::Suspended), _) => self.suspend(fact),
+            // A new daemon suspends the checks again if they still fail.
+            (Event::Plain(EventKind::Resumed | EventKind::Adopted), _) => {
+                self.restore(path, Impairment::Suspended, self.at)
+            }
             (Event::Plain(EventKind::BusyResumeFailed), _) => {
                 self.impair(path, Impairment::LeftDrained, self.at)
             }
@@ -98,15 +105,36 @@ impl TimelineBuilder {
             None => (Condition::Down, shared(&mut self.causes, new_cause(path, impairment.describe()))),
         };
 
-        if let Some(track) = self.tracks.get_mut(path).filter(|track| track.condition == Condition::Up) {
+        if let Some(track) = self.tracks.get_mut(path).filter(|track| {
+            track.condition == Condition::Up || track.impairment == Some(Impairment::Suspended)
+        }) {
             track.impairment = Some(impairment);
             track.set(since, condition, cause);
         }
     }
 
+    /// Gives a service whose checks fail because of a dependency the downtime of that dependency.
+    fn suspend(&mut self, fact: &FactLine) {
+        let Some(dependency) = fact.marks().down_dependency else { return };
+        let (condition, cause) = match (self.hold_on(dependency), self.tracks.get(dependency)) {
+            (Some(hold), _) => (Condition::Planned, hold),
+            (_, Some(root)) if matches!(root.condition, Condition::Planned | Condition::Down) => {
+                (root.condition, root.cause.clone())
+            }
+            _ => (Condition::Down, new_cause(dependency, Impairment::Unhealthy.describe())),
+        };
+
+        if let Some(track) = self.tracks.get_mut(&fact.path).filter(|track| track.condition == Condition::Up)
+        {
+            track.impairment = Some(Impairment::Suspended);
+            track.set(self.at, condition, cause);
+            self.follow(&fact.path);
+        }
+    }
+
     fn restore(&mut self, path: &str, impairment: Impairment, until: u64) {
         if let Some(track) = self.tracks.get_mut(path).filter(|track| track.impairment == Some(impairment)) {
-            track.impairment = None;
+            (track.impairment, track.is_following) = (None, false);
             track.set(until, Condition::Up, self.no_cause.clone());
         }
     }

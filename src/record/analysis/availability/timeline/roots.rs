@@ -32,11 +32,20 @@ impl TimelineBuilder {
 
     /// Attributes the last exit of a child to whatever has taken its dependency down. `origin` is that of the
     /// dependency's incident.
-    pub(super) fn on_blame(&mut self, path: &str, dependency: &str, origin: Origin) {
+    pub(super) fn on_blame(&mut self, blame: &FactLine, dependency: &str, origin: Origin) {
+        let path = blame.path.as_str();
         let root = match self.tracks.get(dependency) {
             Some(track) if matches!(track.condition, Condition::Planned | Condition::Down) => {
                 Origin { condition: track.condition, cause: track.cause.clone() }
             }
+            // The dependency has missed a check, and has no verdict yet.
+            _ if blame.marks().down_dependency.is_some() => match self.hold_on(dependency) {
+                Some(cause) => Origin { condition: Condition::Planned, cause },
+                None => Origin {
+                    condition: Condition::Down,
+                    cause: new_cause(dependency, "its health check failed"),
+                },
+            },
             _ => origin,
         };
 

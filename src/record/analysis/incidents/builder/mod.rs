@@ -29,6 +29,8 @@ use crate::util::sort::StableSort;
 /// How long a service must stay up until its next failure is a new incident, in milliseconds. A command that
 /// was given at most this long before a failure is listed with the failure.
 const QUIET_TIME: u64 = 60_000;
+/// The longest time between an exit and the health check that blames a dependency for it, in milliseconds.
+const CHECK_DELAY: u64 = 30_000;
 /// How much older than the events the view can be, in milliseconds.
 const VIEW_LAG: u64 = 5000;
 /// The most entries in the lists of one incident.
@@ -278,6 +280,10 @@ impl Builder {
         }
     }
 
+    fn is_held(&self, path: &str) -> bool {
+        ChildPath::new(path).with_ancestors().any(|path| self.held.contains(path))
+    }
+
     fn failure(&mut self, fact: &FactLine, failure: Failure) {
         let last = self.last_failure.get(&fact.path).copied();
         // One failure can have several events, such as a failed health check and the exit that follows.
@@ -291,12 +297,15 @@ impl Builder {
         };
         let open = self.down.get(&fact.path).copied();
         let open = open.filter(|number| self.drafts[*number].incident.kind == Kind::Failure);
-        let open = open.or_else(|| self.problems.get(&fact.path).copied());
+        let open = open
+            .or_else(|| self.problems.get(&fact.path).copied())
+            .or_else(|| self.begun_by_clients(&fact.path));
         let number = match open.or(last.map(|(_, number)| number).filter(is_recent)) {
             Some(number) => number,
             None => self.begin(fact, Kind::Failure, failure.describe(fact)),
         };
 
+        let is_held = self.is_held(&fact.path);
         self.latest.insert(fact.path.clone(), number);
         let before = self.by_number.insert(fact.incident, number);
         if before != Some(number) {
@@ -315,7 +324,6 @@ impl Builder {
         }
 
         if !is_counted {
-            let is_held = ChildPath::new(&fact.path).with_ancestors().any(|path| self.held.contains(path));
             let is_planned = is_held || fact.is_planned_exit();
             incident.planned = is_planned && (incident.planned || incident.failures == 1);
 
@@ -347,10 +355,11 @@ impl Builder {
     fn charge_to_dependency(&mut self, fact: &FactLine) {
         self.count_normal_exit(fact);
 
+        let delay = if fact.marks().down_dependency.is_some() { CHECK_DELAY } else { BLAME_DELAY };
         let is_this_failure = |&from: &usize| {
             let Draft { incident, changed, .. } = &self.drafts[from];
             (incident.kind, &incident.path) == (Kind::Failure, &fact.path)
-                && fact.at.saturating_sub(*changed) <= BLAME_DELAY
+                && fact.at.saturating_sub(*changed) <= delay
         };
         let from = self.last_failure.get(&fact.path).map(|last| last.1).filter(is_this_failure);
         let into = match self.by_number.get(&fact.incident) {
@@ -365,7 +374,7 @@ impl Builder {
         let draft = &mut self.drafts[from];
         self.by_number.extend([(fact.incident, into), (draft.last_number.0, into)]);
         // If the failure has continued an older incident of the service, that incident stays.
-        draft.is_merged = fact.at.saturating_sub(draft.incident.began) <= BLAME_DELAY;
+        draft.is_merged = fact.at.saturating_sub(draft.incident.began) <= delay;
         draft.incident.failures = draft.incident.failures.saturating_sub(1);
 
         let mut moved = if draft.is_merged { std::mem::take(&mut draft.affected) } else { BTreeSet::new() };

@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::ops::Bound;
 
-use super::{Builder, Kind, Outcome, QUIET_TIME};
+use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
 use crate::record::condition::{ProblemKind, tree_failure};
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
@@ -28,10 +28,28 @@ impl Builder {
         self.latest.insert(fact.path.clone(), number);
     }
 
-    /// Returns the incident of the dependency that an event blames, if that runs and fails its health check.
-    pub(super) fn incident_of_unhealthy(&self, blame: &FactLine) -> Option<usize> {
-        let Event::DependencyDown { dependency } = blame.event() else { return None };
-        self.impaired.get(dependency).or(self.problems.get(dependency)).copied()
+    /// Returns the incident of the dependency that an event blames, if that runs and fails its health check. The
+    /// exit of a client may be its first event.
+    pub(super) fn incident_of_unhealthy(&mut self, blame: &FactLine) -> Option<usize> {
+        let dependency = blame.marks().down_dependency?;
+        let known = self.impaired.get(dependency).or(self.problems.get(dependency)).copied();
+
+        let number = known.or_else(|| self.recent_failure(dependency, blame.at)).unwrap_or_else(|| {
+            let first = FactLine { path: dependency.to_owned(), ..blame.clone() };
+            let number = self.begin(&first, Kind::Failure, "its health check failed".to_owned());
+            self.drafts[number].incident.planned = self.is_held(dependency);
+            number
+        });
+        self.latest.insert(dependency.to_owned(), number);
+        Some(number)
+    }
+
+    /// Returns the incident that clients of `path` have begun, if that service has had no failure in it yet.
+    pub(super) fn begun_by_clients(&self, path: &str) -> Option<usize> {
+        self.latest.get(path).copied().filter(|number| {
+            let Draft { incident, down, .. } = &self.drafts[*number];
+            *down > 0 && incident.failures == 0 && incident.path == path
+        })
     }
 
     /// Adds a missed run to the incident of the dependency that has caused it. Returns whether there is one.
@@ -39,7 +57,7 @@ impl Builder {
         let Event::JobMissed { dependency: Some(dependency), .. } = miss.event() else { return false };
         let known =
             self.down.get(dependency).or(self.impaired.get(dependency)).or(self.problems.get(dependency));
-        let Some(&number) = known else { return false };
+        let Some(number) = known.copied().or_else(|| self.begun_by_clients(dependency)) else { return false };
 
         self.affect(number, &miss.path);
         true
