@@ -222,6 +222,15 @@ fn supervisord_refuses_an_unknown_user_and_an_unset_variable_at_their_lines() {
 }
 
 #[test]
+fn a_program_that_cannot_be_converted_gets_no_errors_for_its_other_keys() {
+    let bed = Bed::new();
+    bed.write("site.conf", "[supervisord]\n[program:bad]\nautostart=true\n");
+
+    let (_, text) = output_of(&bed, &["check", "site.conf"]);
+    assert!(text.contains("has no command") && !text.contains("no equivalent"), "{text}");
+}
+
+#[test]
 fn a_procfile_is_run_without_an_import() {
     let mut bed = Bed::new();
     bed.write("Procfile", "web: echo $PORT $MODE > seen; exec sleep 1000\n");

@@ -55,7 +55,7 @@ impl<'a> Importer<'a> {
             return Vec::new();
         }
         if let Err(exceeded) = self.totals.add_children(usize::try_from(count).unwrap_or(usize::MAX)) {
-            self.error(&section.location, exceeded);
+            self.refuse_section(section, &section.location, exceeded);
             return Vec::new();
         }
 
@@ -69,13 +69,14 @@ impl<'a> Importer<'a> {
         };
 
         let Some(command) = self.take(section, "command") else {
-            self.error(&section.location, format!("[{}] has no command", section.name));
+            self.refuse_section(section, &section.location, format!("[{}] has no command", section.name));
             return Vec::new();
         };
         let named = self.take(section, "process_name");
         if count > 1 && !named.is_some_and(|named| named.value.contains("%(process_num)")) {
             let place = named.map_or(&section.location, |named| &named.location);
-            self.error(place, "process_name needs %(process_num)s, because numprocs is more than 1");
+            let why = "process_name needs %(process_num)s, because numprocs is more than 1";
+            self.refuse_section(section, place, why);
             return Vec::new();
         }
 

@@ -108,6 +108,13 @@ impl<'a> Importer<'a> {
         }
     }
 
+    /// Reports an error that ends the conversion of a section. Its other keys have not been looked at, so they
+    /// are not reported.
+    pub(super) fn refuse_section(&mut self, section: &'a Section, place: &str, why: impl std::fmt::Display) {
+        self.ledger.whole.insert(&section.name);
+        self.error(place, why);
+    }
+
     /// Adds a note about a section that the tree does not need.
     pub(super) fn note_section(&mut self, section: &'a Section, why: &str) {
         let why = self.with_keys(section, why);
