@@ -219,7 +219,11 @@ async fn reload_on_sighup(handle: Handle, tree: String) {
         Err(refusal) => Err(refusal),
     };
     if let Err(refusal) = result {
-        print_stderr(with_program_names(&refusal.failure.message));
+        let message = &refusal.failure.message;
+        handle.record().log_activity(Level::Critical, message);
+        if !handle.record().drop_in().is_some_and(|options| options.logs_to_stdout) {
+            print_stderr(with_program_names(message));
+        }
     }
 }
 

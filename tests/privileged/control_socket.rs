@@ -233,6 +233,8 @@ fn a_reloaded_password_outlasts_the_daemon_and_a_failed_reload_changes_nothing()
     let pid = supervisord.web()["pid"].clone();
     edit("ctl.sock", "missing/ctl.sock");
     assert!(!supervisord.control((0, 0), "reload").status.success());
+    kill(supervisord.process.id().cast_signed(), libc::SIGHUP);
+    bed.wait("the error of the signal", |bed| bed.read("supervisord.log").contains("CRIT cannot reload"));
     assert_eq!((status().as_str(), &supervisord.web()["pid"]), ("403", &pid));
 }
 
