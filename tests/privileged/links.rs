@@ -715,7 +715,8 @@ fn a_link_does_not_lead_into_a_private_directory_beside_it_unless_an_acl_allows_
         entries = [(1, 7, -1), (2, int(sys.argv[2]), 65534), (4, 0, -1), (16, 7, -1), (32, int(sys.argv[3]), -1)]\n\
         os.setxattr(sys.argv[1], 'system.posix_acl_access', struct.pack('<I', 2) + b''.join(struct.pack('<HHi', *it) for it in entries))";
     let set_list = |rights: &str, others: &str| {
-        let status = Command::new("python3").args(["-c", script]).arg(&private).args([rights, others]).status();
+        let status =
+            Command::new("python3").args(["-c", script]).arg(&private).args([rights, others]).status();
         assert!(status.is_ok_and(|it| it.success()));
     };
     set_list("0", "5");

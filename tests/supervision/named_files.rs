@@ -206,7 +206,7 @@ fn a_rollback_ignores_new_files_and_names_those_that_differ() {
     assert_eq!((bed.state("t/web"), bed.read("one/upload.jpg")), ("up".into(), "picture".into()));
     assert!(!bed.client_ok(&["revisions"]).contains("boot"));
 
-    std::fs::create_dir(bed.path().join("one/media")).expect("a directory");
+    fs::create_dir(bed.path().join("one/media")).expect("a directory");
     for number in 0..6 {
         bed.write(&format!("one/media/{number}.jpg"), "picture");
     }
@@ -221,8 +221,9 @@ fn a_refused_release_is_a_problem_while_it_is_on_disk() {
     write_release(&bed, "one", "1");
     write_release(&bed, "two", "2");
     switch_to(&bed, "one");
-    let file = bed
-        .write("tree.toml", &TREE.replace("echo run >>${dir}/migrations", "grep -q 1 ${dir}/current/schema"));
+    let tree = TREE.replace("echo run >>${dir}/migrations", "grep -q 1 ${dir}/current/schema");
+    let head = "order = 'dependencies'\ndefaults.limit = { exhausted = 'park' }\n";
+    let file = bed.write("tree.toml", &format!("{head}{tree}"));
     bed.run(&[file]);
     bed.wait_until_up();
     let has_problem = |bed: &Bed| bed.client_ok(&["status", "--json"]).contains("failed_release");
@@ -235,7 +236,31 @@ fn a_refused_release_is_a_problem_while_it_is_on_disk() {
 
     switch_to(&bed, "one");
     bed.wait("the end of the problem", |bed| !has_problem(bed));
+
+    // A boot starts what is on disk, and the way back is still named.
+    switch_to(&bed, "two");
+    fail(&bed, 1, &["apply"]);
+    crate::support::bed::kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
+    bed.run(&["tree.toml"]);
+    bed.wait("the way back", |bed| {
+        String::from_utf8_lossy(&bed.client(&["revisions", "--json"]).stdout)
+            .contains("&& woodward rollback t --to 1")
+    });
     bed.stop();
+}
+
+#[test]
+fn check_warns_of_a_log_that_is_a_directory() {
+    let bed = Bed::new();
+    bed.write(
+        "tree.toml",
+        "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\noutput.file = '${dir}/a.log'\n",
+    );
+    fs::create_dir(bed.path().join("a.log")).expect("a directory");
+    let output = bed.client(&["check", "tree.toml"]);
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(text.contains("it is a directory"), "{text}");
 }
 
 #[test]

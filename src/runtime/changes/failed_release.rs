@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::machine::{Machine, Revision, Stage};
+use super::machine::{Ledger, Machine, Revision, Stage};
 use super::store::Snapshot;
 use super::{Changes, Listed, Revisions, notice};
 use crate::os::clock;
@@ -40,19 +40,21 @@ pub(super) type FailedReleases = Mutex<BTreeMap<String, FailedRelease>>;
 pub(crate) struct FailedRelease {
     /// What is on disk, and what the next start would do with it.
     pub cause: String,
-    /// The command that ends the problem, and the whole instruction.
+    /// The command to run next, and the whole instruction.
     pub command: String,
     pub advice: String,
 }
 
 impl FailedRelease {
-    fn new(cause: String, restore: Option<String>, file: &Path) -> FailedRelease {
+    fn new(cause: String, restore: Option<String>, tree: &str, file: &Path) -> FailedRelease {
         let apply = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
         let advice = match &restore {
             Some(command) => format!("restore the files with `{command}`, or fix them and run {apply}"),
             None => format!("restore or fix the files, and run {apply}"),
         };
-        FailedRelease { cause, command: restore.unwrap_or(apply), advice }
+        // An apply alone would fail again, so the next step is then the list that has the whole instruction.
+        let command = restore.unwrap_or_else(|| format!("woodward revisions {tree}"));
+        FailedRelease { cause, command, advice }
     }
 
     pub(super) fn describe(&self) -> String {
@@ -117,10 +119,33 @@ fn check_links(plan: &Plan) -> Result<(), Failure> {
 }
 
 impl Revisions {
+    /// Returns a failed release that a boot has started, while the files of the last live revision are missing.
+    fn find_started_release(&self, tree: &str, ledger: &Ledger) -> Option<FailedRelease> {
+        let number = ledger.abandoned_but_started()?.number;
+        let live = ledger.last_live()?;
+        let snapshot = self.store().read_snapshot(tree, &live.configuration.identity).ok()?;
+        let file = &snapshot.source.file;
+        let recorded = snapshot.seen.named(file);
+        let changed = recorded.changed(file, &[]);
+
+        let restore = recorded.command_to_restore(&changed);
+        let is_on_disk = restore.is_some() || changed.iter().any(|it| !it.has_only_new_files());
+        let cause =
+            format!("revision {number} of {tree} is a release that had failed, and was started from disk");
+        let restore =
+            restore.map(|command| format!("{command} && woodward rollback {tree} --to {}", live.number));
+        is_on_disk.then(|| FailedRelease::new(cause, restore, tree, file))
+    }
+
     /// Returns the failed release of a tree that is on disk now. It blocks on the file system.
     fn find_failed_release(&self, tree: &str) -> Option<FailedRelease> {
         let stored = self.stored();
-        let abandoned: Vec<&Revision> = stored.ledgers.get(tree)?.abandoned();
+        let ledger = stored.ledgers.get(tree)?;
+        if let Some(started) = self.find_started_release(tree, ledger) {
+            return Some(started);
+        }
+
+        let abandoned: Vec<&Revision> = ledger.abandoned();
         let applied = self.applied.load_full();
         let running = applied.snapshot(tree).filter(|_| !abandoned.is_empty())?;
         let file = &running.source.file;
@@ -136,7 +161,7 @@ impl Revisions {
                 let invalid = NextStart::new(&applied, &self.saved).rejected_trees(check_links);
                 let error = &invalid.iter().find(|it| it.file == *file)?.error;
                 let cause = format!("the next start of {tree}, such as at a boot, would fail: {error}");
-                return Some(FailedRelease::new(cause, recorded.command_to_restore(&changed), file));
+                return Some(FailedRelease::new(cause, recorded.command_to_restore(&changed), tree, file));
             }
 
             let failed = self.store().read_snapshot(tree, identity).ok()?;
@@ -147,7 +172,7 @@ impl Revisions {
                 "revision {} of {tree} {fate}, but is still on disk at {place}, and the next start, such as at a boot, would run it",
                 revision.number
             );
-            Some(FailedRelease::new(cause, recorded.command_to_restore(&changed), file))
+            Some(FailedRelease::new(cause, recorded.command_to_restore(&changed), tree, file))
         })
     }
 
@@ -213,8 +238,8 @@ impl Changes {
 
     /// Returns the failed release on disk, and whether the tree had none before.
     async fn update_failed_release(&self, tree: &str) -> (Option<FailedRelease>, bool) {
-        let has_abandoned =
-            self.revisions.stored().ledgers.get(tree).is_some_and(|it| !it.abandoned().is_empty());
+        let has_any = |it: &Ledger| !it.abandoned().is_empty() || it.abandoned_but_started().is_some();
+        let has_abandoned = self.revisions.stored().ledgers.get(tree).is_some_and(has_any);
         let mut found = None;
         if has_abandoned {
             let (revisions, tree) = (Arc::clone(&self.revisions), tree.to_owned());

@@ -35,12 +35,18 @@ impl Display for Unusable {
     }
 }
 
-/// Reports what would be unusable on any host, or is refused on this one. Other errors depend on the user who
+/// Reports what would be unusable on any host, or is refused or blocked on this one. Other errors depend on the user who
 /// runs woodward, or on files that may yet be installed.
 pub fn report(report: &mut Report, own: Span, settings: &DecodedTable, plan: &WorkerPlan) {
     for unusable in unusable_paths(plan) {
-        if safe_path::is_refusal(&unusable.error) || unusable.error.kind() == ErrorKind::InvalidInput {
-            report.error(settings.span(unusable.key).unwrap_or(own), unusable.to_string());
+        let span = settings.span(unusable.key).unwrap_or(own);
+        let error = &unusable.error;
+        if safe_path::is_refusal(error) || error.kind() == ErrorKind::InvalidInput {
+            report.error(span, unusable.to_string());
+        } else if matches!(error.raw_os_error(), Some(libc::EISDIR | libc::ENOTDIR | libc::ELOOP)) {
+            report
+                .host_problem(span, unusable.to_string())
+                .hint("correct the path, or remove what is in its way");
         }
     }
 }

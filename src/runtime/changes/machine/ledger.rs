@@ -253,6 +253,17 @@ impl Ledger {
         refused.into_iter().chain(given_up).collect()
     }
 
+    /// Returns the revision in effect if a cold start has taken an abandoned release from disk, and it has not
+    /// served since.
+    pub(crate) fn abandoned_but_started(&self) -> Option<&Revision> {
+        let current = self.current().filter(|it| it.configuration.cause == Cause::Run && !it.has_served())?;
+        let has_failed =
+            |it: &Revision| it.number < current.number && it.is_same(current) && !it.has_served();
+
+        let is_new = self.before(current.number).next().is_some_and(|it| !it.is_same(current));
+        (is_new && self.revisions.iter().any(has_failed)).then_some(current)
+    }
+
     /// Returns the variables that were saved in revision `number` or in a later one.
     pub(crate) fn saved_since(&self, number: u64) -> BTreeSet<String> {
         let since = self.revisions.iter().filter(|revision| revision.number >= number);
