@@ -119,8 +119,8 @@ fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
 impl Annotations {
     /// Updates the annotation of `path` for a fact.
     pub(super) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
-        self.follow_outage(path, fact, known);
         self.follow_runs(path, fact, known);
+        self.follow_outage(path, fact, known);
 
         let is_stuck = || self.cause(path) == Some(&Cause::Unkillable);
         match fact.what {
@@ -201,7 +201,7 @@ impl Annotations {
     /// which its runs never did.
     pub(super) fn pass_check(&mut self, path: &str, uptime: Duration) -> bool {
         let Some(annotation) = self.by_path.get_mut(path) else { return false };
-        let is_over = |runs: &FailedRuns| runs.has_never_worked || uptime >= runs.uptime_to_outlive();
+        let is_over = |runs: &FailedRuns| runs.has_never_worked || uptime >= runs.uptime_to_forget();
         let Some(runs) = annotation.failed_runs.take_if(|runs| is_over(runs)) else { return false };
 
         self.changed.push(path.into());
@@ -276,25 +276,19 @@ impl Annotations {
 
         let runs =
             self.by_path.get(path).and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
-        let end = run_end(fact.what, known);
-        let enough = runs.uptime_to_end_outage(end.unwrap_or(RunEnd::Harmless));
 
         let outage = match fact.what {
-            _ if end == Some(RunEnd::NeverWorked) => {
-                let began = known.run.map_or(now, |run| run.ready);
-                Some(Outage::after_failure(of(path), enough, began, now).relapsed())
-            }
             What::Ended { reason: Reason::NotReady, .. }
             | What::StartFailed { why: FailedStart::TooLate } => {
                 // Only a longer timeout than the default indicates that a slow start is expected.
                 let waited = known.within.filter(|within| *within <= PROBLEM_AFTER).unwrap_or_default();
                 let began = Time(now.0.saturating_sub(waited.as_secs() * 1000));
-                Some(Outage::after_failure(of(path), enough, began, now))
+                Some(Outage::after_failure(of(path), began, now).including(runs))
             }
             What::Ended { asked: false, .. }
             | What::Ended { reason: Reason::Sick, .. }
             | What::StartFailed { .. }
-            | What::Sick => Some(Outage::after_failure(of(path), enough, now, now)),
+            | What::Sick => Some(Outage::after_failure(of(path), now, now).including(runs)),
 
             What::Ready => of(path).map(|outage| outage.ready_at(now)),
             What::Adopted => of(path).map(|outage| {
@@ -344,7 +338,7 @@ impl Annotations {
         let before = annotation.failed_runs.as_deref().copied();
         let after = match (end, fact.what) {
             (Some(_), _) if before.is_some_and(|runs| runs.generation == fact.generation.0) => before,
-            (Some(end), _) => Some(before.unwrap_or_default().add(fact.generation.0, length, end)),
+            (Some(end), _) => Some(before.unwrap_or_default().add(fact.generation.0, known.now, length, end)),
             (None, What::Done | What::Declined) => None,
             (None, What::Ended { .. }) => before.filter(|runs| length < runs.uptime_to_outlive()),
             (None, What::StoppedByHand | What::StartedByHand | What::ByApply { .. }) => {

@@ -41,6 +41,8 @@ pub(super) enum RunEnd {
 pub(super) struct FailedRuns {
     /// Their number since an operator last started or changed the service.
     count: u32,
+    /// When the first of those failed, or began if it was short or never worked, on the monotonic clock.
+    since: u64,
     /// The longest that has crashed.
     longest: Duration,
     /// The length of the latest one, and its generation, which may have several events.
@@ -56,29 +58,35 @@ impl FailedRuns {
         (2 * self.longest).clamp(STEADY_AFTER, CRITICAL_AFTER)
     }
 
-    /// Returns how long a run that ends like this must have lasted to have ended an outage. A second failure
-    /// may be chance.
-    pub(super) fn uptime_to_end_outage(&self, end: RunEnd) -> Duration {
-        match end {
-            RunEnd::NeverWorked => Duration::MAX,
-            RunEnd::Crash if self.count >= LOOP_RUNS - 1 => self.uptime_to_outlive(),
-            _ => STEADY_AFTER,
-        }
+    /// Returns how long a run must last so that its crash does not continue this series. The first crash may
+    /// have ended a long run, which says nothing about the length of the next ones.
+    pub(super) fn uptime_to_forget(&self) -> Duration {
+        self.uptime_to_outlive().max(PROBLEM_AFTER)
     }
 
-    /// Adds a run that has failed after `length`.
-    pub(super) fn add(self, generation: u64, length: Duration, end: RunEnd) -> FailedRuns {
-        let has_never_worked = end == RunEnd::NeverWorked;
-        let has_worked = !has_never_worked && length >= self.uptime_to_outlive();
+    /// Adds a run that has failed at `now`, after `length`.
+    pub(super) fn add(self, generation: u64, now: Time, length: Duration, end: RunEnd) -> FailedRuns {
+        let has_worked = match end {
+            RunEnd::NeverWorked => false,
+            RunEnd::Crash => length >= self.uptime_to_forget(),
+            RunEnd::Hang | RunEnd::Harmless => length >= self.uptime_to_outlive(),
+        };
         let earlier = if has_worked { FailedRuns::default() } else { self };
         let is_early_crash = end == RunEnd::Crash && length < CRITICAL_AFTER;
+        let is_useless = end == RunEnd::NeverWorked || end == RunEnd::Crash && length < PROBLEM_AFTER;
+        let lost = if is_useless { length } else { Duration::ZERO };
 
         FailedRuns {
             count: earlier.count.saturating_add(u32::from(end != RunEnd::Harmless)),
+            since: if earlier.count == 0 {
+                now.0.saturating_sub(lost.as_millis() as u64)
+            } else {
+                earlier.since
+            },
             longest: if is_early_crash { earlier.longest.max(length) } else { earlier.longest },
             last: length,
             generation,
-            has_never_worked,
+            has_never_worked: end == RunEnd::NeverWorked,
         }
     }
 
@@ -121,14 +129,21 @@ impl Outage {
         Outage { since, ready: None, retry: None, has_relapsed: false }
     }
 
-    /// Returns the outage after a failure at `now`. If the child was up for `enough`, a new outage counts from
-    /// `began`.
-    pub(super) fn after_failure(earlier: Option<Outage>, enough: Duration, began: Time, now: Time) -> Outage {
-        let lasts = |outage: &Outage| outage.ready.is_none_or(|ready| now.since(ready) < enough);
+    /// Returns the outage after a failure at `now`. A new outage counts from `began`.
+    pub(super) fn after_failure(earlier: Option<Outage>, began: Time, now: Time) -> Outage {
+        let lasts = |outage: &Outage| outage.ready.is_none_or(|ready| now.since(ready) < STEADY_AFTER);
         let outage = earlier.filter(lasts).unwrap_or(Outage::new(began));
         let has_relapsed = outage.has_relapsed || outage.ready.is_some();
 
         Outage { since: outage.since, ready: None, retry: Some(now), has_relapsed }
+    }
+
+    /// Extends the outage over the failed runs, once they are known to have done no work.
+    pub(super) fn including(self, runs: FailedRuns) -> Outage {
+        if !runs.were_useless() {
+            return self;
+        }
+        Outage { since: self.since.min(Time(runs.since)), ..self.relapsed() }
     }
 
     /// Makes the next start count for nothing until it has been shown to work.
@@ -170,25 +185,25 @@ mod tests {
     }
 
     fn history(runs: &[(u64, u64)]) -> (Outage, FailedRuns) {
-        let first = Outage::after_failure(None, STEADY_AFTER, Time(0), Time(0));
-        let start = (first, FailedRuns::default().add(0, Duration::from_secs(86_400), RunEnd::Crash));
+        let first = Outage::after_failure(None, Time(0), Time(0));
+        let start =
+            (first, FailedRuns::default().add(0, Time(0), Duration::from_secs(86_400), RunEnd::Crash));
 
         runs.iter().fold(start, |(outage, failed), (from, to)| {
             let (ready, end) = (Time(from * 1000), Time(to * 1000));
-            let enough = failed.uptime_to_end_outage(RunEnd::Crash);
-            let outage = Outage::after_failure(Some(outage.ready_at(ready)), enough, end, end);
-            (outage, failed.add(*to, end.since(ready), RunEnd::Crash))
+            let failed = failed.add(*to, end, end.since(ready), RunEnd::Crash);
+            (Outage::after_failure(Some(outage.ready_at(ready)), end, end).including(failed), failed)
         })
     }
 
     #[test]
     fn only_a_run_that_outlives_the_failed_ones_ends_an_outage() {
         for (runs, since) in [
-            (&[(1, 10), (40, 41), (300, 317)][..], 0),
-            (&[(1, 10), (40, 58), (300, 309)], 58),
+            (&[(1, 10), (40, 41), (300, 359)][..], 0),
+            (&[(1, 10), (40, 100), (300, 309)], 100),
             // The second failure may be chance, but the third is not.
-            (&[(60, 95)], 95),
-            (&[(60, 95), (155, 190), (250, 285), (345, 380)], 190),
+            (&[(1, 26)], 26),
+            (&[(1, 26), (27, 52)], 0),
             (&[(1, 400), (401, 800), (801, 1200)], 1200),
         ] {
             assert_eq!(after(runs).failing_since(), Some(Time(since * 1000)), "{runs:?}");
@@ -198,8 +213,8 @@ mod tests {
     #[test]
     fn a_run_must_pass_its_check_or_outlive_the_failed_runs() {
         let seconds = |runs: FailedRuns, needs_check| runs.proof(needs_check).uptime.as_secs();
-        let once = FailedRuns::default().add(1, Duration::from_secs(25), RunEnd::Crash);
-        let twice = once.add(2, Duration::from_secs(20), RunEnd::Crash);
+        let once = FailedRuns::default().add(1, Time(0), Duration::from_secs(25), RunEnd::Crash);
+        let twice = once.add(2, Time(0), Duration::from_secs(20), RunEnd::Crash);
 
         assert_eq!(
             [seconds(history(&[]).1, false), seconds(once, false), seconds(once.after_repair(), false)],
@@ -217,9 +232,9 @@ mod tests {
             (30, RunEnd::Hang, false),
             (1, RunEnd::Harmless, false),
         ] {
-            let runs =
-                (1..=3).fold(FailedRuns::default(), |runs, n| runs.add(n, Duration::from_secs(length), end));
-            assert_eq!(runs.proof(false).is_looping, expected, "{length} {end:?}");
+            let length = Duration::from_secs(length);
+            let runs = (1..=3).fold(FailedRuns::default(), |runs, n| runs.add(n, Time(0), length, end));
+            assert_eq!(runs.proof(false).is_looping, expected, "{length:?} {end:?}");
         }
     }
 
