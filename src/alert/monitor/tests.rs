@@ -839,3 +839,16 @@ fn a_run_that_was_announced_as_lost_is_not_announced_again_as_failed() {
 
     assert_eq!(night.severities(), ["warning", "info"]);
 }
+
+#[test]
+fn a_reboot_does_not_shorten_the_run_that_ends_a_crash_loop() {
+    let mut night = Night::default();
+    night
+        .pass(MINUTE, &[Fault { kind: ProblemKind::CrashLoop, uptime_needed: 50 * SECOND, ..parked("t/a") }]);
+    night.restart_daemon();
+
+    night.pass(45 * SECOND, &[]);
+    assert_eq!(night.severities(), ["critical"]);
+    night.pass(10 * SECOND, &[]);
+    assert_eq!(night.severities(), ["critical", "info"]);
+}

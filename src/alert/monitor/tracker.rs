@@ -96,6 +96,9 @@ pub(super) struct Problem {
     /// Whether the service has been well since the problem opened. An attempt to start does not count.
     #[serde(default)]
     was_calm: bool,
+    /// The uptime that an earlier daemon has required of the service. The rows forget it at a reboot.
+    #[serde(default)]
+    inherited_uptime: u64,
     /// Whether an operator has started or changed the service since it last failed.
     #[serde(default)]
     is_repaired: bool,
@@ -132,6 +135,7 @@ impl Problem {
             calm_since: None,
             is_flapping: false,
             was_calm: false,
+            inherited_uptime: 0,
             is_repaired: false,
             is_event: false,
             condition: None,
@@ -214,7 +218,14 @@ impl Problem {
 
         self.was_announced_elsewhere |=
             self.is_delegated() && !fault.is_failure && now >= self.opened + ANNOUNCED_WITHIN;
+        if fault.uptime_needed >= self.inherited_uptime {
+            self.inherited_uptime = 0;
+        }
+        // A fault that only events report does not know the uptime.
+        let uptime_needed =
+            if fault.uptime_needed == 0 { self.fault.uptime_needed } else { fault.uptime_needed };
         self.fault.clone_from(fault);
+        self.fault.fault.uptime_needed = uptime_needed;
     }
 
     /// Continues without a fault of its own. `is_covered` is set if another problem accounts for its fault,
@@ -240,7 +251,8 @@ impl Problem {
 
         let may_return =
             matches!(condition, Some(Condition::Healthy | Condition::Degraded)) || self.fault.path.is_empty();
-        if may_return && is_in_doubt {
+        let is_too_short = self.calm_since.is_some_and(|since| now < since + self.inherited_uptime);
+        if may_return && (is_in_doubt || is_too_short) {
             return;
         }
         self.was_calm |= is_calm;
@@ -406,7 +418,10 @@ impl Tracker {
 
     /// Prepares stored problems for a new daemon. Nothing is known about the time in which no daemon ran.
     pub(super) fn resume(&mut self) {
-        self.problems.values_mut().for_each(|problem| problem.calm_since = None);
+        for problem in self.problems.values_mut() {
+            problem.calm_since = None;
+            problem.inherited_uptime = problem.inherited_uptime.max(problem.fault.uptime_needed);
+        }
         self.signs.values_mut().for_each(|signs| signs.active_since = None);
     }
 

@@ -49,6 +49,8 @@ pub(crate) struct Fault {
     pub needs_rollback: bool,
     /// For how many milliseconds the child has been down, or 0 if it is working.
     pub lasted: u64,
+    /// How many milliseconds a run of the culprit must last to have outlived the runs that failed.
+    pub uptime_needed: u64,
     #[serde(skip)]
     pub certainty: Certainty,
 }
@@ -277,6 +279,7 @@ impl Forest<'_> {
         };
 
         let root = self.root_cause(at);
+        let proof = self.by_path.get(&root.path).and_then(|&culprit| self.nodes[culprit].row.proof);
         let is_culprits_outage =
             verdict.condition != Failed && self.time_culprit_down(at) >= Some(PROBLEM_AFTER);
         let is_affected = |other: &&&ChildState| other.kind != Kind::Supervisor && other.path != root.path;
@@ -288,6 +291,7 @@ impl Forest<'_> {
             affected: followers.iter().filter(is_affected).map(|other| other.path.clone()).collect(),
             next_step: next_step(child, verdict.condition, &root.path),
             lasted: down.as_millis().try_into().unwrap_or(u64::MAX),
+            uptime_needed: proof.map_or(0, |proof| proof.uptime.as_millis() as u64),
             certainty,
             needs_rollback: false,
             culprit: root.path,

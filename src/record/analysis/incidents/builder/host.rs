@@ -38,11 +38,11 @@ impl Builder {
             self.begin(fact, Kind::Host, cause.to_owned());
         }
 
+        // The problems of services are stored, so they stay open even after a reboot.
         if !follows {
             self.by_number.clear();
             self.last_failure.clear();
             self.held.clear();
-            self.close_problems_within("", fact.at, Outcome::Unknown);
         }
     }
 

@@ -92,6 +92,8 @@ pub(super) struct Builder {
     impaired: HashMap<String, usize>,
     /// The paths on the list of problems, each with its draft.
     problems: BTreeMap<String, usize>,
+    /// The paths that have had a problem.
+    had_problem: HashSet<String>,
     /// The draft of the last failure, impairment or problem of each path.
     latest: HashMap<String, usize>,
     /// The paths with a hold.
@@ -176,7 +178,7 @@ impl Builder {
                 self.release(&fact.path, fact.at, Outcome::Recovered);
             }
             Meaning::ProblemOpened(problem) => self.open_problem(&fact, problem),
-            Meaning::ProblemClosed { until } => self.close_problem(&fact.path, until, Outcome::Recovered),
+            Meaning::ProblemClosed { until } => self.end_problem(&fact, until),
             Meaning::Other if fact.has_kind(EventKind::GroupDown) => self.give_up_on(&fact),
             Meaning::Other | Meaning::Evicted => self.host_event(&fact),
             Meaning::StopRequest { .. }

@@ -6,10 +6,11 @@ use std::collections::HashSet;
 use std::ops::Bound;
 
 use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
+use crate::plan::ChildPath;
 use crate::record::condition::{ProblemKind, tree_failure};
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
-use crate::record::meaning::Opened;
+use crate::record::meaning::{Command, Opened};
 use crate::record::problems::OpenProblem;
 use crate::record::state::Cause;
 use crate::record::typed::{Event, ProblemEntry};
@@ -106,6 +107,7 @@ impl Builder {
             self.begin(&first, Kind::Failure, problem.cause.trim_end_matches('.').to_owned())
         });
 
+        self.had_problem.insert(event.path.clone());
         if self.problems.insert(event.path.clone(), number).is_none() {
             self.drafts[number].down += 1;
         }
@@ -119,6 +121,30 @@ impl Builder {
                 self.take_down(path, since, number);
             }
         }
+    }
+
+    /// Handles the end of a problem. If it opened before the time range, this event alone describes it.
+    pub(super) fn end_problem(&mut self, event: &FactLine, until: u64) {
+        let mut outcome = Outcome::Recovered;
+
+        if !self.had_problem.contains(&event.path)
+            && let ProblemEntry {
+                problem: Some(kind),
+                since: Some(since),
+                root: Some(root),
+                cause: Some(cause),
+                ..
+            } = event.part::<ProblemEntry<'_>>()
+        {
+            self.open_problem(event, Opened::new(&kind, root, cause, since));
+
+            let mut commands =
+                ChildPath::new(&event.path).with_ancestors().filter_map(|path| self.last_action.get(path));
+            if commands.any(|command| command.action == Command::Stop.name()) {
+                outcome = Outcome::Stopped;
+            }
+        }
+        self.close_problem(&event.path, until, outcome);
     }
 
     pub(super) fn close_problem(&mut self, path: &str, at: u64, outcome: Outcome) {
