@@ -767,7 +767,8 @@ fn a_full_disk_is_one_alert_and_one_recovery() {
 }
 
 fn of_cluster(fault: Fault) -> Finding {
-    Finding { cluster: Some(ClusterDetails::default()), opens_after: Some(3 * SECOND), ..fault.into() }
+    let details = ClusterDetails { recovery_kind: "group_active".to_owned(), ..ClusterDetails::default() };
+    Finding { cluster: Some(details), opens_after: Some(3 * SECOND), ..fault.into() }
 }
 
 #[test]
