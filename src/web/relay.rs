@@ -293,7 +293,9 @@ async fn dry_run(endpoint: &Endpoint) -> Result<Vec<Value>, Problem> {
     let collect = async {
         let mut steps = Vec::new();
         while let Some(line) = lines.recv().await {
-            steps.extend(serde_json::from_str::<Value>(&line?));
+            // A preview can also have events, such as the notice about a tree that is still invalid.
+            let step = serde_json::from_str::<Value>(&line?).ok();
+            steps.extend(step.filter(|step| step["what"] == "forecast"));
         }
         Ok(steps)
     };
