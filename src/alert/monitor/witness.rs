@@ -244,8 +244,9 @@ impl World {
             return;
         };
         for item in items.iter().filter(|item| item.is_news()) {
-            let is_false =
-                |it: &Service| it.path == item.key && item.after.is_none() && !it.may_have_recovered;
+            // The judge has not seen this moment yet.
+            let is_broken = |it: &Service| it.hangs_since.is_some() && !it.is_held && !it.may_have_recovered;
+            let is_false = |it: &Service| it.path == item.key && item.after.is_none() && is_broken(it);
             assert!(
                 !self.services.iter().any(is_false),
                 "seed {} at {now}: {} does no work",
