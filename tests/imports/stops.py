@@ -85,7 +85,9 @@ def stops(seed: int, side: Side) -> None:
         side.until("the processes", lambda: all(read(side, f"{member}.pid") for member in members))
         for member in members:
             status = Path(f"/proc/{read(side, f'{member}.pid')}/status").read_text()
-            side.note(f"{member} ignores {re.findall(r'SigIgn:.(.*)', status)}")
+            ignored = int(re.findall(r"SigIgn:.(.*)", status)[0], 16)
+            # This leaves out the signals that glibc reserves for itself, which its posix_spawn leaves ignored.
+            side.note(f"{member} ignores {[int(number) for number in sorted(signal.valid_signals()) if ignored >> (number - 1) & 1]}")
 
         side.control("stop " + " ".join(f"p{number}" for number in rng.sample(range(6), 3)))
         observe(side, members)
