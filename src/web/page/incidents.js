@@ -9,7 +9,7 @@ import { conditionPill, outputLines, problemText, segmented, serviceLink } from 
 /**
  * @typedef {{ id: string, kind: string, path: string, cause: string, began: number, ended: number | null,
  *   duration_ms: number, outcome: string, failures: number, affected: string[], affected_count: number,
- *   down: string[], escalations: { at: number, path: string, text: string }[],
+ *   planned?: boolean, down: string[], escalations: { at: number, path: string, text: string }[],
  *   actions: { at: number, by: string, action: string, path: string, text: string | null }[],
  *   lines: import("./api.js").Line[] }} Incident
  * @typedef {{ since: number, until: number, left_out: number, incidents: Incident[] }} Incidents
