@@ -152,9 +152,11 @@ fn an_outdated_variable_and_a_damaged_limit_are_repaired_without_a_daemon() {
     assert!(!bed.client(&["forget", "t", "--var", "speed", "--state", "state"]).status.success());
     shut_down(&mut bed);
     bed.write("tree.toml", &TREE.replace("speed", "pace"));
+    bed.client_ok(&["forget", "t", "--var", "speed", "--state", "state"]);
     bed.run(&["tree.toml"]);
-    assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
-    repair_and_run(&mut bed);
+    bed.wait("the daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
+    wait_until_started(&bed);
+    assert!(!bed.output().contains("without the saved variable"), "{}", bed.output());
     assert_saved_stop(&bed, "t/motor");
 
     std::fs::create_dir(bed.path().join("tree.d")).expect("a directory can be made");
