@@ -147,10 +147,12 @@ impl Annotations {
 
         let obstacle = match (state, external.map(|external| &external.device)) {
             (State::Waiting, _) => waits_for.clone().map(|path| Cause::WaitingFor { path }),
-            (State::Starting, None) => mount.clone().map(|device| Cause::DeviceMissing { device }),
-            (State::Starting, Some(Some(device))) => {
-                running.probe_failure.map(|_| Cause::DeviceMissing { device: hide(&path, device) })
+            (State::Starting, None) => {
+                mount.clone().map(|device| Cause::DeviceMissing { device, is_mount: true })
             }
+            (State::Starting, Some(Some(device))) => running
+                .probe_failure
+                .map(|_| Cause::DeviceMissing { device: hide(&path, device), is_mount: false }),
             (State::Starting, Some(None)) if running.provider_stopped => Some(Cause::ExternalStopped),
             (State::Starting, Some(None)) => Some(Cause::ExternalDown),
             (State::Up, Some(_)) => {

@@ -1,10 +1,12 @@
 //! Failover groups whose data is on a mount. Each node has its own mount namespace.
 
-use super::namespace::{wait_for_heartbeats, wait_until_on};
+use std::fs::{self, File};
+
+use super::namespace::{in_a_network, output, wait_for_heartbeats, wait_until_on};
 use super::survival::{wait_for_text, wait_for_verdict};
 use crate::privileged::mount_points::Share;
 use crate::supervision::problems::start;
-use crate::support::bed::Bed;
+use crate::support::bed::{Bed, kill, program, repository, write_program};
 use crate::support::etcd::Etcd;
 
 const GROUP: &str = r#"id = "g"
@@ -48,7 +50,12 @@ fn a_standby_without_the_mount_is_an_obstacle_that_does_not_prevent_a_move() {
 
     share.sh("rmdir share/db");
     wait_for_verdict(&owner, "no", "share/db is missing");
-    owner.client_ok(&["cluster", "move", "g", "n1"]);
+    wait_for_text(&owner, &["cluster", "what-if", "kill", "n0"], "to n1 n1 would start g without its data");
+    let moved = owner.client(&["cluster", "move", "g", "n1"]);
+    assert!(
+        moved.status.success() && String::from_utf8_lossy(&moved.stderr).contains("without its data"),
+        "{moved:?}"
+    );
     wait_for_text(&owner, &["status"], "n0 would take over, and last ran this release at 2");
 }
 
@@ -74,8 +81,124 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
         assert!(share.is_untouched());
     }
 
-    share.sh("rm busy");
-    owner.client_ok(&["cluster", "drain", "n0"]);
+    for command in ["stop", "start"] {
+        let output = owner.client(&["cluster", command, "g"]);
+        assert!(String::from_utf8_lossy(&output.stderr).contains("after_stop sh: exit 1"), "{output:?}");
+        assert!(!output.status.success() && share.is_untouched());
+    }
+
+    owner.client_ok(&["cluster", "forgive", "g"]);
+    owner.client_ok(&["cluster", "start", "g"]);
     wait_until_on(&standby, "n1");
     share.sh("mountpoint -q share");
+}
+
+#[test]
+fn a_group_that_waits_for_its_mount_moves_to_the_node_that_has_it() {
+    let etcd = Etcd::with_members(1);
+    let share = Share::new("nofail");
+    let node =
+        |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &share.fill(GROUP));
+    let first = node("n0");
+    wait_for_text(&first, &["why", "g/db"], "(not mounted)");
+
+    share.enter_namespace();
+    share.sh("mount ROOT/share");
+    let second = node("n1");
+    wait_until_on(&second, "n1");
+    wait_for_text(&second, &["cluster", "why", "g"], "share is not mounted");
+}
+
+/// Starts a node with the tree from a section of the guide. Only its paths, its timing and its restart limit differ.
+fn guide_node(etcd: &Etcd, share: &Share, section: &str, name: &str) -> Bed {
+    let guide = fs::read_to_string(repository("docs/guides/failover.md")).expect("the guide is there");
+    let (_, section) = guide.split_once(&format!("### {section}\n")).expect("the guide has the section");
+    let tree =
+        section.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("it has a tree");
+
+    let failover =
+        "intensity = 0\n[failover]\ngate = false\ntiming = { beat = '1s', hold = '14s', wait = '15s' }";
+    let tree = tree
+        .replace("/srv/shared", "ROOT/share")
+        .replace("/srv/data", "ROOT/share")
+        .replace("fence_ipmilan", "ROOT/agent")
+        .replace("/etc/woodward/ipmi.secret", "ROOT/options")
+        .replace("woodward guard", &format!("{} guard", program().display()))
+        .replace("[failover]", failover);
+    start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &share.fill(&tree))
+}
+
+/// Starts the pair of a section of the guide, and has Redis acknowledge one write. The standby lacks the mount.
+fn guide_pair(etcd: &Etcd, share: &Share, section: &str, meanwhile: impl FnOnce()) -> [Bed; 2] {
+    let owner = guide_node(etcd, share, section, "gas01");
+    wait_until_on(&owner, "gas01");
+    assert_eq!(count(&owner), "1");
+    meanwhile();
+
+    share.enter_namespace();
+    share.sh("umount share");
+    [owner, guide_node(etcd, share, section, "gas02")]
+}
+
+/// Increments a counter in Redis, which accepts connections before it has loaded its data.
+fn count(bed: &Bed) -> String {
+    bed.wait("Redis to load its data", |_| output("redis-cli", "info persistence").contains("\nloading:0"));
+    output("redis-cli", "incr writes").trim().to_owned()
+}
+
+#[test]
+fn the_guides_redis_on_a_shared_file_system_never_starts_empty() {
+    in_a_network(|etcd| {
+        let share = Share::new("_netdev");
+        share.sh("mount ROOT/share");
+        let [owner, standby] = guide_pair(etcd, &share, "A shared file system", || {});
+        wait_for_verdict(&owner, "no", "share is not mounted");
+
+        owner.stop();
+        wait_for_text(&standby, &["why", "cache/redis"], "(not mounted)");
+        assert!(share.is_untouched());
+
+        share.sh("mount ROOT/share");
+        wait_until_on(&standby, "gas02");
+        assert_eq!(count(&standby), "2");
+    });
+}
+
+#[test]
+fn the_guides_redis_on_a_busy_disk_stays_in_a_move_and_is_fenced_in_a_failover() {
+    in_a_network(|etcd| {
+        let share = Share::new("noauto");
+        let agent = "#!/bin/sh\ngrep -q action=off && touch ROOT/off && exit\n[ ! -e ROOT/off ] || exit 2\n";
+        write_program(&share.join("agent"), &share.fill(agent));
+        share.sh("touch options && chmod 600 options");
+
+        let mut open = None;
+        let section = "A disk that only the active node mounts";
+        let [first, second] =
+            guide_pair(etcd, &share, section, || open = File::open(share.join("share")).ok());
+        wait_for_verdict(&first, "yes", "gas02 would take over");
+        wait_for_heartbeats(&first, "gas01");
+
+        let refused = first.client(&["cluster", "move", "cache", "gas02"]);
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("after_stop sh: exit 32"), "{refused:?}");
+        assert!(share.is_untouched());
+        assert_eq!(count(&first), "2");
+
+        drop(open);
+        first.client_ok(&["cluster", "move", "cache", "gas02"]);
+        assert_eq!(count(&second), "3");
+        assert!(!share.join("off").exists());
+
+        let _busy = File::open(share.join("share")).expect("the second node has mounted it");
+        kill(second.pid("cache/redis"), libc::SIGKILL);
+        wait_for_text(&first, &["cluster", "why", "cache"], "it was fenced");
+        wait_until_on(&first, "gas01");
+        assert!(share.join("off").exists());
+        assert_eq!(count(&first), "4");
+
+        // The first node's mounts are visible only through its processes.
+        let disk = format!("/proc/{}/root{}", first.keeper_pid(), share.join("share").display());
+        let _also_busy = File::open(disk).expect("the first node has mounted it");
+        assert!(first.client_ok(&["shutdown"]).contains("will power off this host"));
+    });
 }

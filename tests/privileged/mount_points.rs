@@ -100,8 +100,7 @@ fn a_wait_for_a_mount_survives_the_daemon_and_can_be_stopped() {
 #[test]
 fn a_hook_or_an_earlier_service_may_mount_the_file_system() {
     let service = "[[child]]\nid = 'a'\ncommand = 'sleep 1000'\ndirectories = ['ROOT/share/db']\nworking_directory = 'ROOT/share/db'";
-    let step =
-        "[[child]]\nid = 'm'\nkind = 'oneshot'\ncommand = 'mount ROOT/share'\ndirectories = ['ROOT/share']";
+    let step = "[[child]]\nid = 'm'\nkind = 'oneshot'\ncommand = 'mount ROOT/share'\ndirectories = ['ROOT/share/db']";
 
     for options in ["noauto", "nofail"] {
         for children in

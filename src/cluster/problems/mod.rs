@@ -149,7 +149,8 @@ impl ClusterProblems {
             Fact::Given { group, from, to: Some(to), why, .. } => {
                 self.broken.remove(group);
                 // Both the deciding node and the new owner log a move, and the new owner announces it.
-                if *to == self.me && from.as_ref() != Some(to) && is_failover(why) {
+                let is_news = from.as_ref() != Some(to) || matches!(why, Why::GaveUp(_));
+                if *to == self.me && is_news && is_failover(why) {
                     return Some(texts::failover(group, from.as_deref(), to, why));
                 }
             }
@@ -337,7 +338,8 @@ impl ClusterProblems {
             let was_killed = is_here && self.has_had_lease;
             let wait = match () {
                 () if self.may_run_elsewhere(name) => ISOLATION,
-                () if was_killed => REJOIN,
+                // A node that has etcd has given its lease up, and the takeover takes `wait` and the fencing.
+                () if was_killed && self.is_cut_off() => REJOIN,
                 () => GENERAL,
             };
             return down(texts::unseen(name, &self.me, was_killed), wait);

@@ -77,11 +77,17 @@ pub(super) fn failover(group: &str, from: Option<&str>, to: &str, why: &Why) -> 
         _ => format!("Find out what happened to {previous}."),
     };
 
+    let headline = if from == Some(to) {
+        format!("{group} has given up, and starts again on {to}")
+    } else {
+        format!("{group} moves from {} to {to}", from.unwrap_or(NO_NODE))
+    };
+
     let text = Text {
         kind: ProblemKind::GroupGiven,
         severity: Warning,
         group,
-        headline: format!("{group} moves from {} to {to}", from.unwrap_or(NO_NODE)),
+        headline,
         cause: messages::why(why),
         advice,
     };

@@ -76,13 +76,23 @@ struct Needs<'a> {
     created: Vec<&'a Path>,
     /// Whether a hook or a one-shot has run by now.
     may_have_mounted: bool,
-    lacks: Vec<String>,
+    lacks: Lacks,
+}
+
+/// What this host lacks for a group, as clauses.
+#[derive(Default)]
+pub(super) struct Lacks {
+    /// What keeps the group from starting.
+    pub(super) needs: Vec<String>,
+    /// The first directory that a start would create empty.
+    pub(super) data: Option<String>,
 }
 
 impl<'a> Needs<'a> {
     fn report(&mut self, clause: Option<String>) {
-        let new = clause.filter(|clause| self.lacks.len() < MAX_NAMED && !self.lacks.contains(clause));
-        self.lacks.extend(new);
+        let new =
+            clause.filter(|clause| self.lacks.needs.len() < MAX_NAMED && !self.lacks.needs.contains(clause));
+        self.lacks.needs.extend(new);
     }
 
     /// Returns whether a path can be checked, and reports the mount point above it if that should be mounted.
@@ -144,6 +154,7 @@ impl<'a> Needs<'a> {
         self.created.extend(worker.directories.iter().map(PathBuf::as_path));
         for directory in worker.data_directories() {
             let clause = if self.is_visible(directory) {
+                self.lacks.data = self.lacks.data.take().or_else(|| self.usage.check_data(directory));
                 self.usage.check_directory(worker, directory, self.host)
             } else {
                 self.usage.check_user(worker)
@@ -225,15 +236,15 @@ fn script_of(command: &[String]) -> Option<&String> {
     (is_interpreter && !script.starts_with(['-', '+'])).then_some(script)
 }
 
-/// Returns a clause for each of the first things that this host lacks for these services.
-pub(super) fn lacks(workers: &[WorkerPlan], host: &Host, usage: &Usage) -> Vec<String> {
+/// Returns the first things that this host lacks for these services.
+pub(super) fn lacks(workers: &[WorkerPlan], host: &Host, usage: &Usage) -> Lacks {
     let mut needs = Needs {
         host,
         usage,
         checked: HashSet::new(),
         created: Vec::new(),
         may_have_mounted: false,
-        lacks: Vec::new(),
+        lacks: Lacks::default(),
     };
     workers.iter().filter(|worker| !worker.task && worker.unit.is_none()).for_each(|it| needs.add_worker(it));
 
@@ -245,7 +256,7 @@ mod tests {
     use super::*;
 
     fn lacks(workers: &[WorkerPlan]) -> String {
-        super::lacks(workers, &Host::read(Default::default()), &Usage::default()).join(", and ")
+        super::lacks(workers, &Host::read(Default::default()), &Usage::default()).needs.join(", and ")
     }
 
     fn worker(command: &str) -> WorkerPlan {

@@ -18,6 +18,7 @@ use crate::cluster::store::etcd::inventory::Inventory;
 use crate::os::net::{NetError, address};
 use crate::os::{Os, clock};
 use crate::record::format::rfc3339;
+use crate::record::state::Cause;
 use crate::runtime::Handle;
 use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
@@ -192,7 +193,7 @@ fn check_groups(
         let other = owner.filter(|owner| **owner != view.me);
         let theirs = other.and_then(|owner| Published::of(&view.register, owner).usage(name));
         let parsed = theirs.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        let mut lacks = host::lacks(&plan.workers, &host, &parsed);
+        let host::Lacks { needs: mut lacks, data } = host::lacks(&plan.workers, &host, &parsed);
         lacks.extend(failover.addresses.iter().find_map(|it| match address::check(it) {
             Err(NetError::Taken { on, .. }) if other.is_some() => {
                 Some(format!("{} is already on {on}", it.ip))
@@ -200,9 +201,23 @@ fn check_groups(
             _ => None,
         }));
 
+        let starts_empty = lacks.is_empty() && data.is_some();
+        lacks.extend(data);
+
+        let unmounted = dispatcher.states().within(name).find_map(|child| match child.cause() {
+            Some(Cause::DeviceMissing { device, is_mount: true }) => Some(device.clone()),
+            _ => None,
+        });
+
         groups.insert(
             name.clone(),
-            GroupCheck { lacks: Some(lacks.join(", and ")), basis: digest(theirs), usage },
+            GroupCheck {
+                lacks: Some(lacks.join(", and ")),
+                basis: digest(theirs),
+                usage,
+                unmounted,
+                starts_empty,
+            },
         );
     }
 

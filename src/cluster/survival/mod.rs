@@ -30,6 +30,7 @@ use woodward_engine::cluster::{Fencing, Foreseen, Group, Name, Register, Sight, 
 
 use super::store::etcd::inventory::{Contact, Inventory, Voter};
 use crate::record::format::rfc3339;
+use crate::util::sort::CollectMap;
 use obstacle::Obstacle;
 use self_check::Published;
 
@@ -68,6 +69,9 @@ pub(crate) struct Survival {
     /// When the node that would take over last ran its release of the group, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_ran: Option<String>,
+    /// For each standby that has found an obstacle on its host, that obstacle as a clause.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub standby_obstacles: BTreeMap<String, String>,
 }
 
 impl Survival {
@@ -97,6 +101,7 @@ pub(crate) struct Assessment {
     standby: Option<Name>,
     /// When that node last ran its release, in milliseconds since 1970.
     last_ran: Option<u64>,
+    standby_obstacles: BTreeMap<String, String>,
     pub(super) obstacles: Vec<Obstacle>,
 }
 
@@ -104,7 +109,10 @@ impl Assessment {
     /// Returns whether there may be more obstacles, because no standby has been checked.
     pub(super) fn is_incomplete(&self) -> bool {
         self.standby.is_none() && self.obstacles.first() != Some(&Obstacle::Alone)
-            || self.obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Unchecked(_)))
+            || self
+                .obstacles
+                .iter()
+                .any(|obstacle| matches!(obstacle, Obstacle::Unchecked(_) | Obstacle::OlderWoodward(_)))
     }
 
     pub(crate) fn survival(&self) -> Survival {
@@ -124,6 +132,7 @@ impl Assessment {
             advice: decisive.first().map(|obstacle| obstacle.advice()),
             planned: !decisive.is_empty() && decisive.iter().all(|obstacle| obstacle.is_planned()),
             last_ran: self.last_ran.map(|at| rfc3339(at / 1000 * 1000)),
+            standby_obstacles: self.standby_obstacles.clone(),
         }
     }
 }
@@ -143,6 +152,20 @@ pub(super) fn is_active_here(view: &View, group: &Name) -> bool {
             .register
             .state(group)
             .is_some_and(|state| state.epoch == epoch && state.phase == Phase::Active)
+}
+
+/// Returns the obstacle that a node has found on its own host, if any.
+fn lack_of(register: &Register, group: &Name, node: &Name) -> Option<Obstacle> {
+    let published = Published::of(register, node);
+    let what = published.lacks(group).filter(|what| !what.is_empty())?.to_owned();
+    let starts_empty = published.starts_empty(group);
+    let (node, group) = (node.clone(), group.clone());
+
+    Some(if starts_empty {
+        Obstacle::NoData { node, group, what }
+    } else {
+        Obstacle::Lacks { node, group, what }
+    })
 }
 
 /// Returns why a standby has another release of a group than its owner, if it has. A release that has failed
@@ -200,7 +223,17 @@ impl Evidence<'_> {
             let last_ran = standby
                 .as_ref()
                 .and_then(|node| Published::of(&view.register, node).track_record(&group.name).ran);
-            assessments.push(Assessment { group: group.name.clone(), standby, last_ran, obstacles });
+            let lack =
+                |node: &Name| Some((node.to_string(), lack_of(&view.register, &group.name, node)?.clause()));
+            let standby_obstacles =
+                group.nodes.iter().filter(|node| *node != host).filter_map(lack).collect_map();
+            assessments.push(Assessment {
+                group: group.name.clone(),
+                standby,
+                last_ran,
+                standby_obstacles,
+                obstacles,
+            });
         }
 
         assessments
@@ -242,16 +275,15 @@ impl Evidence<'_> {
         let mut found = Vec::from_iter(self.quorum_loss(dead));
 
         let register = &self.view.register;
-        let is_behind = last_owner(register, group)
-            .is_some_and(|owner| published.is_behind(group, Published::of(register, owner)));
+        let owner = last_owner(register, group).map(|owner| Published::of(register, owner));
+        let is_behind = owner.is_some_and(|owner| published.is_behind(group, owner));
+        let is_older = owner.is_some_and(|owner| published.ignores_usage(group, owner));
         match published.lacks(group) {
             _ if !published.exists() => found.push(Obstacle::OlderWoodward(node())),
+            Some("") if is_older => found.push(Obstacle::OlderWoodward(node())),
             Some("") if is_behind => found.push(Obstacle::Unchecked(node())),
             None => found.push(Obstacle::Unchecked(node())),
-            Some("") => {}
-            Some(what) => {
-                found.push(Obstacle::Lacks { node: node(), group: group.clone(), what: what.into() })
-            }
+            Some(_) => found.extend(lack_of(register, group, standby)),
         }
         if let Some(device) = self.view.register.lost_link(group, standby) {
             found.push(Obstacle::NoLink { node: node(), device: device.clone() });

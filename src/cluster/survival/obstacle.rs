@@ -45,6 +45,12 @@ pub(crate) enum Obstacle {
         group: Name,
         what: String,
     },
+    /// The group would start on an empty directory.
+    NoData {
+        node: Name,
+        group: Name,
+        what: String,
+    },
     NoLink {
         node: Name,
         device: Name,
@@ -118,6 +124,9 @@ impl Obstacle {
                 format!("the release on {node} has failed, and {other} has another release")
             }
             Obstacle::Lacks { node, group, what } => format!("{node} cannot start {group}: {what}"),
+            Obstacle::NoData { node, group, what } => {
+                format!("{node} would start {group} without its data: {what}")
+            }
             Obstacle::NoLink { node, device } => format!("{node} has no link on {device}"),
             Obstacle::CannotFence { node, victim, why } => format!("{node} cannot fence {victim}: {why}"),
             Obstacle::NoMemberLeft(node) => {
@@ -141,7 +150,7 @@ impl Obstacle {
             Obstacle::Overdue(node) => format!("{node} has missed its last heartbeats"),
             Obstacle::Unchecked(node) => format!("{node} has not finished its checks"),
             Obstacle::OlderWoodward(node) => {
-                format!("{node} runs an older woodward, which does not check its programs and certificates")
+                format!("{node} runs an older woodward, which does not make all checks")
             }
         }
     }
@@ -173,6 +182,10 @@ impl Obstacle {
                 "Run `woodward why {group}` on {node}. If the release is at fault, run `woodward rollback {group} -H {node}`."
             ),
             Obstacle::Lacks { node, .. } => format!("Mount, install or create what is missing on {node}, or free what is in use."),
+            Obstacle::NoData { node, .. } => format!(
+                "Add the file system to /etc/fstab on {node}, and mount it. Create the directory only if {node} is \
+                 meant to use a disk of its own."
+            ),
             Obstacle::NoLink { node, device } => format!("Check the cable and the switch port of {device} on {node}."),
             Obstacle::CannotFence { node, victim, .. } => {
                 format!("Run `woodward cluster fence --test {victim}` on {node}, and fix the agent.")

@@ -11,8 +11,10 @@ use crate::util::values::fnv1a;
 
 /// The entry that every node with these checks has from its start.
 const MARKER: &str = "check/";
-/// The engine's placement reads this entry too.
+// The engine reads the next two entries too.
 const LACKS: &str = "check/lacks/";
+const UNMOUNTED: &str = "check/unmounted/";
+const EMPTY: &str = "check/empty/";
 const BASIS: &str = "check/basis/";
 const USAGE: &str = "check/usage/";
 const DEPLOYING: &str = "check/deploying/";
@@ -28,10 +30,14 @@ const CERTIFICATE: &str = "check/certificate";
 pub(in crate::cluster) struct GroupCheck {
     /// What this host lacks, once the current tree has been checked. The text is empty if it lacks nothing.
     pub lacks: Option<String>,
+    /// Whether it lacks only the data, so that the group would start.
+    pub starts_empty: bool,
     /// The [`digest`] of the active node's usage that this host was compared with.
     pub basis: String,
     /// What the group uses on this node, if it runs here or ran here last.
     pub usage: Option<String>,
+    /// The mount point for which a service of the group is waiting on this node.
+    pub unmounted: Option<String>,
 }
 
 pub(super) fn digest(usage: Option<&str>) -> String {
@@ -79,6 +85,10 @@ impl SelfCheck {
         for (group, check) in &self.groups {
             check.lacks.iter().for_each(|what| add(&format!("{LACKS}{group}"), what));
             check.usage.iter().for_each(|usage| add(&format!("{USAGE}{group}"), usage));
+            check.unmounted.iter().for_each(|point| add(&format!("{UNMOUNTED}{group}"), point));
+            if check.starts_empty {
+                add(&format!("{EMPTY}{group}"), "");
+            }
             add(&format!("{BASIS}{group}"), &check.basis);
         }
         self.fence_faults.iter().for_each(|(node, why)| add(&format!("{FENCE}{node}"), why));
@@ -117,8 +127,17 @@ impl<'r> Published<'r> {
         self.find(LACKS, group)
     }
 
+    pub(super) fn starts_empty(self, group: &str) -> bool {
+        self.find(EMPTY, group).is_some()
+    }
+
     pub(super) fn usage(self, group: &str) -> Option<&'r str> {
         self.find(USAGE, group)
+    }
+
+    /// Returns whether the node runs a woodward that ignores what a group uses on its `owner`.
+    pub(super) fn ignores_usage(self, group: &str, owner: Published<'_>) -> bool {
+        owner.usage(group).is_some() && self.find(BASIS, group).is_none()
     }
 
     /// Returns whether the node has yet to compare itself with what a group uses on its `owner`.

@@ -30,7 +30,7 @@ fn fit(hosted: u64) -> SelfCheck {
 
 fn lacking(what: &str, usage: Option<&str>) -> BTreeMap<Name, GroupCheck> {
     let check =
-        GroupCheck { lacks: Some(what.to_owned()), usage: usage.map(str::to_owned), basis: String::new() };
+        GroupCheck { lacks: Some(what.to_owned()), usage: usage.map(str::to_owned), ..GroupCheck::default() };
     BTreeMap::from([("g".into(), check)])
 }
 
@@ -202,8 +202,18 @@ fn each_obstacle_decides_the_verdict_and_has_one_alert() {
             "failover_unavailable 900",
         ),
         (
+            site()
+                .publishing("a", SelfCheck { groups: lacking("", Some("{}")), ..fit(1) }.entries())
+                .publishing(
+                    "b",
+                    fit(2).entries().into_iter().filter(|(name, _)| !name.contains("basis")).collect(),
+                ),
+            "Unknown: b runs an older woodward, which does not make all checks",
+            "failover_unavailable 900",
+        ),
+        (
             site().publishing("b", Vec::new()),
-            "Unknown: b runs an older woodward, which does not check its programs and certificates",
+            "Unknown: b runs an older woodward, which does not make all checks",
             "failover_unavailable 900",
         ),
         (

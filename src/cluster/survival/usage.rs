@@ -180,8 +180,16 @@ impl Usage {
         usage
     }
 
-    /// Returns a clause if a service's directory has a mount of its own on the active node, and cannot be used
-    /// on this host.
+    /// Returns a clause if a directory has a mount of its own on the active node, and is missing on this host.
+    pub(super) fn check_data(&self, directory: &Path) -> Option<String> {
+        let name = directory.display().to_string();
+        let is_missing = self.directories.contains_key(&name)
+            && hang::stat(directory).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+
+        is_missing.then(|| format!("the directory {name} is missing, and is on a mount on the active node"))
+    }
+
+    /// Returns a clause if a service could not use such a directory on this host.
     pub(super) fn check_directory(
         &self,
         worker: &WorkerPlan,
@@ -192,15 +200,10 @@ impl Usage {
         let is_writable_there = *self.directories.get(&name)?;
         let owner = match hang::stat(directory) {
             Ok(found) => found.st_uid,
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => return None,
             Err(error) if hang::is_unanswered(&error) => {
                 return Some(format!("the file system of {name} does not respond"));
             }
-            Err(_) => {
-                return Some(format!(
-                    "the directory {name} is missing, and is on a mount on the active node"
-                ));
-            }
+            Err(_) => return None,
         };
 
         let is_written = worker.working_directory.as_deref() != Some(directory)

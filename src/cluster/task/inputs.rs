@@ -2,7 +2,7 @@
 
 use woodward_engine::ReqId;
 use woodward_engine::cluster::failsafe::Status;
-use woodward_engine::cluster::{Config, Event, Key, Request};
+use woodward_engine::cluster::{Config, Event, Fencing, Key, Request};
 
 use super::{Requester, Task};
 use crate::cluster::handle::RequestMessage;
@@ -11,6 +11,7 @@ use crate::cluster::shutdown::stop_times;
 use crate::cluster::store::Snapshot;
 use crate::os::clock;
 use crate::os::lease::{LeaseEvent, Refusal};
+use crate::record::fact::FactLine;
 use crate::runtime::groups::{Happening, News, pending_hooks};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
@@ -26,6 +27,15 @@ impl Task {
             let plan = plans.iter().find(|plan| *plan.tree.id == **group);
             let secrets = plan.map_or(&[][..], |plan| &plan.secrets[..]);
             self.cluster.note_failed_cleanup(group, crate::util::secrets::hide(secrets, &why));
+
+            let is_leaving =
+                self.requesters.values().any(|requester| matches!(requester, Requester::Leave(_)));
+            let failover = plan.and_then(|plan| plan.failover.as_ref());
+            if is_leaving && failover.is_some_and(|failover| failover.group.fencing != Fencing::None) {
+                let text =
+                    "warning: its cleanup has failed, so the node that takes over will power off this host";
+                self.record.fact(FactLine::note(clock::wall(), 0, group, 0, "hook_failed", text.to_owned()));
+            }
         }
 
         self.handle_event(event);

@@ -21,7 +21,8 @@ pub(super) fn with_obstacles(handle: &Handle, dead: &[Name], mut forecasts: Vec<
         let Some(standby) = forecast.to.as_deref().map(Name::from) else { continue };
         let obstacles = evidence.takeover_obstacles(&forecast.group.as_str().into(), &standby, dead);
 
-        if let Some(obstacle) = obstacles.iter().find(|obstacle| !obstacle.is_doubt()) {
+        let is_empty_start = |obstacle: &&Obstacle| matches!(obstacle, Obstacle::NoData { .. });
+        if let Some(obstacle) = obstacles.iter().find(|it| !it.is_doubt() && !is_empty_start(it)) {
             *forecast = Foretold {
                 to: None,
                 why: Some(obstacle.clause()),
@@ -29,6 +30,8 @@ pub(super) fn with_obstacles(handle: &Handle, dead: &[Name], mut forecasts: Vec<
                 predicted: None,
                 ..forecast.clone()
             };
+        } else if let Some(obstacle) = obstacles.iter().find(is_empty_start) {
+            forecast.why = Some(obstacle.clause());
         } else if forecast.why.is_none() {
             let mut risks = obstacles.into_iter().chain(evidence.risks(&standby));
             let risk = risks.find(|risk| !matches!(risk, Obstacle::Unchecked(_)));

@@ -1,36 +1,68 @@
 //! Handles a group whose `after_stop` hook has failed. It may still hold a disk that no other node must mount.
 //!
 //! After a planned move, the group starts here again. If it has to leave and uses fencing, this node ends its
-//! term instead of handing the group over, so that the next node fences it like a lost one. Without fencing,
-//! nothing protects the group from a lost node either, and it is handed over. A group that was stopped
-//! prefers this node at its next start.
+//! term instead of handing the group over, so that the next node fences it like a lost one. While there is no
+//! next node, this one remains the owner and retries. Without fencing, nothing protects the group from a lost
+//! node either, and it is handed over. A group that was stopped can start only on this node, until an
+//! operator forgives the failure.
 //!
 //! The failure counts until the group is up again or has been on another node, because the next start may
 //! fail on what was left.
 
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
-use super::register::Why;
-use super::{Effect, Fencing, Key, Name};
+use super::place::Obstacle;
+use super::register::{Owner, Why};
+use super::{Condition, Effect, Fencing, Key, Name, Transaction, Value, Write};
 
-/// The start of the name of an entry in [`super::register::Member::versions`].
-const ENTRY: &str = "unclean/";
+/// Separates the two parts of the stored reason of a stop: who has stopped the group, and why its cleanup has
+/// failed. The owner record has no field for that, and earlier releases show the text as it is. Never reword it.
+const SEPARATOR: &str = "; its cleanup failed: ";
+
+/// Splits the reason of a stop into the stop itself and the failure of its cleanup, if there was one.
+#[doc(hidden)]
+pub fn split_failed_cleanup(reason: &str) -> Option<(&str, &str)> {
+    reason.rsplit_once(SEPARATOR)
+}
 
 impl Cluster {
-    /// Returns the entries that name the groups whose cleanup has failed on this node.
-    pub(super) fn cleanup_entries(&self) -> Vec<(Name, Name)> {
-        let groups = self.config.groups.iter().zip(&self.local_groups);
-        let unclean = groups.filter(|(_, on)| on.failed_cleanup.is_some() && on.here == GroupState::Absent);
-        unclean.map(|(group, _)| (format!("{ENTRY}{}", group.name).into(), Name::default())).collect()
+    /// Returns the owner record of a stopped group whose cleanup has failed, with the two parts of its reason.
+    fn unclean_stop(&self, group: &Name) -> Option<(&Owner, (&str, &str))> {
+        let (_, owner) = self.register.owner(group)?;
+        let Why::Stopped(reason) = &owner.why else { return None };
+
+        Some((owner, split_failed_cleanup(reason)?))
     }
 
-    /// Returns the previous node of a group without an owner, if its cleanup has failed there.
-    pub(super) fn unclean_node(&self, group: &Name) -> Option<&Name> {
-        let (_, owner) = self.register.owner(group).filter(|(_, owner)| owner.node.is_none())?;
-        let node = owner.from.as_ref()?;
-        let mut entries = self.register.member(node)?.versions.iter();
+    /// Returns the only node on which a stopped group may start, if its cleanup has failed there. Fails if that
+    /// node cannot run it.
+    pub(super) fn required_node(&self, i: usize) -> Result<Option<Name>, String> {
+        let group = &self.config.groups[i];
+        let Some((Owner { from: Some(node), .. }, (_, failure))) = self.unclean_stop(&group.name) else {
+            return Ok(None);
+        };
 
-        entries.any(|(name, _)| name.strip_prefix(ENTRY) == Some(&**group)).then_some(node)
+        let obstacles = self.placement().obstacles(group, node);
+        match obstacles.iter().find(|obstacle| !matches!(obstacle, Obstacle::Avoided(_))) {
+            None => Ok(Some(node.clone())),
+            Some(obstacle) => Err(format!(
+                "its cleanup has failed on {node} ({failure}), and it cannot run there ({obstacle}); clean up on \
+                 {node}, and then run `woodward cluster forgive {}`",
+                group.name
+            )),
+        }
+    }
+
+    /// Extends a transaction so that it forgets a failed cleanup of a stopped group on `node`, or on any node.
+    pub(super) fn forgive_cleanup(&self, group: &Name, node: Option<&Name>, transaction: &mut Transaction) {
+        if let Some((owner, (stop, _))) = self.unclean_stop(group)
+            && node.is_none_or(|node| owner.from.as_ref() == Some(node))
+        {
+            let key = Key::Owner(group.clone());
+            let clean = Owner { why: Why::Stopped(stop.to_owned()), ..owner.clone() };
+            transaction.conditions.push(Condition::At(key.clone(), self.register.revision_of(&key)));
+            transaction.writes.push(Write::Put(key, Value::Owner(clean)));
+        }
     }
 
     /// Notes that a cleanup has failed. Call it before [`super::Event::Down`].
@@ -60,7 +92,7 @@ impl Cluster {
     pub(super) fn stop_with_cleanup(&self, i: usize, why: Why) -> Why {
         match (why, &self.local_groups[i].failed_cleanup) {
             (Why::Stopped(how), Some(failure)) if self.owned_epoch(i).is_some() => {
-                Why::Stopped(format!("{how}, but its cleanup on {} failed: {failure}", self.config.me))
+                Why::Stopped(format!("{how}{SEPARATOR}{failure}"))
             }
             (why, _) => why,
         }
@@ -78,23 +110,49 @@ impl Cluster {
             && !stays
             && !is_stopped
             && self.owned_epoch(i) == Some(*epoch)
-            && self.alternative_node(i, &self.placement()).is_some()
     }
 
     /// Ends the term if a group needs this node to be fenced. In a shutdown, the other groups stop first.
     pub(super) fn submit_to_fencing(&mut self, effects: &mut Vec<Effect>) {
-        let Some(i) = (0..self.local_groups.len()).find(|&i| self.needs_fencing(i)) else { return };
-        let is_due = match self.leaving {
-            Some(_) => {
-                self.config.groups.iter().zip(&self.local_groups).all(|(it, on)| on.held(&it.name).is_none())
+        for i in 0..self.local_groups.len() {
+            if !self.needs_fencing(i) || !self.may_decide() {
+                self.local_groups[i].retries_at = None;
+                continue;
             }
-            None => self.register.maintenance().is_none(),
-        };
 
-        if is_due && self.may_decide() {
-            let failure = self.local_groups[i].failed_cleanup.as_deref().unwrap_or_default();
-            self.end_term(format!("a cleanup has failed, so this node must be fenced: {failure}"), effects);
-            self.delay_rejoin();
+            let mut groups = self.config.groups.iter().zip(&self.local_groups);
+            let is_due = match self.leaving {
+                Some(_) => groups.all(|(group, local)| local.held(&group.name).is_none()),
+                None if self.register.maintenance().is_some() => false,
+                None if self.alternative_node(i, &self.placement()).is_some() => true,
+                None => {
+                    self.retry_here(i);
+                    false
+                }
+            };
+            if is_due {
+                let failure = self.local_groups[i].failed_cleanup.as_deref().unwrap_or_default();
+                self.end_term(
+                    format!("a cleanup has failed, so this node must be fenced: {failure}"),
+                    effects,
+                );
+                return self.delay_rejoin();
+            }
+        }
+    }
+
+    /// Has a group that no other node can take start here again after `wait`. Ending the term would only stop
+    /// this node's other groups, and a node that came later would not fence this one for a group without an owner.
+    fn retry_here(&mut self, i: usize) {
+        let at = *self.local_groups[i].retries_at.get_or_insert(self.now + self.config.timing.wait);
+        if at > self.now {
+            return self.wake_at(at);
+        }
+
+        if let GroupState::Released { epoch, then } = self.local_groups[i].here.clone() {
+            let then = Handover { stays: true, ..Handover::because(then.why) };
+            self.local_groups[i].set_state(GroupState::Released { epoch, then });
+            self.local_groups[i].retries_at = None;
         }
     }
 }

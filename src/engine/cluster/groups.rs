@@ -43,6 +43,8 @@ pub(super) struct LocalGroup {
     pub forget: Option<u64>,
     /// When the group leaves this node because of a lost link.
     pub leaves_link_at: Option<Time>,
+    /// When the group leaves this node because it waits for a mount.
+    pub leaves_mount_at: Option<Time>,
     /// Whether a service of the group can be busy, so that planned handovers have to be prepared.
     pub can_be_busy: bool,
     /// The latest run of the `before_move` command.
@@ -51,6 +53,8 @@ pub(super) struct LocalGroup {
     pub trial: Option<Trial>,
     /// Why an `after_stop` hook has failed here, until the group is up again or has been on another node.
     pub failed_cleanup: Option<String>,
+    /// When a group that has not cleaned up starts here again, because no other node can take it.
+    pub retries_at: Option<Time>,
     /// The revision of a drain that a failed cleanup has undone.
     pub failed_drain: Option<u64>,
     /// The epoch of a probe that the owner has requested from this node, and its result once it has finished.
@@ -199,7 +203,7 @@ impl Cluster {
             let part = &mut self.local_groups[i];
             part.failed_cleanup.take_if(|_| !was_here);
             part.set_state(GroupState::Starting { epoch, since: self.now });
-            part.waits = None;
+            (part.waits, part.leaves_mount_at) = (None, None);
             (part.ask, part.asked, part.leaves_link_at) = (None, None, None);
             let group = self.config.groups[i].name.clone();
             effects.push(Effect::Fact(Fact::Starting { group: group.clone(), epoch }));

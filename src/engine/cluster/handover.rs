@@ -5,7 +5,7 @@
 //! * An operator moves or stops it.
 //! * The node is drained or shuts down.
 //! * An interface of its addresses has lost its link.
-//! * The group is not ready in time, or its services fail after a move.
+//! * The group is not ready in time, waits for a mount that another node has, or its services fail after a move.
 //! * The group follows a colocated group.
 //! * The group fails back to a preferred node.
 //!
@@ -70,7 +70,7 @@ impl Cluster {
         {
             return Some(Handover::because(Why::Drained(order.clone())));
         }
-        if let Some(then) = self.follow_colocated_group(i, epoch) {
+        if let Some(then) = self.follow_colocated_group(i, epoch).or_else(|| self.leave_bare_mount_point(i)) {
             return Some(then);
         }
 

@@ -17,6 +17,7 @@
 //! | which other nodes are alive | `liveness` |
 //! | watching only some nodes of a large cluster | `scope` |
 //! | lost network links | `links` |
+//! | leaving a node that lacks a mount | `mounts` |
 //! | where a group may run | `place` |
 //! | the state of each group on this node | `groups` |
 //! | why a group leaves this node | `handover` |

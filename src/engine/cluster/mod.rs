@@ -52,6 +52,7 @@ mod handover;
 mod links;
 mod liveness;
 mod machine;
+mod mounts;
 mod outage;
 mod owners;
 mod pause;
@@ -71,6 +72,8 @@ mod transactions;
 mod trial;
 mod watch;
 
+#[doc(hidden)]
+pub use cleanup::split_failed_cleanup;
 pub use config::{Absence, Config, Fenced, Held, Saved, Sight, View};
 pub use effect::Effect;
 pub use event::{Answer, Down, Event, Request};

@@ -458,8 +458,7 @@ impl Cluster {
 
             let never = self.register.owner(&group.name).is_none();
             let patient = self.now < watched && never;
-            let prefer = self.unclean_node(&group.name);
-            match placement.place(group, PlacementOptions { patient, prefer, except: None }) {
+            match placement.place(group, PlacementOptions { patient, ..PlacementOptions::default() }) {
                 PlacementResult::On(node) => {
                     let moment = since + STAGGER * self.assignment_rank(group, &node, placement);
                     if moment > self.now {

@@ -114,10 +114,14 @@ impl Register {
         releases.map(|release| release.deployed).max().unwrap_or(0)
     }
 
-    /// Returns whether `node` has found that it lacks something which a group needs.
+    /// Returns what `node` lacks for a group, or `None` if it has not checked that.
+    pub(super) fn lacks(&self, group: &str, node: &Name) -> Option<&str> {
+        let mut entries = self.member(node)?.versions.iter();
+        entries.find(|(name, _)| name.strip_prefix(LACKS) == Some(group)).map(|(_, what)| &**what)
+    }
+
     pub(super) fn has_known_obstacle(&self, group: &str, node: &Name) -> bool {
-        let mut entries = self.member(node).into_iter().flat_map(|member| &member.versions);
-        entries.any(|(name, what)| name.strip_prefix(LACKS) == Some(group) && !what.is_empty())
+        self.lacks(group, node).is_some_and(|what| !what.is_empty())
     }
 
     /// Returns whether `node` has neither the release of the group's last owner nor a newer one.

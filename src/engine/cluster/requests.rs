@@ -87,7 +87,9 @@ impl Cluster {
             Request::Maintain { on: false, .. } => Ok(self.delete_transaction(vec![Key::Maintenance])),
             Request::Forgive { group, node } => {
                 self.require_group(&group)?;
-                Ok(self.delete_transaction(self.avoid_keys(&group, node.as_ref())))
+                let mut transaction = self.delete_transaction(self.avoid_keys(&group, node.as_ref()));
+                self.forgive_cleanup(&group, node.as_ref(), &mut transaction);
+                Ok(transaction)
             }
             Request::Stop { group, order } => {
                 self.require_group(&group)?;
@@ -142,7 +144,7 @@ impl Cluster {
     }
 
     fn group_start_transaction(&self, group: Name) -> Result<Transaction, String> {
-        self.require_group(&group)?;
+        let i = self.require_group(&group)?;
         let key = Key::Owner(group.clone());
         let Some((epoch, owner)) = self.register.owner(&group) else { return Ok(Transaction::default()) };
         if let Some(node) = &owner.node {
@@ -153,8 +155,15 @@ impl Cluster {
         }
         let mut transaction = self.delete_transaction(self.avoid_keys(&group, None));
         transaction.conditions.push(Condition::At(key.clone(), epoch.0));
+
+        let node = self.required_node(i)?;
+        let term = node.clone().map(Key::Epoch);
+        transaction
+            .conditions
+            .extend(term.map(|key| Condition::At(key.clone(), self.register.revision_of(&key))));
+
         let free = Owner {
-            node: None,
+            node,
             from: owner.from.clone(),
             why: Why::First,
             by: self.config.me.clone(),

@@ -156,6 +156,9 @@ pub(crate) fn summary(fault: &Fault) -> String {
         ProblemKind::BusyExpired => "was interrupted while busy",
         ProblemKind::BusyOverdue => "makes no progress",
         ProblemKind::Unsupervised => "is not supervised",
+        _ if matches!(fault.root_cause, Some(Cause::DeviceMissing { is_mount: true, .. })) => {
+            "waits for a mount"
+        }
         _ if matches!(fault.root_cause, Some(Cause::DeviceMissing { .. })) => "is missing",
         ProblemKind::Down => "is down",
         ProblemKind::Sick | ProblemKind::CrashLoop

@@ -121,6 +121,9 @@ pub(crate) enum Cause {
     },
     DeviceMissing {
         device: String,
+        /// Whether `device` is a mount point that a service waits for.
+        #[serde(default, rename = "mount", skip_serializing_if = "std::ops::Not::not")]
+        is_mount: bool,
     },
     /// An external child waits for the service that it stands for.
     ExternalDown,

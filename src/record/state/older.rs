@@ -79,7 +79,7 @@ fn obstacle(row: &Row) -> Option<Cause> {
         State::Starting => {
             // The result of the probe follows in parentheses once it has failed.
             let probe = row.waits_for.as_deref()?.strip_prefix("device ")?.strip_suffix(')')?;
-            Some(Cause::DeviceMissing { device: probe.split_once(" (")?.0.to_owned() })
+            Some(Cause::DeviceMissing { device: probe.split_once(" (")?.0.to_owned(), is_mount: false })
         }
         State::Up if row.pid.is_none() => {
             let detail = row.status_text.as_deref()?.strip_prefix("external, state unknown: ")?;

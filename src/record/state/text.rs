@@ -59,7 +59,8 @@ impl Display for Cause {
             Cause::Manual => f.write_str("manual start only"),
 
             Cause::WaitingFor { path } => write!(f, "waiting for {path}"),
-            Cause::DeviceMissing { device } => write!(f, "the device {device} is missing"),
+            Cause::DeviceMissing { device, is_mount: true } => write!(f, "{device} is not mounted"),
+            Cause::DeviceMissing { device, .. } => write!(f, "the device {device} is missing"),
             Cause::ExternalStopped => f.write_str("an operator has stopped the external service"),
             Cause::ExternalDown => f.write_str("the external service is not available"),
             Cause::Unknown => f.write_str("unknown cause"),

@@ -12,7 +12,7 @@ use super::arrival::{await_services, describe_departure, failure_on};
 use super::handover::follow_handover;
 use super::{Connection, as_json};
 use crate::control::client::Client;
-use crate::control::cluster::condition::why_nowhere_to_go;
+use crate::control::cluster::condition::{ClusterReport, why_nowhere_to_go};
 use crate::control::cluster::sheet::{Part, Sheet};
 use crate::control::target::Target;
 use crate::os::clock;
@@ -202,6 +202,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     check_not_returned(&action, &before, &part)?;
 
     warn_about_release(&part);
+    warn_about_obstacle(verdicts.as_ref(), &part);
     let missed = node.as_deref().filter(|wanted| part.node.as_deref() != Some(wanted));
     let gap = progress.downtime.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
     if let (Some(on), None, Some("active")) = (&part.node, missed, part.phase.as_deref()) {
@@ -299,6 +300,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let parts = moved.iter().filter_map(|name| sheet.group(name));
     let arrived: Vec<Part> = parts.filter(|part| part.node.is_some()).cloned().collect();
     arrived.iter().for_each(warn_about_release);
+    arrived.iter().for_each(|part| warn_about_obstacle(verdicts.as_ref(), part));
     await_services(&member, &arrived, &action, asked + args.wait.timeout, &watch)?;
     member.warn_if_worse(verdicts.as_ref());
 
@@ -323,8 +325,26 @@ fn has_returned(before: &Part, part: &Part) -> bool {
 
 fn check_not_returned(action: &str, before: &Part, part: &Part) -> Result<(), Failure> {
     match part.from.as_ref().filter(|_| has_returned(before, part)) {
+        Some(node) if part.from == part.node => {
+            let hint = format!(
+                "find the output of a failed hook with `woodward logs {}` on {node}, fix the cause, and repeat this command",
+                part.group
+            );
+            Err(Failure::new(Code::Failed, format!("cannot {action}: {}", describe_departure(part)))
+                .hint(hint))
+        }
         Some(target) => Err(failure_on(action, &part.group, target, &describe_departure(part))),
         None => Ok(()),
+    }
+}
+
+/// Warns if a group has moved to a node that had a known obstacle `before`.
+fn warn_about_obstacle(before: Option<&ClusterReport>, part: &Part) {
+    let survival = before.and_then(|report| Some(report.survival(report.sheet.group(&part.group)?)?.0));
+    let obstacle = survival.zip(part.node.as_ref()).and_then(|(it, node)| it.standby_obstacles.get(node));
+
+    if let Some(obstacle) = obstacle {
+        report::print_stderr(format_args!("warning: the checks before this move found that {obstacle}"));
     }
 }
 

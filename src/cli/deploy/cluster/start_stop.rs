@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
+use woodward_engine::cluster::split_failed_cleanup;
+
 use super::act::{
     OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
     print_result, refuse_while_unfenced, submit, timed_out,
@@ -90,6 +92,15 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     })?;
 
     let Some(part) = part else { return timed_out(&group, "stop", args.wait.timeout) };
+    if let Some((_, failure)) = split_failed_cleanup(&part.why).filter(|_| is_stopped(&part)) {
+        let node = part.from.as_deref().unwrap_or("its node");
+        let message = format!(
+            "cannot stop {group} cleanly: it is stopped, but its cleanup on {node} failed: {failure}"
+        );
+        return Err(Failure::new(Code::Failed, message).hint(format!(
+            "read `woodward logs {group}` on {node}, clean up there, and run `woodward cluster forgive {group}`; until then it can start only on {node}"
+        )));
+    }
     if is_stopped(&part) {
         let text = format!("{group} is stopped on all nodes until `woodward cluster start {group}`");
         return print_result(&mut member, output, &text);

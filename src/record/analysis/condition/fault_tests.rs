@@ -87,7 +87,7 @@ fn root_of_last(tree: &[ChildState], second: u64) -> RootCause {
 
 /// Returns trees in which a service with the ID `db` keeps `t/app` down, each with its specific rule.
 fn outages() -> Vec<(Option<&'static str>, Vec<ChildState>)> {
-    let device = Cause::DeviceMissing { device: "/dev/x".to_owned() };
+    let device = Cause::DeviceMissing { device: "/dev/x".to_owned(), is_mount: false };
     let nested = |group, db| vec![child("t/", Up), group, db, waits("t/app", "t/g")];
 
     vec![

@@ -102,6 +102,9 @@ impl WorkerState {
         };
 
         let mut program = self.up_to_date(self.child.program(self.first));
+        if plan.is_step() {
+            super::mounts::leave_bare_directory(&mut program);
+        }
         if plan.supervisord.is_some() {
             Arc::make_mut(&mut program).identity.ignored_signals = self.context.supervisord.ignored_signals();
         }

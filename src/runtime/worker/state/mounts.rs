@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::WorkerState;
 use crate::os::Program;
+use crate::plan::WorkerPlan;
 use crate::plan::container::PULL_NOTICE_INTERVAL;
 use crate::runtime::running_plan::WorkerRef;
 use crate::runtime::worker::WorkerEvent;
@@ -23,23 +24,25 @@ pub(super) struct MountWait {
 
 /// Returns the first bare mount point above the directories of a service.
 fn bare_mount_point(plan: &WorkerRef) -> Option<MountPoint> {
-    let mut directories = plan.data_directories().peekable();
+    // The compact plan keeps the log file apart.
+    let whole = plan.has_log_file().then(|| plan.to_plan());
+    let shared: &WorkerPlan = plan;
+    let mut directories = whole.as_ref().unwrap_or(shared).data_directories().peekable();
     if directories.peek().is_none() || plan.external().is_some() || plan.task || plan.unit.is_some() {
         return None;
     }
 
-    // A one-shot that mounts a file system often lists its mount point, to have it created.
-    let mounts_it = |directory: &Path, point: &MountPoint| {
+    // A one-shot may be what mounts the file system, and may have inherited directories on it.
+    let may_mount = |point: &MountPoint| {
         let runs_mount = || plan.command.to_argv().first().is_some_and(|it| Path::new(it).ends_with("mount"));
-        plan.is_step() && directory == point.path && (point.is_noauto || runs_mount())
+        plan.is_step() && (point.is_noauto || runs_mount())
     };
     let bare = BareMounts::read();
-    directories
-        .find_map(|directory| bare.above(directory).filter(|point| !mounts_it(directory, point)))
-        .cloned()
+    directories.find_map(|directory| bare.above(directory).filter(|point| !may_mount(point))).cloned()
 }
 
-/// Gives a hook the mount point as its working directory, if its own is below a bare one and cannot exist yet.
+/// Gives a hook or a one-shot the mount point as its working directory, if its own is below a bare one and cannot
+/// exist yet.
 pub(super) fn leave_bare_directory(program: &mut Arc<Program>) {
     let Some(directory) = &program.working_directory else { return };
     if let Some(point) = BareMounts::read().above(directory) {

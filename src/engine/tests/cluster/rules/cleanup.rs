@@ -94,3 +94,51 @@ fn a_stopped_group_starts_again_where_its_cleanup_has_failed() {
     world.run(1000);
     assert_eq!(world.runs_on("db"), Some("h2"));
 }
+
+#[test]
+fn a_stopped_group_starts_on_another_node_only_after_its_failed_cleanup_is_forgiven() {
+    let mut world = world(Fencing::Required);
+    for request in [
+        Request::Stop { group: name("db"), order: by_ana() },
+        Request::Drain { node: name("h1"), order: by_ana() },
+    ] {
+        world.request("h2", request).expect("it is stored");
+        world.run(1000);
+    }
+
+    let start = Request::Start { group: name("db") };
+    assert!(world.request("h2", start.clone()).unwrap_err().contains(FAILURE));
+
+    world.request("h2", Request::Forgive { group: name("db"), node: None }).expect("it is stored");
+    world.run(1000);
+    assert_eq!(world.owner("db"), (None, Some(Why::Stopped("stopped by ana".into()))));
+    world.request("h2", start).expect("it is stored");
+    world.run(1000);
+    assert_eq!(world.runs_on("db"), Some("h2"));
+}
+
+#[test]
+fn a_standby_that_comes_later_fences_the_node_too() {
+    for shuts_down in [false, true] {
+        let groups = [Group { fencing: Fencing::Required, ..group("db", "h1 h2") }, group("web", "h1")];
+        let mut world = World::new("h1", &groups);
+        world.run(5000);
+        world.trees.insert((name("h1"), name("db")), Tree::GivesUp(100));
+        world.node("h1").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+        if shuts_down {
+            world
+                .send_event("h1", Event::Request { id: woodward_engine::ReqId(99), request: Request::Leave });
+        } else {
+            give_up(&mut world);
+        }
+
+        world.run(20_000);
+        assert_eq!(world.owner("db").0, Some("h1"));
+        assert!(shuts_down || world.assignments("web") == 1 && world.assignments("db") > 2);
+
+        world.boot("h2", &groups);
+        world.run(10_000);
+        assert_eq!(world.runs_on("db"), Some("h2"));
+        assert!(matches!(world.owner("db").1, Some(Why::Dead { fenced: Some(true), .. })));
+    }
+}

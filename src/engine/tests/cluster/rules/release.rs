@@ -150,3 +150,18 @@ fn a_node_with_a_known_obstacle_is_the_last_choice_for_a_takeover_and_gets_no_fa
         assert_eq!(world.runs_on("db"), Some(next));
     }
 }
+
+#[test]
+fn a_group_that_waits_for_a_mount_moves_to_a_node_that_has_it() {
+    let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
+    world.trees.insert((name("h1"), name("db")), Tree::Hangs);
+    let lacks = |what: &str| (name("check/lacks/db"), name(what));
+    publish(&mut world, "h1", vec![lacks("/srv is not mounted"), (name("check/unmounted/db"), name("/srv"))]);
+
+    for (what, owner) in [("/srv is not mounted", "h1"), ("", "h2")] {
+        publish(&mut world, "h2", vec![lacks(what)]);
+        world.run(20_000);
+        assert_eq!(world.owner("db").0, Some(owner));
+    }
+    assert!(world.register.avoid(&name("db"), &name("h1")).is_none());
+}

@@ -1,0 +1,50 @@
+//! Moves a group that waits for a mount to a node that has the mount.
+//!
+//! The daemon publishes the wait among this node's checks. A node is better only if its own checks have found
+//! nothing, so the group cannot go back and forth.
+
+use super::groups::{GroupState, Handover};
+use super::machine::Cluster;
+use std::time::Duration;
+
+/// The start of the name of the entry that names the awaited mount point of a group.
+const ENTRY: &str = "check/unmounted/";
+/// How long another node must have been better. When a file server returns, the nodes notice that at different
+/// times.
+const SETTLING_TIME: Duration = Duration::from_secs(15);
+
+impl Cluster {
+    /// Returns a handover if the group has been waiting here for long enough, while another node could run it.
+    pub(super) fn leave_bare_mount_point(&mut self, i: usize) -> Option<Handover> {
+        let then = self.handover_for_mount(i);
+        let local = &mut self.local_groups[i];
+        local.leaves_mount_at =
+            then.as_ref().map(|_| local.leaves_mount_at.unwrap_or(self.now + SETTLING_TIME));
+
+        let at = local.leaves_mount_at?;
+        if at > self.now {
+            self.wake_at(at);
+            return None;
+        }
+        self.local_groups[i].leaves_mount_at = None;
+        then
+    }
+
+    fn handover_for_mount(&self, i: usize) -> Option<Handover> {
+        let group = &self.config.groups[i].name;
+        let GroupState::Starting { .. } = self.local_groups[i].here else { return None };
+        let (_, point) =
+            self.config.versions.iter().find(|(name, _)| name.strip_prefix(ENTRY) == Some(&**group))?;
+
+        let placement = self.placement();
+        let way_back = self.way_back(i, &placement).filter(|_| self.is_on_trial(i)).cloned();
+        let to = way_back.or_else(|| self.alternative_node(i, &placement))?;
+        let is_better = self.register.has_known_obstacle(group, &self.config.me)
+            && self.register.lacks(group, &to) == Some("")
+            && !self.changes_release(group, &to);
+
+        // The node is not avoided afterwards, because its checks show when it has the mount.
+        let then = self.handover_after_failure(i, format!("{point} is not mounted"));
+        is_better.then_some(Handover { to: Some(to), failed: None, ..then })
+    }
+}
