@@ -4,6 +4,7 @@
 import signal
 import socketserver
 import sys
+import threading
 import time
 from pathlib import Path
 
@@ -26,11 +27,16 @@ def main() -> None:
     socket = Path(sys.argv[1])
     # A driver that was killed has left its socket behind.
     socket.unlink(missing_ok=True)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-    try:
-        socketserver.ThreadingUnixStreamServer(str(socket), Connection).serve_forever()
-    finally:
-        socket.unlink(missing_ok=True)
+
+    # Python can discard an exception that a signal handler raises, so the main thread waits for the signal.
+    # The other threads inherit the mask.
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+    server = socketserver.ThreadingUnixStreamServer(str(socket), Connection)
+    server.daemon_threads = True
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+
+    signal.sigwait({signal.SIGTERM})
+    socket.unlink(missing_ok=True)
 
 
 if __name__ == "__main__":
