@@ -10,12 +10,12 @@ use super::control::requester;
 use super::events::supervision_ended;
 use super::job::JobValue;
 use super::last_output::with_output;
-use super::stops::Role;
+use super::stops::{Role, StopFailure, failure_of_exit};
 use super::{AnyChild, BuildError, Control, Event, Refused, Reply, child};
-use crate::record::format::leaf;
+use crate::record::format::{leaf, span};
 use crate::record::state::Cause;
 use crate::runtime::InstanceError;
-use crate::runtime::dynamic::{AddedChild, NewChild, RunResult};
+use crate::runtime::dynamic::{AddedChild, FinalRun, NewChild, RunResult};
 use crate::runtime::task::Tasks;
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries};
 use crate::util::task::boxed;
@@ -55,7 +55,7 @@ pub enum ChildError {
     Stopped {
         /// The full path of the child.
         path: String,
-        /// What is known beyond that, such as the error that a job has returned during its stop.
+        /// What is known beyond that, such as an error or a panic during the stop, or a kill after the timeout.
         why: Option<String>,
         #[doc(hidden)]
         value: JobValue,
@@ -69,6 +69,18 @@ pub enum ChildError {
         #[doc(hidden)]
         value: JobValue,
     },
+}
+
+/// Returns what went wrong while a run was being stopped, if anything did.
+fn describe_failed_stop(run: &FinalRun) -> Option<String> {
+    let text = match (failure_of_exit(run.exit.as_ref()?)?, run.stop_timeout) {
+        (StopFailure::Killed, Some(time)) => {
+            format!("it was killed (its shutdown timeout is {})", span(time))
+        }
+        (StopFailure::Killed, None) => "it was killed".to_owned(),
+        (failure, _) => failure.to_string(),
+    };
+    Some(with_output(text, &run.last_lines()))
 }
 
 impl ChildHandle {
@@ -121,13 +133,13 @@ impl ChildHandle {
         let value = JobValue::default();
         let Some(run) = run else { return Err(ChildError::Lost { path, value }) };
 
-        match run.result {
+        match &run.result {
             RunResult::Completed => Ok(()),
             RunResult::Failed(cause) => {
-                let why = with_output(&cause, &run.last_lines);
-                Err(ChildError::Failed { path, why, code: exit_code(&cause), value })
+                let why = with_output(cause, &run.last_lines());
+                Err(ChildError::Failed { path, why, code: exit_code(cause), value })
             }
-            RunResult::Stopped => Err(ChildError::Stopped { path, why: None, value }),
+            RunResult::Stopped => Err(ChildError::Stopped { path, why: describe_failed_stop(&run), value }),
         }
     }
 
@@ -420,7 +432,7 @@ impl Control {
         };
         match self.handle.final_run(child, path).await {
             Some(run) => {
-                let lines = run.last_lines.clone();
+                let lines = run.last_lines();
                 goal().judge_end(path, run).map_err(|early| refused(with_output(early, &lines)))
             }
             None => verdict,

@@ -31,7 +31,7 @@ pub struct FailedStop {
     pub cause: StopFailure,
     /// The number of messages that were left in an actor's mailbox.
     pub dropped_messages: u64,
-    /// The last output of a process that has crashed.
+    /// The last output of a process that has crashed or was killed.
     last_lines: Vec<String>,
 }
 

@@ -52,8 +52,10 @@ pub(crate) struct FinalRun {
     pub(crate) result: RunResult,
     /// The longest time for which a run of the child was ready, or `None` if none has become ready.
     pub(crate) uptime: Option<Duration>,
-    /// The last output of a process that has failed.
-    pub(crate) last_lines: Vec<Line>,
+    /// The event of the run's exit or failed start.
+    pub(crate) exit: Option<FactLine>,
+    /// The time that the run was given to stop, if that was limited.
+    pub(crate) stop_timeout: Option<Duration>,
     ready_since: Option<Time>,
 }
 
@@ -67,10 +69,15 @@ pub(crate) enum RunResult {
 }
 
 impl FinalRun {
+    /// Returns the last output of a process that has failed.
+    pub(crate) fn last_lines(&self) -> Vec<Line> {
+        self.exit.as_ref().map(FactLine::last_lines).unwrap_or_default()
+    }
+
     /// Takes note of a fact about the child, and of its event. `cause` is the child's cause after that fact.
     pub(super) fn observe(&mut self, fact: &Fact, event: &FactLine, cause: Option<&Cause>, now: Time) {
         if let What::Ended { .. } | What::StartFailed { .. } = fact.what {
-            self.last_lines = event.last_lines();
+            self.exit = Some(event.clone());
         }
         if let What::Ended { .. } = fact.what {
             self.uptime = self.uptime.max(self.ready_since.take().map(|since| now.since(since)));
@@ -82,7 +89,9 @@ impl FinalRun {
             What::Starting => {
                 self.generation = fact.generation.0;
                 self.result = RunResult::Stopped;
+                (self.exit, self.stop_timeout) = (None, None);
             }
+            What::Asked { within } => self.stop_timeout = within,
             What::Ready => self.ready_since = Some(now),
             What::Done | What::Declined => self.result = RunResult::Completed,
             What::Ended { asked: false, reason, .. } if reason.is_normal() && !gave_up => {

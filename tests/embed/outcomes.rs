@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
 use woodward::embed::details::{ChildError, Exhausted, JobError, Output, TreeEnd};
-use woodward::embed::{Builder, Job, Probe, Restart, Service, Shutdown, State, Supervisor, Task};
+use woodward::embed::{Builder, Job, Probe, Restart, Service, Shutdown, State, Supervisor, Task, check};
 
 use crate::ending::shell;
 use crate::harness::{HOUR, finish, idle_task, multi_thread_tests, next_event, row_when, start};
@@ -18,6 +18,8 @@ multi_thread_tests![
     outcome_of_an_aborted_temporary_child_does_not_fail_the_tree,
     outcome_of_a_job_that_leaves_a_thread_counts_until_the_thread_returns,
     outcome_of_a_failed_process_has_its_last_output,
+    outcome_of_an_unhealthy_or_killed_process_has_its_last_output,
+    outcome_of_a_stopped_child_names_its_panic_or_its_timeout,
     outcome_of_a_clean_stop_is_no_open_incident,
 ];
 
@@ -220,6 +222,57 @@ async fn outcome_of_a_failed_process_has_its_last_output() {
     running.spawn_child("t", dome.shutdown(Shutdown::Infinity)).await.expect("it starts");
     let error = running.finish_after(async { Ok(()) }).await.expect_err("the dome is jammed");
     assert_eq!(error.to_string(), "t/dome did not stop cleanly: exit 3; last output: open | jammed");
+}
+
+async fn outcome_of_an_unhealthy_or_killed_process_has_its_last_output() {
+    const OUTPUT: &str = "; last output: usb is slow";
+    let soon = Duration::from_millis(10);
+    let driver = |trap: &str| {
+        let script = format!("{trap} echo usb is slow; exec sleep 1000");
+        Service::new("driver", shell(&script)).ready(Probe::Log("slow".to_owned()), HOUR)
+    };
+
+    let unhealthy = driver("").health(check(|| async { Err("no answer") }).every(soon).misses(1));
+    let deaf = driver("trap '' TERM;").shutdown(Shutdown::Time(soon));
+    for (driver, is_stopped, cause) in [(unhealthy, false, "health: "), (deaf, true, "it was killed")] {
+        let mut builder = Builder::new(Supervisor::new("t").intensity(0, HOUR).child(driver));
+        let mut events = builder.events();
+        let running = builder.start().await.expect("the tree starts");
+        if is_stopped {
+            assert!(running.ready().await);
+            running.shut_down();
+        }
+
+        let error = running.finish().await.expect_err("the driver fails").to_string();
+        assert!(error.contains(cause) && error.ends_with(OUTPUT), "{error}");
+        let text = next_event(&mut events, "t/driver", "ended").await.text;
+        assert!(text.ends_with(OUTPUT), "{text}");
+    }
+}
+
+async fn outcome_of_a_stopped_child_names_its_panic_or_its_timeout() {
+    let panics = Task::new("job", |task| async move {
+        task.stopped().await;
+        panic!("the shutter is jammed")
+    });
+    let deaf = Task::new("job", |_| std::future::pending());
+
+    let running = start(Supervisor::new("t")).await;
+    for (task, shutdown, why) in [
+        (panics, Shutdown::Infinity, "the shutter is jammed"),
+        (deaf, Shutdown::Time(Duration::from_millis(1)), "it was killed (its shutdown timeout is 1ms)"),
+    ] {
+        let task = task.restart(Restart::Temporary).shutdown(shutdown);
+        let child = running.spawn_child("t", task).await.expect("it starts");
+        running.remove_child("job").await.expect("it is removed");
+
+        let error = child.wait().await.expect_err("it was stopped").to_string();
+        assert!(
+            error.starts_with("t/job was stopped before it completed: ") && error.contains(why),
+            "{error}"
+        );
+    }
+    finish(running).await;
 }
 
 async fn outcome_of_a_clean_stop_is_no_open_incident() {

@@ -61,6 +61,18 @@ fn is_unexpected_exit(what: What) -> bool {
     )
 }
 
+/// Returns whether a fact is the exit of a generation that has failed, before its stop or during it.
+fn is_failed_exit(live: &LiveGeneration, what: What) -> bool {
+    let What::Ended { reason, .. } = what else { return is_unexpected_exit(what) };
+    // An unhealthy service is asked to stop, so its exit may look clean.
+    let is_unhealthy = live.details.as_ref().is_some_and(|details| details.health_failure.is_some());
+    // A service that gets no time to stop is meant to be killed.
+    let has_time = live.worker.child.shutdown.is_none_or(|time| !time.is_zero());
+    let is_overdue = reason == Reason::Killed && has_time;
+
+    is_unexpected_exit(what) || reason == Reason::Crash || is_unhealthy || is_overdue
+}
+
 /// Returns what the worker has reported about the failure that an event describes.
 fn failure_details(live: &LiveGeneration, what: What) -> Option<StartError> {
     let details = live.details.as_ref();
@@ -211,8 +223,8 @@ impl Dispatcher {
             line.text = hide(secrets, &line.text);
         }
 
-        let is_crash = matches!(fact.what, What::Ended { reason: Reason::Crash, .. });
-        if let Some(stream) = stream.filter(|_| is_crash || is_unexpected_exit(fact.what)) {
+        let has_failed = live.is_some_and(|live| is_failed_exit(live, fact.what));
+        if let Some(stream) = stream.filter(|_| has_failed) {
             line.keep_last_lines(stream, |text| hide(secrets, text));
         }
 
