@@ -6,12 +6,13 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use woodward::embed::details::{InitialStart, JobError};
-use woodward::embed::{Backoff, Builder, Control, Job, Outcome, Service, Supervisor, check};
+use woodward::embed::{Backoff, Builder, Control, Job, Outcome, Service, Shutdown, State, Supervisor, check};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SOCKET: &str = "camera.sock";
 
-/// Exits with 0 after a clean stop, and with 1 if the tree gave up or a child did not stop cleanly.
+/// Exits with 0 after a clean stop, and with 1 if the tree or the driver has failed for good, or a child
+/// did not stop cleanly.
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> ExitCode {
     let Err(error) = run().await else { return ExitCode::SUCCESS };
@@ -42,10 +43,13 @@ async fn run() -> Outcome {
     Ok(running.finish_after(observe(&control)).await?)
 }
 
-async fn observe(control: &Control) -> Outcome {
+/// Takes exposures until the tree stops.
+pub async fn observe(control: &Control) -> Outcome {
     // `ready` waits while the driver is being retried.
     while control.ready().await {
-        let exposure = Job::new("exposure", |_| async { Ok(request("expose").await?) });
+        let exposure = Job::new("exposure", |_| async { Ok(request("expose").await?) })
+            // A stop waits this long for the exposure, and then cancels it. The default is 5 s.
+            .with(|task| task.shutdown(Shutdown::Time(30 * SECOND)));
 
         // An exposure that is completed during a stop still yields its frame.
         match control.run_job("exposures", exposure).await.or_else(JobError::into_value) {
@@ -56,7 +60,12 @@ async fn observe(control: &Control) -> Outcome {
             }
         }
     }
-    Ok(())
+
+    // `ready` returns false during a stop, but also if a child is parked and has no `retry_after`.
+    match control.status().row("site").map(|root| root.state) {
+        Some(State::Starting | State::Up) => Err("the driver is down and will not be retried".into()),
+        _ => Ok(()),
+    }
 }
 
 /// Sends a command to the driver, and returns its answer.

@@ -9,8 +9,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use woodward::embed::details::InitialStart;
 use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
-use woodward::embed::{ActorHandle, Outcome, Probe, Service, Shutdown, State, Strategy, Supervisor, Task};
+use woodward::embed::{
+    ActorHandle, Builder, Outcome, Probe, Service, Shutdown, State, Strategy, Supervisor, Task,
+};
 
 use crate::ending::Program;
 use crate::harness::{HOUR, row_when, start, tests};
@@ -20,6 +23,7 @@ tests![
     the_guide_shows_the_first_program,
     the_first_program_survives_a_camera_that_is_off_and_a_frozen_driver,
     the_first_program_prints_to_its_console_beside_a_journal,
+    the_first_program_fails_if_its_driver_is_parked_for_good,
     the_check_of_an_actor_replaces_its_frozen_driver,
 ];
 
@@ -107,6 +111,16 @@ async fn the_first_program_prints_to_its_console_beside_a_journal() {
     controller.wait_for(0, "cannot open the camera: no such device");
     controller.wait_for(0, "parked, next retry");
     controller.interrupt();
+}
+
+async fn the_first_program_fails_if_its_driver_is_parked_for_good() {
+    let driver = Service::new("driver", ["false"]).ready(Probe::Log("open".to_owned()), HOUR).limit(1, HOUR);
+    let tree = Supervisor::new("site").initial_start(InitialStart::Retry).child(driver);
+    let running = Builder::new(tree.child(Supervisor::new("exposures"))).start().await.expect("it starts");
+
+    let control = running.control();
+    let error = running.finish_after(crate::example::observe(&control)).await.expect_err("it is parked");
+    assert_eq!(error.to_string(), "the driver is down and will not be retried");
 }
 
 /// An actor that passes each ping on to the driver at this socket.

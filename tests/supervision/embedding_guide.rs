@@ -25,7 +25,8 @@ async fn trees_run_side_by_side() -> Outcome {
     let one = Builder::new(site(Arc::default())).start().await?;
     let other = Builder::new(site(Arc::default())).start().await?;
 
-    one.stop().await?;
+    one.shut_down();
+    one.finish().await?;
     assert!(other.ready().await);
 
     other.shut_down();
