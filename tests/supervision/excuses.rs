@@ -373,7 +373,7 @@ fn a_log_file_is_tried_again_although_its_service_prints_nothing_more() {
 
 #[test]
 fn the_exit_of_a_client_belongs_to_the_incident_of_its_unhealthy_server() {
-    let server = checked("server", "report", "").replace("misses = 2", "misses = 100000");
+    let server = checked("server", "report", "").replace("misses = 2", "misses = 1000");
     let bed = Bed::up(&format!(
         "id = 't'\norder = 'dependencies'\n{server}[[child]]\nid = 'a'\nafter = ['server']\ncommand = 'sleep 1000'\n"
     ));

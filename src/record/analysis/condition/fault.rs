@@ -137,6 +137,7 @@ impl Suspect<'_> {
             (_, Some(Cause::RestartedWith { .. } | Cause::DependencyDown { .. })) => false,
             (State::Backoff, _) => true,
             (State::Stopping, Some(Cause::GaveUp { .. })) => self.condition == Degraded,
+            (State::Stopping, Some(Cause::Unhealthy { .. })) => self.restarts_often,
             (State::Up | State::Starting, _) => self.restarts_often,
             _ => false,
         }

@@ -353,6 +353,9 @@ impl<'a> Forest<'a> {
             return Verdict::new(if is_final { Failed } else { Degraded }, sentence("It gave up", &cause));
         }
 
+        if row.state == State::Stopping && row.keeps_failing(self.now) {
+            return Verdict::new(Degraded, sentence("It keeps failing", why));
+        }
         if row.state == State::Stopping {
             let is_restart = matches!(
                 row.cause(),
