@@ -9,6 +9,7 @@ use super::usage::{Host, Usage};
 use crate::plan::container::{Root, is_internal_hook};
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Check, Probe, WorkerPlan, accounts, command_line};
+use crate::tree::named_files::had_files;
 use crate::util::input::hang;
 
 /// The most missing things that are named. They are published in etcd.
@@ -184,7 +185,8 @@ impl<'a> Needs<'a> {
 
         self.add_directories(worker);
         self.report(self.usage.check_network(worker, self.host));
-        let named = worker.files.iter().filter(|named| named.digest.is_some()).map(|named| &named.path);
+        // An optional path that was missing at the last apply is not needed.
+        let named = worker.files.iter().filter(|it| it.digest.is_some_and(had_files)).map(|it| &it.path);
         let credentials = worker.credentials.iter().map(|(_, file)| file);
         named.chain(credentials).for_each(|file| self.add(Need::File(file.clone())));
 

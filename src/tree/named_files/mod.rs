@@ -139,6 +139,12 @@ fn no_files() -> (u64, Index) {
     (Digest::EMPTY.0, IndexWriter::default().finish())
 }
 
+/// Returns whether a named path had any files when its `digest` was taken.
+#[cfg(feature = "full")]
+pub(crate) fn had_files(digest: u64) -> bool {
+    digest != Digest::EMPTY.0
+}
+
 /// The first place in a tree file at which a path is named.
 pub(super) struct Mention {
     span: Span,
