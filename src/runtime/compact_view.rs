@@ -139,6 +139,7 @@ impl CompactView {
     }
 
     /// Yields the path of every row.
+    #[cfg(feature = "full")]
     pub(super) fn all_paths(&self) -> impl Iterator<Item = &str> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(CompactRow::path)
     }
