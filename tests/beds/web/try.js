@@ -232,6 +232,10 @@ const scenarios = {
     await incident.getByText("last words").waitFor();
     await assertAccessible(page);
     await incident.getByRole("link", { name: "Logs at that time" }).click();
+    await page.locator(".output").getByText("last words").first().waitFor();
+    // The link goes back one minute. If the browser was slow to start, the line of the first run is older.
+    assert.equal(await page.getByLabel("Time range").inputValue(), "custom");
+    await page.getByLabel("Time range").selectOption({ label: "Any time" });
     await page.locator(".output").getByText("New run").waitFor();
     await assertAccessible(page);
 
