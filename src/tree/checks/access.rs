@@ -57,6 +57,10 @@ pub(crate) fn unusable_paths(worker: &WorkerPlan) -> Vec<Unusable> {
     let mut all = long_arguments(worker);
 
     for (key, path, attempt) in paths(worker) {
+        // An empty path takes the place of a value that is missing or invalid, which has its own message.
+        if path.as_os_str().is_empty() {
+            continue;
+        }
         let is_too_long = path.as_os_str().len() > MAX_PATH || path.iter().any(|name| name.len() > MAX_NAME);
         if is_too_long {
             let why = format!("Linux allows {MAX_PATH} bytes in a path, and {MAX_NAME} in a name");

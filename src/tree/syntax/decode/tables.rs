@@ -129,6 +129,10 @@ impl Decoder<'_, '_> {
             let message = format!("`{}` as a table needs `{needed}`", self.key.name);
             self.vars.report.error(self.value.span, message);
         }
+        if needed == Some("file") && settings.text("file").is_some_and(|file| file.is_empty()) {
+            let message = format!("`{}` has an empty `file`", self.key.name);
+            self.vars.report.error_if_strict(self.value.span, message);
+        }
         if let (Some(first), Some(max)) = (settings.duration("first"), settings.duration("max"))
             && first > max
         {
