@@ -40,7 +40,7 @@ use crate::daemon::trees::{Trees, plans, variable};
 use crate::daemon::{self, trial};
 use crate::os::stage;
 use crate::record::log_search::filter;
-use crate::ui::wait::Timeout;
+use crate::tools::operations::wait::Timeout;
 pub use crate::util::report;
 use command_line::{Arguments, CommandLine};
 use control::act::{ChildRequest, RequestArgs};

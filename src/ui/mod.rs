@@ -9,7 +9,6 @@ pub mod detail;
 pub mod diff;
 #[cfg(feature = "full")]
 pub(crate) mod incidents;
-pub(crate) mod own_wait;
 pub mod page;
 #[cfg(feature = "full")]
 pub mod plan;
@@ -23,5 +22,4 @@ pub mod style;
 pub mod svg;
 #[cfg(feature = "top")]
 pub mod top;
-pub mod wait;
 pub(crate) mod waits;

@@ -1,11 +1,9 @@
-//! Terminal output: symbols, colors, widths and line wrapping, and the refresh loop of `--watch`.
+//! Terminal output: symbols, colors, widths and line wrapping, and the redrawing of `--watch`.
 
 use std::io::IsTerminal;
-use std::time::Duration;
 
-use crate::control::client::Client;
 use crate::record::format::printable;
-use crate::util::report::{self, Failure};
+use crate::util::report;
 
 /// The default width of the output, in columns.
 pub const WIDTH: usize = 80;
@@ -116,14 +114,6 @@ impl Style {
             }
         }
         out
-    }
-}
-
-/// Prints the result of `show` every second, until the program is interrupted.
-pub fn watch(show: impl Fn() -> Result<String, Failure>) -> ! {
-    loop {
-        redraw(&show().unwrap_or_else(|failure| format!("{failure}\n")));
-        Client::pause(Duration::from_secs(1));
     }
 }
 

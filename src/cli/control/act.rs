@@ -21,10 +21,10 @@ use crate::record::state::{Cause, ChildState};
 use crate::record::work::WorkAtRisk;
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::view::State;
-use crate::ui::own_wait;
+use crate::tools::operations::own_wait;
+use crate::tools::operations::wait::{self, Timeout, WaitMonitor};
 use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::Style;
-use crate::ui::wait::{self, Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::shell_quote;
 

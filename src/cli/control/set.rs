@@ -7,7 +7,7 @@ use crate::cli::running::apply::{Output, send_and_follow};
 use crate::control::client::encode;
 use crate::control::target::Target;
 use crate::daemon::trees::variable;
-use crate::ui::wait::{Timeout, WaitMonitor};
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 
 /// Change the resource limits of a running service

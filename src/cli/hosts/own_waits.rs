@@ -10,7 +10,7 @@ use crate::control::client::{self, encode};
 use crate::control::hosts::protocol::{Output, Request};
 use crate::control::message::Problem;
 use crate::record::waits::OpenWait;
-use crate::ui::own_wait::OwnWait;
+use crate::tools::operations::own_wait::OwnWait;
 use crate::util::report::Code;
 
 /// The waits that one command has reported on its standard error.

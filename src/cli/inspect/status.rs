@@ -6,6 +6,7 @@ mod units;
 use std::collections::HashSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use super::logs::paths::{ResolvedScope, Scope};
 use crate::cli::control::selection::is_pattern;
@@ -22,7 +23,7 @@ use crate::record::problems::ProblemList;
 use crate::record::waits::OpenWait;
 use crate::ui::page::{Page, clause, columns, page};
 use crate::ui::problems::{self, Layout};
-use crate::ui::style::{Style, watch, wrap};
+use crate::ui::style::{Style, redraw, wrap};
 use crate::ui::{detail, waits};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::compact;
@@ -64,6 +65,14 @@ pub fn run(args: Args) -> ExitCode {
             None => shown.text,
         })
     })
+}
+
+/// Prints the result of `show` every second, until the program is interrupted.
+pub(in crate::cli) fn watch(show: impl Fn() -> Result<String, Failure>) -> ! {
+    loop {
+        redraw(&show().unwrap_or_else(|failure| format!("{failure}\n")));
+        Client::pause(Duration::from_secs(1));
+    }
 }
 
 /// The result of one status query.

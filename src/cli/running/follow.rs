@@ -17,10 +17,10 @@ use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::changes::Listed;
 use crate::runtime::values::ChangedValue;
 use crate::runtime::view::{Kind, Row, State};
-use crate::ui::own_wait;
+use crate::tools::operations::own_wait;
+use crate::tools::operations::wait::{self, WaitMonitor};
 use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::{Style, WIDTH};
-use crate::ui::wait::{self, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 
 /// The summary names at most this many services that are not up.

@@ -12,7 +12,7 @@ use crate::control::message::Step;
 use crate::control::target::Target;
 use crate::record::format::printable;
 use crate::record::typed::Notice;
-use crate::ui::wait::{Timeout, WaitMonitor};
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 
 /// Return a tree to an earlier revision

@@ -93,7 +93,7 @@ pub fn run(mut args: Args) -> ExitCode {
     #[cfg(feature = "full")]
     let detached = args.detach;
     #[cfg(feature = "full")]
-    let timeout = crate::ui::wait::Timeout { timeout: args.timeout };
+    let timeout = crate::tools::operations::wait::Timeout { timeout: args.timeout };
     let prepared = prepare(&mut args);
     #[cfg(feature = "full")]
     let prepared =

@@ -13,7 +13,7 @@ use crate::control::message::Daemon;
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::plan::accounts;
-use crate::ui::wait::{Timeout, WaitMonitor};
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::util::report::{Code, Failure, end, print, print_stderr};
 use crate::util::values::shell_quote;
 use crate::util::version::describe;

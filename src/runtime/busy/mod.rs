@@ -8,8 +8,8 @@
 //! `dispatcher/busy` connects them.
 //!
 //! The dispatcher also saves the waits in the state log and publishes their list (`record/waits.rs`), and
-//! `ui/own_wait.rs` reconnects a command to its wait. Applies wait in `runtime/changes/deferral.rs`,
-//! handovers in `cluster/deferral.rs`, and rolling restarts in the engine.
+//! `tools/operations/own_wait.rs` reconnects a command to its wait. Applies wait in
+//! `runtime/changes/deferral.rs`, handovers in `cluster/deferral.rs`, and rolling restarts in the engine.
 
 pub(super) mod drain;
 pub(super) mod probe;

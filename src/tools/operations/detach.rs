@@ -14,6 +14,7 @@ use nix::unistd::Pid;
 
 use super::diagnosis::Diagnosis;
 use super::is_up::{UpCheck, Wait};
+use super::wait::{Timeout, WaitMonitor};
 use crate::control::client::Client;
 use crate::control::cluster::sheet::{Away, Sheet};
 use crate::control::message::Up;
@@ -28,7 +29,6 @@ use crate::record::state::{Cause, ChildState};
 use crate::record::typed::Notice;
 use crate::record::view::State;
 use crate::runtime::verdict::Proof;
-use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 
 /// How long woodward is given to exit after a failed start. Its exit explains the failure better.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use woodward_engine::Time;
 
 use super::verdicts::{self, CHECK_INTERVAL, Terms, Waited};
+use super::wait::WaitMonitor;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Up};
 use crate::control::offline::{self, LastKnown};
@@ -19,7 +20,6 @@ use crate::runtime::verdict::Proof;
 use crate::runtime::view::State;
 use crate::ui::page;
 use crate::ui::style::Style;
-use crate::ui::wait::WaitMonitor;
 use crate::util::report::{Code, Failure};
 use crate::util::sort::StableSort;
 use crate::util::values::durations::compact;

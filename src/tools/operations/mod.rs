@@ -5,8 +5,10 @@ pub mod detach;
 #[cfg(feature = "full")]
 mod diagnosis;
 pub mod is_up;
+pub(crate) mod own_wait;
 #[cfg(feature = "full")]
 pub mod shutdown;
 #[cfg(feature = "full")]
 pub mod sweep;
 pub(crate) mod verdicts;
+pub(crate) mod wait;

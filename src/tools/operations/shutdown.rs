@@ -9,6 +9,8 @@ use std::time::Duration;
 use hyper::Method;
 use nix::unistd::geteuid;
 
+use super::own_wait;
+use super::wait::{self, WaitMonitor};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Step};
 use crate::control::resolve::listed;
@@ -21,10 +23,8 @@ use crate::record::kinds::EventKind;
 use crate::record::state::ChildState;
 use crate::record::work::{CutWork, WorkAtRisk};
 use crate::runtime::own_unit::{TIMEOUT, Unit, UnitState};
-use crate::ui::own_wait;
 use crate::ui::progress::ProgressPrinter;
 use crate::ui::style::Style;
-use crate::ui::wait::{self, WaitMonitor};
 use crate::util::report::{Code, Failure, print_stderr};
 
 /// The time between two checks of whether woodward has exited.

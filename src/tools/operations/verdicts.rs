@@ -10,6 +10,7 @@ use http::Method;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::{sleep, timeout};
 
+use super::wait::WaitMonitor;
 use crate::control::client::{self, Client, Endpoint, encode};
 use crate::control::message::{Problem, Step};
 use crate::control::target::invalid_response;
@@ -18,7 +19,6 @@ use crate::record::condition::Report;
 use crate::record::state::{ChildState, Moment, Wanted};
 use crate::runtime::verdict::{Proof, Uptimes, Verdict, is_below_any};
 use crate::runtime::view::{Kind, State};
-use crate::ui::wait::WaitMonitor;
 use crate::util::report::Code;
 use crate::util::task::spawn;
 

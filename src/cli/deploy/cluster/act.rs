@@ -17,8 +17,8 @@ use crate::control::cluster::sheet::{Part, Sheet};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::about;
+use crate::tools::operations::wait::{self as waiting, Timeout, WaitMonitor};
 use crate::tools::pacemaker::status::unfenced_node;
-use crate::ui::wait::{self as waiting, Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::quantities;
 

@@ -10,8 +10,8 @@ use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Part;
 use crate::os::clock;
 use crate::record::condition::Condition;
+use crate::tools::operations::wait::WaitMonitor;
 use crate::ui::page::clause;
-use crate::ui::wait::WaitMonitor;
 use crate::util::report::{Code, Failure};
 
 /// Waits until the services of each group have stayed up on the node that it has `arrived` at, or until `end`.

@@ -9,7 +9,8 @@ use crate::control::cluster::sheet::Sheet;
 use crate::os::clock;
 use crate::record::format::{from_rfc3339, printable};
 use crate::record::waits::{OpenWait, WaitKind, WaitReason};
-use crate::ui::{own_wait, waits};
+use crate::tools::operations::own_wait;
+use crate::ui::waits;
 use crate::util::report::{Failure, print_stderr};
 
 /// How long the command waits for the next daemon. The request is in etcd, so that daemon continues it.

@@ -196,7 +196,7 @@ impl Connection {
     }
 
     /// Makes `wait` name the busy services of this node that delay an operation.
-    fn report_busy_services(&self, wait: &crate::ui::wait::WaitMonitor) {
+    fn report_busy_services(&self, wait: &crate::tools::operations::wait::WaitMonitor) {
         if let Backend::Woodward { endpoint, .. } = &self.backend {
             wait.look_for_busy_services(&endpoint.socket, "");
         }

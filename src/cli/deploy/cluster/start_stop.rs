@@ -21,7 +21,7 @@ use crate::control::cluster::sheet::{Part, Sheet, Wish};
 use crate::os::clock;
 use crate::runtime::verdict::Proof;
 use crate::tools::operations::verdicts::{self, Terms, Waited};
-use crate::ui::wait::{Timeout, WaitMonitor};
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::util::report::{Code, Failure};
 
 /// Stop a group and keep it stopped on every node until `start`

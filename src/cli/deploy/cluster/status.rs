@@ -1,10 +1,11 @@
 //! `woodward cluster status`.
 
 use crate::cli::deploy::cluster::{Connection, as_json};
+use crate::cli::inspect::status::watch;
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::target::Target;
 use crate::ui::cluster::page;
-use crate::ui::style::{Style, watch};
+use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
 
 /// Show the nodes, the etcd members and where each group runs

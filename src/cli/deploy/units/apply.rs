@@ -10,9 +10,9 @@ use super::options::Dropped;
 use super::render_args::{RenderArgs, strict_failure};
 use super::summary::Report;
 use super::update::Update;
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
-use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure, print_stderr};
 
 /// Make the installed and running units match a tree

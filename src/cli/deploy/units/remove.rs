@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use super::change::Progress;
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::tools::systemd::claim;
 use crate::tools::systemd::installed::forget_units;
 use crate::tools::systemd::systemctl::slices_of;
 use crate::tools::systemd::systemctl::{Manager, unit_patterns};
 use crate::tools::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
 use crate::tree::{self, head};
-use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::units::{Scope, manifest};
 use crate::util::report::{self, Code, Failure};
 

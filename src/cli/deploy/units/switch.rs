@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use super::apply::print_plan;
 use super::change::{Change, Extent, Request};
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::tools::systemd::installed::{Installed, UnitTexts};
 use crate::tools::systemd::unit_dir::{UnitDir, file_error};
 use crate::tree::Files;
 use crate::tree::packaged::Packaged;
-use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::units::Scope;
 use crate::util::report::{Code, Failure};
 

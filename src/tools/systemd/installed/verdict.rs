@@ -13,7 +13,7 @@ use crate::record::format::is_within;
 use crate::record::state::{Cause, ChildState, Moment};
 use crate::record::view::State;
 use crate::runtime::verdict::{Awaited, Goal, Judge, Unmet, Verdict};
-use crate::ui::wait::WaitMonitor;
+use crate::tools::operations::wait::WaitMonitor;
 use crate::util::report::{Code, Failure};
 
 /// The pause between two queries, because systemctl cannot announce changes.

@@ -10,8 +10,8 @@ use crate::record::format::printable;
 use crate::record::view::State;
 use crate::runtime::verdict::{GRACE, Goal, Judge, Phase, Proof, Retries, Unmet, Uptimes, Verdict};
 use crate::runtime::waiting::describe;
+use crate::tools::operations::wait::WaitMonitor;
 use crate::tools::systemd::installed::{Node, Role};
-use crate::ui::wait::WaitMonitor;
 use crate::util::report::{Code, Failure, print_stderr};
 
 /// The time that the admission command gets to park a service that has failed its trial.

@@ -12,9 +12,9 @@
 use super::{Change, Extent, Names};
 use crate::record::format::is_within;
 use crate::runtime::verdict::Proof;
+use crate::tools::operations::wait::WaitMonitor;
 use crate::tools::systemd::installed::{Node, Role, forget_units};
 use crate::tools::systemd::{environment, needrestart};
-use crate::ui::wait::WaitMonitor;
 use crate::units::forecast::What;
 use crate::util::report::Failure;
 
