@@ -387,6 +387,15 @@ fn only_the_codec_interprets_the_numbers_of_a_restart() {
 }
 
 #[test]
+fn commands_take_their_routes_from_the_client() {
+    check(|s| {
+        let servers = ["control/", "web/", "tools/systemd/installed/server.rs"];
+        let lines = s.product_code(&servers).filter(|(_, line)| line.contains("\"/v1"));
+        lines.map(|(n, _)| (n, "use control/client/routes.rs".into())).collect()
+    });
+}
+
+#[test]
 fn no_code_reads_our_own_messages() {
     let except = [
         // These read what earlier releases have sent or stored.

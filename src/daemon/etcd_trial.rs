@@ -5,14 +5,12 @@
 
 use std::time::Duration;
 
-use http::Method;
 use woodward_engine::cluster::{Answer, Condition, Key, Name, Transaction, Value, Write};
 
 use super::{Args, member, startup};
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::{Snapshot, Store};
-use crate::control::client;
-use crate::control::cluster::condition::ClusterReport;
+use crate::control::client::routes;
 use crate::control::places::current_socket;
 use crate::plan::{Plan, external};
 use crate::settings::Settings;
@@ -47,7 +45,7 @@ pub(super) fn check(args: &Args, plans: &[Plan], settings: &Settings) -> Result<
 async fn check_member(args: &Args, plans: &[Plan], settings: &Settings, group: &Plan) -> Result<(), Failure> {
     let (node, etcd, _) = member::open_cluster(plans, settings, group, BEAT)?;
     let socket = current_socket(&args.socket, &args.run);
-    let running: Option<ClusterReport> = client::ask(Method::GET, &socket, "/v1/cluster").await.ok();
+    let running = routes::cluster().call(&socket).await.ok();
     if running.as_ref().is_some_and(|report| !report.has_etcd()) {
         // An outage must not prevent the upgrade that repairs it.
         return Ok(());

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use crate::control::client::{Client, Endpoint};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Problem;
 use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
 use crate::daemon::alerts;
@@ -100,7 +100,7 @@ fn settings_of_daemon(
     endpoint: &Endpoint,
     here: &Loaded,
 ) -> Result<DaemonSettings, Problem> {
-    let all: Vec<Setting> = client.get(endpoint, "/v1/settings")?;
+    let all = client.call(endpoint, routes::settings())?;
     let line = |setting: Setting| {
         // A value from `--set` overrides the files and the environment, so it is not compared with them.
         let now = here.said.iter().find(|now| now.key == setting.key);

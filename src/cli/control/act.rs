@@ -5,13 +5,12 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::process::ExitCode;
 
-use http::Method;
 use nix::sys::signal::{SigSet, Signal};
 
 use super::selection::{Selection, is_pattern};
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
-use crate::control::client::{Client, Endpoint, encode};
-use crate::control::message::{Problem, Shown, Step, WithCutWork};
+use crate::control::client::{Client, Endpoint, routes};
+use crate::control::message::{Problem, Step, WithCutWork};
 use crate::control::target::Target;
 use crate::control::waiting::describe;
 use crate::os::clock;
@@ -141,7 +140,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
             continue;
         }
 
-        let child: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(&path)))?;
+        let child = client.call(endpoint, routes::show(&path))?;
         let goes_along = match request.command {
             "restart" if is_only => followers(&client, endpoint, &path, "/restart/with_only"),
             "restart" => child.goes_along,
@@ -193,19 +192,16 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
 
 /// Returns why the daemon would refuse the request for `path`. An earlier daemon does not report that.
 fn refusal(client: &Client, endpoint: &Endpoint, request: &ChildRequest<'_>, path: &str) -> Option<Problem> {
-    let mut uri = format!("/v1/refusal?command={}&path={}", request.command, encode(path));
-    for (name, value) in request.query.iter().filter(|(name, _)| name != "now") {
-        uri.push_str(&format!("&{}={}", encode(name), encode(value)));
-    }
-
-    let mut response = client.get::<serde_json::Value>(endpoint, &uri).ok()?;
+    let query: Vec<_> = request.query.iter().filter(|(name, _)| name != "now").cloned().collect();
+    let mut response =
+        client.call(endpoint, routes::refusal(request.command, path).with_all("", &query)).ok()?;
     serde_json::from_value(response.get_mut("problem")?.take()).ok()
 }
 
 /// Returns a list of paths from the impact of `path`. It is empty if the daemon does not
 /// report it.
 fn followers(client: &Client, endpoint: &Endpoint, path: &str, list: &str) -> Vec<String> {
-    let impact = client.get::<serde_json::Value>(endpoint, &format!("/v1/impact?path={}", encode(path))).ok();
+    let impact = client.call(endpoint, routes::impact(path)).ok();
     let list = impact.and_then(|impact| serde_json::from_value(impact.pointer(list)?.clone()).ok());
     list.unwrap_or_default()
 }
@@ -389,20 +385,14 @@ fn send_one(
 ) -> Result<(Vec<String>, Result<(), Failure>), Failure> {
     wait.waiting_for_paths(&endpoint.socket, vec![path.to_owned()]);
 
-    let mut uri = format!("/v1/{}?path={}", request.command, encode(path));
-    for (name, value) in &request.query {
-        uri.push_str(&format!("&{}={}", encode(name), encode(value)));
-    }
-    if let Some(text) = &args.message {
-        uri.push_str(&format!("&text={}", encode(text)));
-    }
-    if args.no_wait {
-        uri.push_str("&no_wait=true");
-    }
+    let route = routes::command(request.command, path)
+        .with_all("", &request.query)
+        .optional("text", args.message.as_ref())
+        .flag("no_wait", args.no_wait);
 
     let mut printer = ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
     let mut along = Vec::new();
-    let streamed = own_wait::stream(client, endpoint, uri, |text, step| {
+    let streamed = own_wait::stream(client, endpoint, route, |text, step| {
         wait.note(&step);
         let printed = printer.step(&step, clock::wall());
         wait::print(&if args.json { format!("{text}\n") } else { printed });
@@ -427,15 +417,9 @@ fn send_one(
 
 /// Asks the daemon what applying its tree files would change now.
 fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, Problem> {
-    let mut found = Vec::new();
-    let question = vec![(endpoint, "/v1/apply?dry_run=true".to_owned())];
-    client.stream(&Method::POST, question, |text| {
-        if let Ok(Step::Forecast(forecast)) = serde_json::from_str(text) {
-            found.push(forecast);
-        }
-        Ok(())
-    })?;
-    Ok(found)
+    let steps = client.steps(endpoint, routes::apply().flag("dry_run", true))?;
+    let forecast = |step| if let Step::Forecast(forecast) = step { Some(forecast) } else { None };
+    Ok(steps.into_iter().filter_map(forecast).collect())
 }
 
 /// Returns a hint if the tree file has changes for `path` that are not applied yet. A start or restart uses

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use glob::{MatchOptions, Pattern};
 
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::client::{Client, Endpoint};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Problem;
 use crate::control::target::warn_if_silent;
 use crate::plan::ChildPath;
@@ -96,8 +96,8 @@ impl Selection {
 
             let before = found.len();
             for endpoint in client.endpoints() {
-                let rows: Vec<Row> =
-                    client.get(endpoint, "/v1/status").map_err(|it| LocateError::Other(it.into()))?;
+                let rows =
+                    client.call(endpoint, routes::rows("")).map_err(|it| LocateError::Other(it.into()))?;
                 let paths = rows.iter().map(|row| row.path.as_str());
                 found.extend(
                     matching(asked, paths)
@@ -135,7 +135,7 @@ pub(in crate::cli) fn suggest_replicas(client: &Client, asked: &str, problem: Pr
 
     let mut rows: Vec<Row> = Vec::new();
     for endpoint in client.endpoints() {
-        rows.extend(client.get::<Vec<Row>>(endpoint, "/v1/status").unwrap_or_default());
+        rows.extend(client.call(endpoint, routes::rows("")).unwrap_or_default());
     }
     let pattern = format!("{asked}*");
     let found = matching(&pattern, rows.iter().map(|row| row.path.as_str())).unwrap_or_default();

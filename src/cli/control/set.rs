@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crate::cli::deploy::cluster::explain_not_found;
 use crate::cli::running::apply::{Output, send_and_follow};
-use crate::control::client::encode;
+use crate::control::client::routes;
 use crate::control::target::Target;
 use crate::daemon::trees::variable;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
@@ -51,20 +51,12 @@ fn set(args: &Args) -> Result<Code, Failure> {
     let client = args.target.client()?;
     let located = client.locate_to_change(&args.path);
     let (endpoint, path) = located.map_err(|problem| explain_not_found(&client, &args.path, problem))?;
-    let mut uri = format!("/v1/set?path={}&save={}&dry_run={}", encode(&path), args.save, args.dry_run);
-    for (key, value) in &args.values {
-        uri.push_str(&format!("&set.{}={}", encode(key), encode(value)));
-    }
-    if let Some(text) = &args.message {
-        uri.push_str(&format!("&text={}", encode(text)));
-    }
-    let code = send_and_follow(
-        &client,
-        vec![endpoint],
-        &uri,
-        &Output { json: args.json, wait: true, several_trees: false },
-        &wait,
-    )?;
+    let route = routes::set(&path, &args.values)
+        .flag("save", args.save)
+        .flag("dry_run", args.dry_run)
+        .optional("text", args.message.as_ref());
+    let output = Output { json: args.json, wait: true, several_trees: false };
+    let code = send_and_follow(&client, vec![endpoint], &route, &output, &wait)?;
 
     let overrides = args.values.iter().any(|(_, value)| !value.is_empty());
     if code == Code::Done && overrides && !args.save && !args.dry_run && !args.json {

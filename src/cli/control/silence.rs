@@ -3,12 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::control::client::{Client, Endpoint, encode};
-use crate::control::cluster::sheet::Sheet;
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::{self, is_within};
-use crate::record::problems::Silence;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::quantities;
 
@@ -71,15 +69,12 @@ fn change_all(args: &Args) -> Result<Code, Failure> {
 
 /// Sets or ends a silence in one daemon. An empty path selects everything.
 fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Result<(), Failure> {
-    let mut query = if path.is_empty() { "all=true".to_owned() } else { format!("path={}", encode(path)) };
-    query.extend(args.message.iter().map(|text| format!("&text={}", encode(text))));
-
+    let text = args.message.as_ref();
     let result = match args.time {
         Some(time) => {
-            let uri = format!("/v1/silence?{query}&for={}ms", time.as_millis());
-            client.post::<Silence>(endpoint, &uri).map(|silence| vec![silence])
+            client.call(endpoint, routes::silence(path, time).optional("text", text)).map(|it| vec![it])
         }
-        None => client.post(endpoint, &format!("/v1/unsilence?{query}")),
+        None => client.call(endpoint, routes::unsilence(path).optional("text", text)),
     };
     let silences = result.map_err(|problem| {
         if problem.code != Code::Usage.number() || client.problems(endpoint).is_some() {
@@ -138,7 +133,7 @@ fn nodes_of(client: &Client, endpoint: &Endpoint, path: &str) -> Option<String> 
         return None;
     }
 
-    let sheet: Sheet = client.get(endpoint, "/v1/cluster").ok()?;
+    let sheet = client.call(endpoint, routes::cluster_sheet()).ok()?;
     let group = sheet.groups.iter().find(|part| is_within(path, &part.group))?;
     let nodes: Vec<&str> = group.candidates.iter().map(|candidate| candidate.node.as_str()).collect();
 

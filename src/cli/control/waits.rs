@@ -2,10 +2,9 @@
 
 use std::process::ExitCode;
 
-use crate::control::client::{Client, encode};
+use crate::control::client::{Client, routes};
 use crate::control::target::Target;
 use crate::record::format::printable;
-use crate::record::waits::OpenWait;
 use crate::runtime::busy::no_such_wait;
 use crate::ui::waits::describe;
 use crate::util::report::{self, Code, Failure};
@@ -42,7 +41,7 @@ fn list(args: &Args, client: &Client) -> Result<Code, Failure> {
     let mut waits = Vec::new();
     let mut failure = client.silent().cloned().map(Failure::from);
     for endpoint in client.endpoints() {
-        match client.get::<Vec<OpenWait>>(endpoint, "/v1/waits") {
+        match client.call(endpoint, routes::waits()) {
             Ok(found) => waits.extend(found),
             Err(problem) if problem.code == Code::Usage.number() => {
                 let trees = endpoint.daemon.trees.join(", ");
@@ -67,12 +66,9 @@ fn list(args: &Args, client: &Client) -> Result<Code, Failure> {
 
 /// Sends `action` to the daemon that has the wait. `result` describes its success.
 fn end(args: &Args, client: &Client, id: &str, action: &str, result: &str) -> Result<Code, Failure> {
-    let mut uri = format!("/v1/waits/{action}?id={}", encode(id));
-    uri.extend(args.message.iter().map(|text| format!("&text={}", encode(text))));
-
     let mut failure = client.silent().cloned().map_or_else(|| no_such_wait(id), Failure::from);
     for endpoint in client.endpoints() {
-        match client.post::<OpenWait>(endpoint, &uri) {
+        match client.call(endpoint, routes::end_wait(action, id).optional("text", args.message.as_ref())) {
             Ok(wait) => {
                 let text = format!("{} {result}\n", printable(&wait.operation));
                 report::print(&if args.json { format!("{:#}\n", serde_json::json!([wait])) } else { text });

@@ -4,16 +4,11 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use hyper::Method;
-use tokio::time::timeout;
-
 use crate::alert::TestResult;
-use crate::control::client::{self, Endpoint};
-use crate::control::message::Problem;
+use crate::control::client::routes;
 use crate::control::target::{Target, invalid_response};
 use crate::daemon::alerts::tester_without_daemon;
 use crate::daemon::trees::cannot_read_settings;
-use crate::net::http;
 use crate::plan::accounts;
 use crate::settings;
 use crate::util::report::{self, Code, Failure};
@@ -53,7 +48,8 @@ fn send(args: &Args) -> Result<Code, Failure> {
 
     let mut senders = Vec::new();
     for endpoint in client.endpoints() {
-        senders.push((endpoint.daemon.trees.join(", "), client.wait(ask(endpoint))?));
+        let results = client.wait(routes::test_alert().call_within(TIMEOUT, &endpoint.socket))?;
+        senders.push((endpoint.daemon.trees.join(", "), results));
     }
 
     let code = print_results(args, senders, ", then run woodward upgrade")?;
@@ -101,18 +97,4 @@ fn print_results(args: &Args, senders: Vec<(String, Vec<TestResult>)>, then: &st
 
     let is_configured = senders.iter().all(|(_, results)| !results.is_empty());
     Ok(if is_configured && all.iter().all(|result| result.accepted) { Code::Done } else { Code::Failed })
-}
-
-async fn ask(endpoint: &Endpoint) -> Result<Vec<TestResult>, Problem> {
-    let answer = async {
-        let response = client::open(Method::POST, &endpoint.socket, "/v1/test-alert").await?;
-        let body = http::whole(response.into_body()).await.map_err(|why| {
-            Problem::with_code(Code::TryAgain, format!("cannot read the daemon's response: {why}"))
-        })?;
-        serde_json::from_slice(&body).map_err(|error| invalid_response(&error))
-    };
-    match timeout(TIMEOUT, answer).await {
-        Ok(answer) => answer,
-        Err(_) => Err(client::silent(&endpoint.socket, TIMEOUT).await),
-    }
 }

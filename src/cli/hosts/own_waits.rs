@@ -3,13 +3,11 @@
 //! The bridge cannot leave that to the command, because a deploy must outlive its client to restore the
 //! files.
 
-use http::Method;
 use tokio::sync::mpsc;
 
-use crate::control::client::{self, encode};
+use crate::control::client::routes;
 use crate::control::hosts::protocol::{Output, Request};
 use crate::control::message::Problem;
-use crate::record::waits::OpenWait;
 use crate::tools::operations::own_wait::OwnWait;
 use crate::util::report::Code;
 
@@ -74,8 +72,7 @@ impl OwnWaits {
         let mut is_cancelled = false;
 
         for OwnWait { socket, id } in std::mem::take(&mut self.waits) {
-            let uri = format!("/v1/waits/cancel?id={}&by={}", encode(&id), encode(&self.by));
-            is_cancelled |= client::ask::<OpenWait>(Method::POST, &socket, &uri).await.is_ok();
+            is_cancelled |= routes::end_wait("cancel", &id).with("by", &self.by).call(&socket).await.is_ok();
         }
         is_cancelled
     }

@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::first_deployment::EmptyHost;
 use crate::cli::control::selection::{LocateError, Selection};
-use crate::control::client::Client;
-use crate::control::cluster::condition::{ClusterReport, Failsafe};
+use crate::control::client::{Client, routes};
+use crate::control::cluster::condition::Failsafe;
 use crate::control::hosts::preview;
 use crate::control::hosts::protocol::{Group, Match, Query, Revision, Survey, tree_of};
 use crate::control::message::Problem;
@@ -132,7 +132,8 @@ fn denied_access(places: &Host) -> Option<Problem> {
 fn read_revisions(client: &Client) -> Option<Vec<Revision>> {
     let mut all = Vec::new();
     for endpoint in client.endpoints() {
-        all.extend(client.get::<Vec<Revision>>(endpoint, "/v1/revisions?removed=true").ok()?);
+        let route = routes::revisions("").flag("removed", true).read_as::<Vec<Revision>>();
+        all.extend(client.call(endpoint, route).ok()?);
     }
     Some(all)
 }
@@ -147,7 +148,7 @@ fn read_daemons(
         survey.sockets.push(endpoint.socket.clone());
         let mut elsewhere = Vec::new();
         // The request fails if the daemon is not in a cluster.
-        if let Ok(cluster) = client.get::<ClusterReport>(endpoint, "/v1/cluster") {
+        if let Ok(cluster) = client.call(endpoint, routes::cluster()) {
             let sheet = &cluster.sheet;
             survey.node = Some(sheet.node.clone());
             survey.members = sheet.nodes.iter().map(|node| node.name.clone()).collect();
@@ -187,7 +188,7 @@ fn read_daemons(
             .filter(|tree| survey.groups.iter().all(|group| group.name != **tree));
         survey.trees.extend(trees.cloned());
 
-        let mut own: Vec<Value> = client.get(endpoint, "/v1/status")?;
+        let mut own: Vec<Value> = client.call(endpoint, routes::status("").read_as())?;
         own.retain(|row| {
             !elsewhere.iter().any(|group| row["path"].as_str().map(tree_of) == Some(group.as_str()))
         });

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use super::events;
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::offline;
 use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
 use crate::os::clock;
@@ -70,9 +70,8 @@ fn show(args: &Args) -> Result<Code, Failure> {
         }
     };
 
-    let since = since.map(|since| format!("&since={since}")).unwrap_or_default();
     let found = query_each(questions, NO_RESPONSE_NOTE, |(endpoint, path)| {
-        client.get::<Availability>(endpoint, &format!("/v1/availability?path={}{since}", encode(&path)))
+        client.call(endpoint, routes::availability(&path, since))
     })?;
     print(args, found)?;
     Ok(Code::Done)

@@ -5,11 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use http::Method;
-
 use super::logs::paths::{self, Query, ResolvedScope, Scope};
 use super::successor::{Followed, connection_closed};
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Dropped;
 use crate::control::offline::LastKnown;
 use crate::control::target::{Target, invalid_response, query_each};
@@ -19,7 +17,6 @@ use crate::record::kinds::EventKind;
 use crate::record::log_search::filter::{self, Filter};
 use crate::record::steady::steady;
 use crate::record::{format, history, history_tail, other_histories};
-use crate::settings::Setting;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
 use crate::util::sort::StableSort;
@@ -96,7 +93,7 @@ impl Output<'_> {
         let mut followed = Followed::new(queries.iter().map(|(endpoint, _)| *endpoint));
         let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
             // All events are requested, because a change of the clock has no path.
-            let mut recent: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
+            let mut recent = client.call(endpoint, routes::events(""))?;
             let directory = self.searches_history().then(|| history_directory(client, endpoint)).flatten();
             let Some(directory) = directory else { return Ok(merged(Vec::new(), recent, paths)) };
             let history = self.read_needed(&directory, paths, &mut recent).unwrap_or_default();
@@ -127,12 +124,11 @@ impl Output<'_> {
         loop {
             let mut latest = (resume_at, Vec::new());
             let requests = queries.iter().map(|(endpoint, paths)| {
-                let path = if let [path] = &paths[..] { encode(path) } else { String::new() };
-                (*endpoint, format!("/v1/events?path={path}&follow=true"))
+                let path = if let [path] = &paths[..] { path.as_str() } else { "" };
+                (*endpoint, routes::events(path).following())
             });
 
-            let closed =
-            client.stream_for(self.filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
+            let closed = client.stream_for(self.filter.time_to_follow(), requests.collect(), &mut |text| {
                 match serde_json::from_str::<FactLine>(text) {
                     Ok(fact) if fact.at < resume_at || seen.contains(&key(&fact)) => {}
                     Ok(fact) => {
@@ -258,7 +254,7 @@ pub(in crate::cli) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<
 }
 
 fn history_directory(client: &Client, endpoint: &Endpoint) -> Option<PathBuf> {
-    let settings: Vec<Setting> = client.get(endpoint, "/v1/settings").unwrap_or_default();
+    let settings = client.call(endpoint, routes::settings()).unwrap_or_default();
     let history = settings.into_iter().find(|setting| setting.key == "history" && !setting.value.is_empty());
     Some(history?.value.into())
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use super::logs::paths::{ResolvedScope, Scope};
-use crate::control::client::encode;
+use crate::control::client::routes;
 use crate::control::offline;
 use crate::control::target::{self, Target, invalid_response, query_each};
 use crate::os::clock;
@@ -83,11 +83,9 @@ fn list(args: &Args) -> Result<Code, Failure> {
         }
     };
 
-    let until = until.map(|until| until.to_string()).unwrap_or_default();
     let found = query_each(&queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
-        let paths = paths.iter().map(|path| encode(path)).collect::<Vec<_>>().join(",");
-        let uri = format!("/v1/incidents?path={paths}&since={since}&until={until}&n={}", query.count);
-        client.get::<Incidents>(endpoint, &uri)
+        let route = routes::incidents(&paths.join(",")).with("since", since).optional("until", until);
+        client.call(endpoint, route.with("n", query.count))
     })?;
     print(args, found).map(|()| Code::Done)
 }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::target::{self, Target, warn_if_silent};
 use crate::os::clock;
 use crate::record::format::{self, printable};
@@ -47,12 +47,11 @@ fn ask_daemons(args: &Args) -> Result<Vec<Listed>, Failure> {
     let mut all: Vec<Listed> = Vec::new();
     if args.tree.is_some() {
         let (endpoint, tree) = daemon_of(&client, args.tree.as_deref())?;
-        let number = args.number.map(|number| format!("&number={number}")).unwrap_or_default();
-        all = client.get(endpoint, &format!("/v1/revisions?tree={}{number}", encode(&tree)))?;
+        all = client.call(endpoint, routes::revisions(&tree).optional("number", args.number))?;
     } else {
         warn_if_silent(&client, "its revisions are missing");
         for endpoint in client.endpoints() {
-            all.extend(client.get::<Vec<Listed>>(endpoint, "/v1/revisions")?);
+            all.extend(client.call(endpoint, routes::revisions(""))?);
         }
     }
     Ok(all)
@@ -228,7 +227,7 @@ fn notices<'r>(revisions: impl Iterator<Item = &'r Listed>) -> String {
 /// Returns lines that name the revision in effect of the tree that contains `path`, or of every tree of a
 /// daemon. They are empty for a tree that has never been changed, and for a daemon that has no revisions.
 pub(in crate::cli) fn in_effect(client: &Client, endpoint: &Endpoint, path: Option<&str>) -> String {
-    let mut all: Vec<Listed> = client.get(endpoint, "/v1/revisions").unwrap_or_default();
+    let mut all = client.call(endpoint, routes::revisions("")).unwrap_or_default();
     all.retain(|it| it.in_effect && path.is_none_or(|path| format::is_within(path, &it.tree)));
     let lines = all.iter().filter(|it| it.number > 1 || !it.notices.is_empty()).map(|it| {
         let Listed { tree, number, by, .. } = it;
@@ -248,9 +247,7 @@ pub(in crate::cli) fn changed_code_notes(
     top: &str,
     selected: &dyn Fn(&String) -> bool,
 ) -> String {
-    let query = if top.is_empty() { String::new() } else { format!("?path={}", encode(top)) };
-    let mut all: Vec<ChangedCode> =
-        client.get(endpoint, &format!("/v1/changed-code{query}")).unwrap_or_default();
+    let mut all = client.call(endpoint, routes::changed_code(top)).unwrap_or_default();
     // The selection leaves out the services that are about to restart, which does not help all of them.
     all.iter_mut().filter(|it| it.remedy.is_none()).for_each(|changed| changed.paths.retain(selected));
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::logs::paths::{ResolvedScope, Scope};
 use crate::cli::control::selection::is_pattern;
 use crate::cli::deploy::cluster;
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::offline::{self, LastKnown, MAX_TREE_AGE};
 use crate::control::target::{self, Target};
 use crate::os::clock;
@@ -252,15 +252,12 @@ fn add_time_in_running_daemon(client: &Client, last: &mut LastKnown) {
     let Some(tree) = last.rows.first().map(|root| root.path.clone()) else { return };
 
     for endpoint in client.endpoints() {
-        if client
-            .get::<serde_json::Value>(endpoint, &format!("/v1/revisions?tree={}", encode(&tree)))
-            .is_err()
-        {
+        if client.call(endpoint, routes::revisions(&tree)).is_err() {
             continue;
         }
         let latest =
             |events: Vec<FactLine>| events.iter().rfind(|it| is_within(&it.path, &tree)).map(|it| it.at);
-        let recent = latest(client.get(endpoint, "/v1/events").unwrap_or_default());
+        let recent = latest(client.call(endpoint, routes::events("")).unwrap_or_default());
         let seen = recent.or_else(|| latest(super::events::read_history(client, endpoint)));
         last.last_seen = last.last_seen.max(seen.unwrap_or(0));
     }
@@ -359,8 +356,11 @@ fn changed_code(client: &Client, endpoint: &Endpoint, top: &str) -> Option<Strin
 fn waits_around(client: &Client, endpoint: &Endpoint, report: &Report) -> Vec<String> {
     let delaying: HashSet<&str> =
         report.rows.iter().filter(|row| row.delayed.is_some()).map(|row| &*row.path).collect();
-    let all: Vec<OpenWait> =
-        if delaying.is_empty() { Vec::new() } else { client.get(endpoint, "/v1/waits").unwrap_or_default() };
+    let all: Vec<OpenWait> = if delaying.is_empty() {
+        Vec::new()
+    } else {
+        client.call(endpoint, routes::waits()).unwrap_or_default()
+    };
 
     let own = report.waits();
     let others = all.iter().filter(|wait| {

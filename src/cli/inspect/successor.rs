@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::control::client::{Client, Endpoint};
-use crate::control::message::{Daemon, Problem};
+use crate::control::client::{Client, Endpoint, routes};
+use crate::control::message::Problem;
 use crate::daemon::existing::keeper_of;
 use crate::os::{self, clock};
 use crate::util::report::{Code, Failure};
@@ -32,7 +32,7 @@ impl<'c> Followed<'c> {
                 if os::ends_within(*keeper, POLL_INTERVAL) {
                     return false;
                 }
-                match client.get::<Daemon>(endpoint, "/v1") {
+                match client.call(endpoint, routes::about()) {
                     Ok(daemon) => is_replaced |= std::mem::replace(pid, daemon.pid) != daemon.pid,
                     Err(_) => all_answer = false,
                 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::cli::deploy::cluster;
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::offline;
 use crate::control::target::{Target, query_each, warn_if_silent};
 use crate::os::clock;
@@ -110,7 +110,7 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
         },
         None => most_urgent_path(&client)?,
     };
-    let why: Why = client.get(endpoint, &format!("/v1/why?path={}&zone={zone}", encode(&path)))?;
+    let why = client.call(endpoint, routes::why(&path).with("zone", zone))?;
 
     // If the tree has moved to another node, the local history does not describe its current state.
     if !args.json
@@ -134,7 +134,7 @@ fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
     warn_if_silent(client, MISSING);
     let responses = query_each(client.endpoints(), MISSING, |endpoint| {
         let report = client.status(endpoint, "")?;
-        let facts: Vec<FactLine> = client.get(endpoint, "/v1/events?n=2000")?;
+        let facts = client.call(endpoint, routes::events("").with("n", 2000))?;
         let problem = worst_problem(&report, &client.problems_beside(endpoint, "", &report));
         Ok(problem.or_else(|| choose_subject(&report, &steady(facts))).map(|subject| (endpoint, subject)))
     })?;

@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use hyper::Method;
-
 pub(in crate::cli) use super::follow::{Output, pending_changes, send_and_follow};
 use crate::cli::inspect::revisions::daemon_of;
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::routes::{self, Lines, Route};
+use crate::control::client::{Client, Endpoint};
 use crate::control::message::Step;
 use crate::control::offline;
 use crate::control::target::Target;
@@ -96,7 +95,7 @@ fn apply(args: &Args) -> Result<Code, Failure> {
     if !args.expect.is_empty() && daemons.len() > 1 {
         // No daemon should change if another one would refuse.
         for &endpoint in &daemons {
-            client.stream(&Method::POST, vec![(endpoint, expecting(args, true))], |_| Ok(()))?;
+            client.steps(endpoint, expecting(args, true))?;
         }
     }
     send_and_follow(&client, daemons, &expecting(args, args.dry_run), &output, &wait)
@@ -140,7 +139,7 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
     let mut refused = None;
     let mut id = None;
     for &endpoint in &all {
-        let read = client.stream(&Method::POST, vec![(endpoint, uri(args, true))], |json| {
+        let read = client.follow(endpoint, route(args, true), |json| {
             if let Ok(Step::Forecast(forecast)) = serde_json::from_str(json) {
                 id = Some(forecast.tree);
             }
@@ -184,7 +183,7 @@ fn daemon_with_undo<'c>(
     let mut able = Vec::new();
     let mut refused = None;
     for endpoint in all {
-        match client.stream(&Method::POST, vec![(endpoint, uri(args, true))], |_| Ok(())) {
+        match client.steps(endpoint, route(args, true)) {
             Err(problem) if problem.code == Code::Usage.number() => refused = refused.or(Some(problem)),
             // Any other error is reported when the real request is sent.
             _ => able.push(endpoint),
@@ -208,50 +207,31 @@ fn tree_to_undo(args: &Args) -> Option<String> {
     Some(literal_tree_id(given).unwrap_or_else(|| given.to_string_lossy().into_owned()))
 }
 
-/// Builds the request URI, with the digests that the apply must match.
-fn expecting(args: &Args, dry_run: bool) -> String {
-    match args.expect.as_slice() {
-        [] => uri(args, dry_run),
-        digests => format!("{}&expect={}", uri(args, dry_run), encode(&digests.join(","))),
-    }
+/// Builds the request, with the digests that the apply must match.
+fn expecting(args: &Args, dry_run: bool) -> Route<Lines> {
+    route(args, dry_run).optional("expect", (!args.expect.is_empty()).then(|| args.expect.join(",")))
 }
 
-/// Builds the request URI without `expect`.
-fn uri(args: &Args, dry_run: bool) -> String {
-    let mut uri = format!("/v1/apply?dry_run={dry_run}&no_wait={}", args.no_wait);
-    if let Some(text) = &args.message {
-        uri.push_str(&format!("&text={}", encode(text)));
-    }
-    uri.extend(args.rollout.iter().map(|id| format!("&rollout={}", encode(id))));
+/// Builds the request without `expect`.
+fn route(args: &Args, dry_run: bool) -> Route<Lines> {
+    let file =
+        args.file.as_ref().filter(|_| !args.undo).map(|file| absolute(&follow_pointer(&through_links(file))));
+    let timeout = args.timeout.timeout.filter(|_| args.rollback);
+    let unset: Vec<_> = args.unset.iter().map(|name| (name.clone(), String::new())).collect();
 
-    if args.now {
-        uri.push_str("&now=true");
-    }
-    if args.save {
-        uri.push_str("&save=true");
-    }
-    uri.extend(args.unset.iter().map(|name| format!("&unset.{}=", encode(name))));
-
-    if args.undo {
-        uri.push_str("&undo=true");
-        uri.extend(tree_to_undo(args).map(|tree| format!("&tree={}", encode(&tree))));
-    }
-    if args.rollback {
-        uri.push_str("&rollback=true");
-        uri.extend(args.timeout.timeout.map(|timeout| format!("&timeout={}ms", timeout.as_millis())));
-    }
-
-    if let Some(tree) = &args.remove {
-        uri.push_str(&format!("&remove={}", encode(tree)));
-    }
-    if let Some(file) = args.file.as_ref().filter(|_| !args.undo) {
-        uri.push_str(&format!(
-            "&file={}",
-            encode(&absolute(&follow_pointer(&through_links(file))).to_string_lossy())
-        ));
-    }
-    for (name, value) in &args.vars {
-        uri.push_str(&format!("&var.{}={}", encode(name), encode(value)));
-    }
-    uri
+    routes::apply()
+        .flag("dry_run", dry_run)
+        .flag("no_wait", args.no_wait)
+        .flag("now", args.now)
+        .flag("save", args.save)
+        .flag("undo", args.undo)
+        .flag("rollback", args.rollback)
+        .optional("text", args.message.as_ref())
+        .optional("rollout", args.rollout.as_ref())
+        .optional("tree", tree_to_undo(args))
+        .optional("timeout", timeout.map(routes::millis))
+        .optional("remove", args.remove.as_ref())
+        .optional("file", file.as_deref().map(Path::display))
+        .with_all("unset.", &unset)
+        .with_all("var.", &args.vars)
 }

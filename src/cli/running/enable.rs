@@ -3,14 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::target::{self, Target};
 use crate::daemon::trees::{absolute, cannot_read_settings, linked_directory, through_links, variable};
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Passes, Plan};
 use crate::record::format::printable;
 use crate::record::is_journal_unreadable;
-use crate::runtime::changes::Listed;
 use crate::runtime::saved;
 use crate::safe_path;
 use crate::settings::boot::{self, Environment};
@@ -146,7 +145,7 @@ fn warn_about_other_accounts(options: &Options, environment: &Environment) {
 
 /// Prints the notes that `status` has about a running tree. They say how a boot would differ from what runs.
 fn print_revision_notes(client: &Client, endpoint: &Endpoint, id: &str) {
-    let revisions: Vec<Listed> = client.get(endpoint, "/v1/revisions").unwrap_or_default();
+    let revisions = client.call(endpoint, routes::revisions("")).unwrap_or_default();
     for notice in revisions.iter().filter(|it| it.in_effect && it.tree == id).flat_map(|it| &it.notices) {
         print_stderr(format_args!("note: {}", printable(notice)));
     }
@@ -225,12 +224,11 @@ fn keep_variables(
                 format!("run woodward apply {file} --var NAME=VALUE, and then woodward enable {file}"),
             ));
         }
-        names =
-            client.post(endpoint, &format!("/v1/save-variables?tree={}", encode(id))).map_err(|problem| {
-                let is_older = problem.code == Code::Usage.number();
-                let failure = Failure::from(problem);
-                if is_older { failure.hint("run woodward upgrade, and repeat the command") } else { failure }
-            })?;
+        names = client.call(endpoint, routes::save_variables(id)).map_err(|problem| {
+            let is_older = problem.code == Code::Usage.number();
+            let failure = Failure::from(problem);
+            if is_older { failure.hint("run woodward upgrade, and repeat the command") } else { failure }
+        })?;
     }
 
     let places = target::host().places(id, None, None).ok();

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::cli::deploy::cluster::locate_remote;
 use crate::cli::inspect::revisions::changed_code_notes;
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::routes::{self, Lines, Route};
+use crate::control::client::{Client, Endpoint};
 use crate::control::message::{Problem, Step};
 use crate::control::waiting::describe;
 use crate::os::clock;
@@ -14,7 +15,6 @@ use crate::plan::diff::Effect;
 use crate::record::format::printable;
 use crate::record::typed::{Marks, Notice};
 use crate::runtime::apply::{Forecast, PathForecast, What};
-use crate::runtime::changes::Listed;
 use crate::runtime::values::ChangedValue;
 use crate::runtime::view::{Kind, Row, State};
 use crate::tools::operations::own_wait;
@@ -41,11 +41,11 @@ pub(in crate::cli) struct Output {
 pub(in crate::cli) fn send_and_follow(
     client: &Client,
     endpoints: Vec<&Endpoint>,
-    uri: &str,
+    route: &Route<Lines>,
     output: &Output,
     wait: &WaitMonitor,
 ) -> Result<Code, Failure> {
-    if !uri.contains("dry_run=true") {
+    if !route.has("dry_run") {
         own_wait::report_at_interrupt(
             "interrupted, but the change is not cancelled: the daemon goes on with it\n\
              hint: see its outcome with woodward revisions, and go back with woodward rollback"
@@ -55,9 +55,9 @@ pub(in crate::cli) fn send_and_follow(
 
     let mut worst = Code::Done;
     for endpoint in endpoints {
-        let mut follower = Follower::new(endpoint, uri, output, wait);
+        let mut follower = Follower::new(endpoint, route, output, wait);
         wait.waiting_for("the daemon to read the tree files and run `before_apply`, after any earlier apply");
-        let streamed = own_wait::stream(client, endpoint, uri.to_owned(), |json, step| {
+        let streamed = own_wait::stream(client, endpoint, route.clone(), |json, step| {
             let text = follower.step(step);
             wait::print(&if output.json { format!("{json}\n") } else { text });
         });
@@ -74,7 +74,7 @@ pub(in crate::cli) fn send_and_follow(
 /// Follows the response of one daemon.
 struct Follower<'a> {
     endpoint: &'a Endpoint,
-    uri: &'a str,
+    route: &'a Route<Lines>,
     output: &'a Output,
     wait: &'a WaitMonitor,
     style: Style,
@@ -94,10 +94,15 @@ struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    fn new(endpoint: &'a Endpoint, uri: &'a str, output: &'a Output, wait: &'a WaitMonitor) -> Follower<'a> {
+    fn new(
+        endpoint: &'a Endpoint,
+        route: &'a Route<Lines>,
+        output: &'a Output,
+        wait: &'a WaitMonitor,
+    ) -> Follower<'a> {
         Follower {
             endpoint,
-            uri,
+            route,
             output,
             wait,
             style: Style::for_stdout(),
@@ -198,7 +203,7 @@ impl<'a> Follower<'a> {
                 text[..last].to_owned()
             }
             // A standby node has no row for the tree.
-            Step::Outcome { path, row: None, problem: None, .. } if !self.uri.contains("&remove=") => {
+            Step::Outcome { path, row: None, problem: None, .. } if !self.route.has("remove") => {
                 text.replace(&format!("{path} is gone"), &format!("{path} does not run on this host now"))
             }
             _ => text,
@@ -208,14 +213,14 @@ impl<'a> Follower<'a> {
     fn print_summaries(&mut self, client: &Client) {
         let endpoint = self.endpoint;
         let is_text = !self.output.json;
-        for forecast in self.forecasts.iter().filter(|_| is_text && self.uri.contains("dry_run=true")) {
+        for forecast in self.forecasts.iter().filter(|_| is_text && self.route.has("dry_run")) {
             let stays =
                 |path: &String| forecast.paths.iter().all(|it| it.path != *path || it.what == What::Stay);
             wait::print(&changed_code_notes(client, endpoint, &forecast.tree, &stays));
         }
 
         let digest = self.forecasts.last().and_then(|last| last.digest.as_ref());
-        if let Some(digest) = digest.filter(|_| is_text && self.uri.starts_with("/v1/apply")) {
+        if let Some(digest) = digest.filter(|_| is_text && self.route.is_apply()) {
             wait::print(&format!("to apply exactly this, add --expect {digest}\n"));
         }
         for (tree, succeeded) in self.running.iter().filter(|_| is_text) {
@@ -232,9 +237,9 @@ impl<'a> Follower<'a> {
 
     /// Returns the result of the request. If the response was cut off, it asks the next daemon.
     fn finish(self, client: &Client, streamed: Result<(), Failure>) -> Result<(), Failure> {
-        let Follower { endpoint, uri, output, printer, forecasts, revisions, has_outcome, .. } = self;
+        let Follower { endpoint, route, output, printer, forecasts, revisions, has_outcome, .. } = self;
         let ended = streamed.and_then(|()| match printer {
-            None if !uri.contains("dry_run=true") => {
+            None if !route.has("dry_run") => {
                 let error = "cannot get the result of apply: lost the connection to the daemon";
                 Err(Failure::new(Code::TryAgain, error)
                     .hint("repeat the command, which is safe, or check woodward revisions"))
@@ -246,7 +251,7 @@ impl<'a> Follower<'a> {
         let is_known = !self.has_invalid_tree
             && !revisions.is_empty()
             && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
-        let can_follow = is_known && !has_outcome && output.wait && !uri.contains("&save=true");
+        let can_follow = is_known && !has_outcome && output.wait && !route.has("save");
         can_follow.then(|| follow_again(client, endpoint, &revisions, output)).flatten().unwrap_or(ended)
     }
 }
@@ -261,7 +266,7 @@ fn stored_outcome(
 ) -> Option<Result<(), Failure>> {
     let mut answered = clock::now();
     loop {
-        match client.get::<Vec<Listed>>(endpoint, &format!("/v1/revisions?tree={}", encode(tree))) {
+        match client.call(endpoint, routes::revisions(tree)) {
             Ok(all) => {
                 answered = clock::now();
                 let find = |number: u64| all.iter().find(|revision| revision.number == number);
@@ -340,7 +345,7 @@ fn final_summary(
     forecast: Option<&Forecast>,
     is_certain: bool,
 ) -> String {
-    let Ok(rows) = client.get::<Vec<Row>>(endpoint, &format!("/v1/status/{}", encode(tree))) else {
+    let Ok(rows) = client.call(endpoint, routes::rows(tree)) else {
         return String::new();
     };
     let pending =

@@ -3,11 +3,10 @@
 use std::io::{IsTerminal, stdin, stdout};
 use std::process::ExitCode;
 
-use http::Method;
-
 use super::follow::{Output, send_and_follow};
 use crate::cli::inspect::revisions::daemon_of;
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::routes::{self, Lines, Route};
+use crate::control::client::{Client, Endpoint};
 use crate::control::message::Step;
 use crate::control::target::Target;
 use crate::record::format::printable;
@@ -66,45 +65,43 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     let mut wait = WaitMonitor::start("roll back", &args.timeout);
     let client = args.target.client()?;
     let (endpoint, tree) = daemon_of(&client, args.tree.as_deref())?;
-    let mut uri = format!("/v1/rollback?tree={}&no_wait={}", encode(&tree), args.no_wait);
     if args.to.as_deref() == Some("") {
         return Err(Failure::usage("cannot read the command line: --to needs the number of a revision"));
     }
-    uri.extend(args.now.then_some("&now=true"));
-    uri.extend(args.to.iter().map(|number| format!("&to={}", encode(number))));
-    uri.extend(args.message.iter().map(|text| format!("&text={}", encode(text))));
-    uri.extend(args.rollout.iter().map(|id| format!("&rollout={}", encode(id))));
+    let mut route = routes::rollback(&tree)
+        .flag("no_wait", args.no_wait)
+        .flag("now", args.now)
+        .optional("to", args.to.as_ref())
+        .optional("text", args.message.as_ref())
+        .optional("rollout", args.rollout.as_ref());
 
     let can_ask = !args.json && !args.dry_run && stdin().is_terminal() && stdout().is_terminal();
     if let Some(choice) = &args.environment {
-        uri += &format!("&environment={}", encode(choice));
-    } else if can_ask && let Some(question) = question_about_environment(&client, endpoint, &uri) {
+        route = route.with("environment", choice);
+    } else if can_ask && let Some(question) = question_about_environment(&client, endpoint, route.clone()) {
         // The time that the operator takes to answer does not count toward the timeout.
         drop(wait);
-        uri += if confirm(&question)? { "&environment=current" } else { "" };
+        route = route.optional("environment", confirm(&question)?.then_some("current"));
         wait = WaitMonitor::start("roll back", &args.timeout);
     }
 
-    uri += &format!("&dry_run={}", args.dry_run);
     let output = Output { json: args.json, wait: !args.no_wait, several_trees: false };
-    send_and_follow(&client, vec![endpoint], &uri, &output, &wait)
+    send_and_follow(&client, vec![endpoint], &route.flag("dry_run", args.dry_run), &output, &wait)
 }
 
 /// Returns what to ask if the rollback would bring back older values, such as a password that was rotated.
-fn question_about_environment(client: &Client, endpoint: &Endpoint, uri: &str) -> Option<String> {
+fn question_about_environment(client: &Client, endpoint: &Endpoint, route: Route<Lines>) -> Option<String> {
     let mut number = None;
     let mut names = None;
-    let previewed = client.stream(&Method::POST, vec![(endpoint, format!("{uri}&dry_run=true"))], |json| {
-        if let Ok(Step::Fact(fact)) = serde_json::from_str(json) {
+    // The real request reports any error.
+    for step in client.steps(endpoint, route.flag("dry_run", true)).ok()? {
+        if let Step::Fact(fact) = step {
             let notice: Notice<'_> = fact.part();
             number = number.or(notice.rollback_to);
             names = names.take().or(notice.older_variables.map(str::to_owned));
         }
-        Ok(())
-    });
+    }
 
-    // The real request reports any error.
-    previewed.ok()?;
     Some(format!("Revision {} has older values of {}. Keep the current values?", number?, printable(&names?)))
 }
 

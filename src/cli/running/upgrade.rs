@@ -5,10 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use hyper::Method;
-
 use crate::cli::deploy::cluster::Membership;
-use crate::control::client::{Client, Endpoint, encode, replaceable_daemon_pid};
+use crate::control::client::{Client, Endpoint, replaceable_daemon_pid, routes};
 use crate::control::message::Daemon;
 use crate::control::target::Target;
 use crate::os::clock;
@@ -69,10 +67,9 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
 
     for endpoint in client.endpoints() {
         let membership = Membership::of(&client, endpoint);
-        let question = format!("/v1/upgrade?file={}", encode(&file.display().to_string()));
         wait.waiting_for(format!("the daemon to test {}", file.display()));
-        let asked = client.stream(&Method::POST, vec![(endpoint, question)], |_| Ok(()));
-        let lives = || client.get::<Daemon>(endpoint, "/v1").is_ok_and(|d| d.pid == endpoint.daemon.pid);
+        let asked = client.follow(endpoint, routes::upgrade(&file), |_| Ok(()));
+        let lives = || client.call(endpoint, routes::about()).is_ok_and(|d| d.pid == endpoint.daemon.pid);
         if let Err(problem) = asked
             && lives()
         {
@@ -136,7 +133,7 @@ fn name_other_users(file: &Path) {
 fn wait_for_new_daemon(client: &Client, endpoint: &Endpoint, timeout: Duration) -> Option<Daemon> {
     let end = clock::now() + timeout;
     while clock::now() < end {
-        match client.get::<Daemon>(endpoint, "/v1") {
+        match client.call(endpoint, routes::about()) {
             Ok(daemon) if daemon.pid != endpoint.daemon.pid => return Some(daemon),
             _ => Client::pause(POLL_INTERVAL),
         }

@@ -3,10 +3,9 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use http::Method;
-
 use super::connection::{Configured, Errors, Process, Verb};
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::routes::{self, Lines, Route};
+use crate::control::client::{Client, Endpoint};
 use crate::control::message::{Problem, Step};
 use crate::control::processes::{self, CommandError, Info, description};
 use crate::control::target::{self, Target};
@@ -35,7 +34,7 @@ impl Local {
         let mut found = Vec::new();
         for endpoint in client.endpoints() {
             // A daemon of an earlier release does not have this endpoint, and runs no such file.
-            let listings: Vec<Listing> = client.get(endpoint, "/v1/programs").unwrap_or_default();
+            let listings = client.call(endpoint, routes::programs("")).unwrap_or_default();
             found.extend(listings.into_iter().map(|listing| (endpoint.clone(), listing)));
         }
 
@@ -56,8 +55,8 @@ impl Local {
 
     /// Returns the groups that the file has now.
     fn groups_in_file(&self) -> Result<Vec<Group>, Problem> {
-        let uri = format!("/v1/programs?tree={}&from_file=true", encode(&self.tree));
-        let listings: Vec<Listing> = self.client.get(&self.endpoint, &uri)?;
+        let listings =
+            self.client.call(&self.endpoint, routes::programs(&self.tree).flag("from_file", true))?;
         Ok(listings.into_iter().flat_map(|listing| listing.groups).collect())
     }
 
@@ -103,12 +102,12 @@ impl Local {
 
     /// Sends a command for all of these processes at once.
     pub fn command(&self, verb: Verb, processes: &[&Process]) -> Result<Errors, Problem> {
-        let command = match verb {
-            Verb::Start => "start?".to_owned(),
-            Verb::Stop => "stop?".to_owned(),
+        let (command, signal) = match verb {
+            Verb::Start => ("start", None),
+            Verb::Stop => ("stop", None),
             // The caller has seen that the processes are running.
             Verb::Signal(0) => return Ok(Errors::new()),
-            Verb::Signal(number) => format!("signal?signal={number}&"),
+            Verb::Signal(number) => ("signal", Some(number)),
         };
 
         let mut names = HashMap::new();
@@ -117,14 +116,19 @@ impl Local {
         }
         let paths: Vec<&str> = processes.iter().map(|it| names[&(&it.group, &it.name)]).collect();
 
-        let mut errors = self.send(&command, &paths)?;
+        let mut errors =
+            self.send(|path| routes::command(command, path).optional("signal", signal), &paths)?;
         let named = |(process, path): (&&Process, &str)| Some((process.full_name(), errors.remove(path)?));
         Ok(processes.iter().zip(paths).filter_map(named).collect())
     }
 
-    /// Sends a command, such as `stop?`, for these paths. Returns the error of each one that failed.
-    fn send(&self, command: &str, paths: &[&str]) -> Result<HashMap<String, CommandError>, Problem> {
-        let request = |path: &&str| (&self.endpoint, format!("/v1/{command}path={}", encode(path)));
+    /// Sends the request of `route` for each path. Returns the error of each one that failed.
+    fn send(
+        &self,
+        route: impl Fn(&str) -> Route<Lines>,
+        paths: &[&str],
+    ) -> Result<HashMap<String, CommandError>, Problem> {
+        let request = |path: &&str| (&self.endpoint, route(path));
         let unanswered =
             |path: &&str| ((*path).to_owned(), CommandError::Other("the daemon did not answer".to_owned()));
         let mut errors: HashMap<String, CommandError> = paths.iter().map(unanswered).collect();
@@ -133,7 +137,7 @@ impl Local {
         // The batches stay below the usual limit on open files, and below the daemon's limit on connections.
         let batch_size = if nix::unistd::geteuid().is_root() { 500 } else { 100 };
         for batch in paths.chunks(batch_size) {
-            self.client.stream(&Method::POST, batch.iter().map(request).collect(), |line| {
+            self.client.stream_all(batch.iter().map(request).collect(), |line| {
                 match serde_json::from_str(line) {
                     Ok(Step::Fact(fact)) => {
                         if let Event::StartFailed { program, .. } = fact.event() {
@@ -158,8 +162,7 @@ impl Local {
     /// Requests a change of the groups or of the daemon. It has no timeout, because programs may take long to
     /// stop.
     pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
-        let group = group.map(|group| format!("&group={}", encode(group))).unwrap_or_default();
-        let uri = format!("/v1/programs?tree={}&action={action}{group}", encode(&self.tree));
-        self.client.stream(&Method::POST, vec![(&self.endpoint, uri)], |_| Ok(()))
+        let route = routes::change_programs(&self.tree, action).optional("group", group);
+        self.client.follow(&self.endpoint, route, |_| Ok(()))
     }
 }

@@ -3,13 +3,12 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use http::Method;
 use serde_json::Value;
 
 use super::connection::Connection;
 use super::print_line;
 use super::processes::{or_all, select, usage_error};
-use crate::control::client::{Client, encode};
+use crate::control::client::{Client, routes};
 use crate::control::message::Problem;
 use crate::control::rpc::Fault;
 use crate::record::Line;
@@ -136,10 +135,9 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
 
     // Lines have no stream if both streams go to the same place.
     let text_of = |line: Line| line.stream.is_none_or(|own| own == stream).then(|| line.text + "\n");
-    let uri = format!("/v1/logs?path={}", encode(path));
     if option == Some("f") {
         print_line("==> Press Ctrl-C to exit <==");
-        local.client.stream(&Method::GET, vec![(&local.endpoint, uri + "&follow=true")], |json| {
+        local.client.follow(&local.endpoint, routes::logs(path).following(), |json| {
             print_output(&serde_json::from_str(json).ok().and_then(text_of).unwrap_or_default());
             report::exit_if_output_closed();
             Ok(())
@@ -151,7 +149,7 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
     let in_file = read(from_end(bytes)).ok().and_then(Result::ok);
     let bytes = in_file.as_ref().and_then(Value::as_str).map_or(bytes, |text| text.len().min(bytes));
 
-    let lines: Vec<Line> = local.client.get(&local.endpoint, &format!("{uri}&n={}", u32::MAX))?;
+    let lines = local.client.call(&local.endpoint, routes::logs(path).with("n", u32::MAX))?;
     let text: String = lines.into_iter().filter_map(text_of).collect();
     print_output(&(String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]) + "\n"));
     Ok(0)

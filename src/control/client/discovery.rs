@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::request::{RequestError, fetch, get, parse, replaceable_daemon_pid};
+use super::request::{RequestError, TIMEOUT, fetch, get, parse, replaceable_daemon_pid};
 use crate::control::message::{Daemon, Problem};
 use crate::control::places::Host;
 use crate::util::report::Code;
@@ -224,6 +224,6 @@ async fn query_concurrently<
 }
 
 async fn identify(socket: &Path) -> Result<(Endpoint, Details), RequestError> {
-    let body = fetch(Method::GET, socket, "/v1").await?;
+    let body = fetch(TIMEOUT, Method::GET, socket, "/v1").await?;
     Ok((Endpoint { socket: socket.to_owned(), daemon: parse(&body)? }, parse(&body).unwrap_or_default()))
 }

@@ -4,9 +4,11 @@
 //! in `/run/woodward` is queried for its trees, and the PATH argument selects the daemon. The methods of
 //! [`Client`] block, and drive the connections on a single-threaded runtime. They are built on the async
 //! functions in `discovery`, which finds the daemons, and in `request`, which talks to one daemon.
+//! `routes` has every request with the type of its response.
 
 mod discovery;
 mod request;
+pub(crate) mod routes;
 #[cfg(test)]
 mod tests;
 
@@ -19,9 +21,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::message::{Found, Problem, Shown};
+use super::message::{Found, Problem, Shown, Step};
 use super::places::Host;
 use super::resolve;
+use super::target::invalid_response;
 use crate::record::condition::{Condition, Report};
 use crate::record::problems::ProblemList;
 use crate::util::report::Code;
@@ -32,7 +35,8 @@ pub(crate) use request::{REQUESTER_VARIABLE, with_requester};
 #[cfg(feature = "full")]
 pub(crate) use request::{act_for, replaceable_daemon_pid};
 pub use request::{ask, encode, follow, lines, open, silent};
-use request::{fetch, parse, stream};
+use request::{fetch, parse};
+use routes::{Lines, Route};
 
 /// The exit code for a usage error, which a daemon also returns if it does not have the requested item.
 pub const MISSING: u8 = Code::Usage.number();
@@ -151,12 +155,8 @@ impl Client {
             result => return result,
         };
 
-        let uri = format!("/v1/why?path={}", encode(asked));
-        let found = self.endpoints.iter().find_map(|endpoint| {
-            let why: crate::record::why::Why = self.get(endpoint, &uri).ok()?;
-            Some((endpoint, why.path))
-        });
-        found.ok_or(problem)
+        let explained = |endpoint| Some((endpoint, self.call(endpoint, routes::why(asked)).ok()?.path));
+        self.endpoints.iter().find_map(explained).ok_or(problem)
     }
 
     /// Like [`Client::locate`], for commands that change something. While a daemon is not responding, only a
@@ -171,6 +171,15 @@ impl Client {
         }
     }
 
+    /// Sends a request to one daemon and parses the response.
+    pub(crate) fn call<T: DeserializeOwned>(
+        &self,
+        endpoint: &Endpoint,
+        route: Route<T>,
+    ) -> Result<T, Problem> {
+        self.request(route.method, &endpoint.socket, &route.uri)
+    }
+
     /// Sends a GET request to one daemon and parses the JSON response.
     pub fn get<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
         self.request(Method::GET, &endpoint.socket, uri)
@@ -178,12 +187,11 @@ impl Client {
 
     /// Returns the status of `top` and everything below it. `top` is a full path, or empty for all trees.
     pub(crate) fn status(&self, endpoint: &Endpoint, top: &str) -> Result<Report, Problem> {
-        let separator = if top.is_empty() { "" } else { "/" };
-        match self.get(endpoint, &format!("/v1/status{separator}{}?compact", encode(top))) {
+        match self.get(endpoint, &(routes::status(top).uri + "?compact")) {
             // An older daemon refuses the parameter. It may also report no conditions, which depend on the
             // rest of the tree.
             Err(problem) if problem.code == MISSING => {
-                Ok(self.get::<Report>(endpoint, "/v1/status")?.subtree(top))
+                Ok(self.call(endpoint, routes::status(""))?.subtree(top))
             }
             response => response,
         }
@@ -191,7 +199,7 @@ impl Client {
 
     /// Returns the details of the child at the full path `path`. Its rows and siblings may be missing.
     pub(crate) fn show_briefly(&self, endpoint: &Endpoint, path: &str) -> Result<Shown, Problem> {
-        let uri = format!("/v1/show/{}", encode(path));
+        let uri = routes::show(path).uri;
         match self.get(endpoint, &format!("{uri}?brief")) {
             // An older daemon refuses the parameter.
             Err(problem) if problem.code == MISSING => self.get(endpoint, &uri),
@@ -202,7 +210,7 @@ impl Client {
     /// Returns the open problems of a daemon. An older daemon, the small build and an embedded tree keep no
     /// list.
     pub(crate) fn problems(&self, endpoint: &Endpoint) -> Option<ProblemList> {
-        self.get(endpoint, "/v1/problems").ok()
+        self.call(endpoint, routes::problems()).ok()
     }
 
     /// Returns the open problems of a daemon, given the status of its subtree `top`. They are not requested
@@ -245,7 +253,7 @@ impl Client {
     }
 
     fn request<T: DeserializeOwned>(&self, method: Method, socket: &Path, uri: &str) -> Result<T, Problem> {
-        let body = self.runtime.block_on(fetch(method, socket, uri));
+        let body = self.runtime.block_on(fetch(request::TIMEOUT, method, socket, uri));
         body.and_then(|body| parse(&body)).map_err(|miss| miss.into_problem(socket))
     }
 
@@ -255,29 +263,58 @@ impl Client {
         &self,
         method: &Method,
         questions: Vec<(&Endpoint, String)>,
-        mut line: impl FnMut(&str) -> Result<(), Problem>,
+        line: impl FnMut(&str) -> Result<(), Problem>,
     ) -> Result<(), Problem> {
-        self.stream_for(Duration::MAX, method, questions, &mut line).unwrap_or(Ok(()))
+        let requests =
+            questions.into_iter().map(|(endpoint, uri)| (endpoint, Route::new(method.clone(), uri)));
+        self.stream_all(requests.collect(), line)
     }
 
-    /// Like [`Client::stream`], but returns `None` once `time` has passed.
+    /// Like [`Client::stream`], for routes.
+    pub(crate) fn stream_all(
+        &self,
+        requests: Vec<(&Endpoint, Route<Lines>)>,
+        mut line: impl FnMut(&str) -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
+        self.stream_for(Duration::MAX, requests, &mut line).unwrap_or(Ok(()))
+    }
+
+    /// Sends a request to one daemon, and calls `line` for each line of the response.
+    pub(crate) fn follow(
+        &self,
+        endpoint: &Endpoint,
+        route: Route<Lines>,
+        line: impl FnMut(&str) -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
+        self.stream_all(vec![(endpoint, route)], line)
+    }
+
+    /// Returns all steps of the response to a command or a change.
+    pub(crate) fn steps(&self, endpoint: &Endpoint, route: Route<Lines>) -> Result<Vec<Step>, Problem> {
+        let mut steps = Vec::new();
+        self.follow(endpoint, route, |json| {
+            steps.push(serde_json::from_str(json).map_err(|error| invalid_response(&error))?);
+            Ok(())
+        })?;
+        Ok(steps)
+    }
+
+    /// Like [`Client::stream_all`], but returns `None` once `time` has passed.
     pub(crate) fn stream_for(
         &self,
         time: Duration,
-        method: &Method,
-        questions: Vec<(&Endpoint, String)>,
+        requests: Vec<(&Endpoint, Route<Lines>)>,
         line: &mut dyn FnMut(&str) -> Result<(), Problem>,
     ) -> Option<Result<(), Problem>> {
         let streaming = async {
             let (sender, mut receiver) = mpsc::channel(64);
-            for (endpoint, uri) in questions {
+            for (endpoint, route) in requests {
                 let sender = sender.clone();
-                let method = method.clone();
                 let socket = endpoint.socket.clone();
                 spawn(async move {
-                    if let Err(miss) = stream(method, &socket, &uri, &sender).await {
+                    if let Err(problem) = route.forward(&socket, &sender).await {
                         // The receiver is dropped after the first error, so this send may fail.
-                        let _ = sender.send(Err(miss.into_problem(&socket))).await;
+                        let _ = sender.send(Err(problem)).await;
                     }
                 });
             }

@@ -65,7 +65,9 @@ pub async fn follow(
     uri: &str,
     lines: &mpsc::Sender<Result<String, Problem>>,
 ) -> Result<(), Problem> {
-    stream(method, socket, uri, lines).await.map_err(|miss| miss.into_problem(socket))
+    forward_lines(open(method, socket, uri).await?.into_body(), lines)
+        .await
+        .map_err(|miss| miss.into_problem(socket))
 }
 
 /// Forwards the lines of a response, until it ends or the receiver is dropped.
@@ -172,29 +174,25 @@ pub(super) async fn get<T: DeserializeOwned>(
     socket: &Path,
     uri: &str,
 ) -> Result<T, RequestError> {
-    parse(&fetch(method, socket, uri).await?)
+    parse(&fetch(TIMEOUT, method, socket, uri).await?)
 }
 
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RequestError> {
     serde_json::from_slice(body).map_err(|error| RequestError::InvalidResponse(error.to_string()))
 }
 
-/// Sends a request and returns the body of the response.
-pub(super) async fn fetch(method: Method, socket: &Path, uri: &str) -> Result<Vec<u8>, RequestError> {
-    let answer = async { read_body(send(method, socket, uri).await?).await };
-    match timeout(TIMEOUT, answer).await {
-        Ok(answer) => answer,
-        Err(_) => Err(RequestError::TimedOut(TIMEOUT, replaceable_daemon_pid(socket).await)),
-    }
-}
-
-pub(super) async fn stream(
+/// Sends a request and returns the body of the response, unless that takes longer than `time`.
+pub(super) async fn fetch(
+    time: Duration,
     method: Method,
     socket: &Path,
     uri: &str,
-    lines: &mpsc::Sender<Result<String, Problem>>,
-) -> Result<(), RequestError> {
-    forward_lines(send(method, socket, uri).await?.into_body(), lines).await
+) -> Result<Vec<u8>, RequestError> {
+    let answer = async { read_body(send(method, socket, uri).await?).await };
+    match timeout(time, answer).await {
+        Ok(answer) => answer,
+        Err(_) => Err(RequestError::TimedOut(time, replaceable_daemon_pid(socket).await)),
+    }
 }
 
 async fn forward_lines(

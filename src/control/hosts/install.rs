@@ -17,12 +17,11 @@ use serde::{Deserialize, Serialize};
 use super::bundle::{Bundle, normalize};
 use super::copy::{Exchanged, Replacements};
 use super::staged;
-use crate::control::client::{Client, Endpoint};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Problem;
 use crate::control::target;
 use crate::plan::{Plan, diff};
 use crate::runtime::applied::Applied;
-use crate::settings::Setting;
 use crate::tree::files::list_of_copied_layers;
 use crate::tree::named_files::{self, Hashing};
 use crate::tree::{self, Options, describe_io_error};
@@ -290,7 +289,7 @@ impl Destination {
 
 /// Returns a daemon's run state and its `trees` setting.
 fn directories(client: &Client, endpoint: &Endpoint) -> Result<(PathBuf, PathBuf), Problem> {
-    let settings: Vec<Setting> = client.get(endpoint, "/v1/settings")?;
+    let settings = client.call(endpoint, routes::settings())?;
     let path = |key: &str| settings.iter().find(|one| one.key == key).map(|one| PathBuf::from(&one.value));
     let run = path("run state").unwrap_or_default();
     named_files::leave_out_own(&run, path("history").as_deref());

@@ -16,11 +16,10 @@ mod schedule;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Problem;
 use crate::os::{Members, clock};
 use crate::plan::ChildPath;
-use crate::record::availability::Availability;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent};
 use crate::record::kinds::EventKind;
@@ -68,7 +67,7 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
         on.push(path);
     }
 
-    let rows: Vec<Row> = client.get(endpoint, &format!("/v1/status/{}", encode(&tree)))?;
+    let rows = client.call(endpoint, routes::rows(&tree))?;
     let targets = eligible_targets(&rows, &on);
 
     let mut kinds = args.faults.clone();
@@ -100,8 +99,8 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
     }
 
     // Fail before the first fault if the daemon does not allow chaos testing.
-    let _: Option<Vec<Members>> = client.get(endpoint, "/v1/chaos")?;
-    let last: Vec<FactLine> = client.get(endpoint, &format!("/v1/events?path={}&n=1", encode(&tree)))?;
+    client.call(endpoint, routes::chaos_processes())?;
+    let last = client.call(endpoint, routes::events(&tree).with("n", 1))?;
 
     let recovery_timeout = u64::try_from(args.timeout.as_millis()).unwrap_or(u64::MAX);
     let mut run = ChaosRun {
@@ -205,8 +204,7 @@ impl ChaosRun<'_> {
         // Derive the start time from the current wall clock, as the daemon does, because the clock may have
         // been set during the run.
         let begin = clock::wall().saturating_sub(clock::now().0 - self.started_at);
-        let uri = format!("/v1/availability?path={}&since={begin}", encode(&self.tree));
-        let found: Option<Availability> = self.client.get(self.endpoint, &uri).ok();
+        let found = self.client.call(self.endpoint, routes::availability(&self.tree, Some(begin))).ok();
         self.printer.print_summary(&self.checker.violations, found)?;
         Ok(if self.checker.violations.is_empty() { Code::Done } else { Code::Failed })
     }
@@ -235,13 +233,12 @@ impl ChaosRun<'_> {
     }
 
     fn fetch_state(&mut self) -> Result<(Vec<Row>, Option<Vec<Members>>), Problem> {
-        let processes = self.client.get(self.endpoint, "/v1/chaos")?;
-        let rows = self.client.get(self.endpoint, &format!("/v1/status/{}", encode(&self.tree)))?;
-        let uri = format!("/v1/events?path={}", encode(&self.tree));
-        let mut facts: Vec<FactLine> =
-            self.client.get(self.endpoint, &format!("{uri}&n={EVENTS_PER_POLL}"))?;
+        let processes = self.client.call(self.endpoint, routes::chaos_processes())?;
+        let rows = self.client.call(self.endpoint, routes::rows(&self.tree))?;
+        let mut facts =
+            self.client.call(self.endpoint, routes::events(&self.tree).with("n", EVENTS_PER_POLL))?;
         if facts.len() == EVENTS_PER_POLL && self.checker.is_new(&facts[0]) {
-            facts = self.client.get(self.endpoint, &uri)?;
+            facts = self.client.call(self.endpoint, routes::events(&self.tree))?;
         }
         facts.iter().for_each(|fact| self.checker.check_event(fact));
         Ok((rows, processes))
@@ -272,13 +269,11 @@ impl ChaosRun<'_> {
         }
 
         let PlannedFault { n, path, kind, time, pick, .. } = planned;
-        let seed = self.printer.seed();
-        let path = encode(path);
-        let kind = kind.name();
-        let uri = format!("/v1/chaos?path={path}&fault={kind}&time={time}&pick={pick}&seed={seed}&n={n}");
+        let fault = routes::inject_fault(path, kind.name()).with("time", time).with("pick", pick);
+        let route = fault.with("seed", self.printer.seed()).with("n", n);
 
         let at = clock::now().0;
-        match self.client.post::<Done>(self.endpoint, &uri) {
+        match self.client.call(self.endpoint, route) {
             Ok(done) => {
                 self.printer.fault_injected(at - self.started_at, planned, &done);
                 let services = self.rows.iter().filter(|row| row.kind == view::Kind::Service);
@@ -431,7 +426,7 @@ impl ChaosRun<'_> {
     /// Asks the daemon why `path` last changed. Returns `None` if the daemon has just died; the final check
     /// then queries the next one.
     fn why(&self, path: &str) -> Result<Option<Why>, Failure> {
-        match self.client.get(self.endpoint, &format!("/v1/why?path={}", encode(path))) {
+        match self.client.call(self.endpoint, routes::why(path)) {
             Ok(why) => Ok(Some(why)),
             Err(problem) if matches!(problem.code, 69 | 75) => Ok(None),
             Err(problem) => Err(problem.into()),

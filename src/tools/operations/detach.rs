@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use super::diagnosis::Diagnosis;
 use super::is_up::{UpCheck, Wait};
 use super::wait::{Timeout, WaitMonitor};
-use crate::control::client::Client;
+use crate::control::client::{Client, routes};
 use crate::control::cluster::sheet::{Away, Sheet};
 use crate::control::message::Up;
 use crate::control::places::Places;
@@ -223,8 +223,8 @@ fn describe_standby(target: &Target) -> Option<String> {
     let endpoint = client.endpoints().first()?;
     // A node without etcd cannot join, but hears from the owner of a failsafe group.
     let is_settled = |sheet: &Sheet| sheet.term.is_some() || sheet.absence == Some(Away::NoStore);
-    let sheet: Sheet = client.get(endpoint, "/v1/cluster").ok().filter(is_settled)?;
-    let Up { missing, .. } = client.get::<Up>(endpoint, "/v1/up").ok()?;
+    let sheet = client.call(endpoint, routes::cluster_sheet()).ok().filter(is_settled)?;
+    let Up { missing, .. } = client.call(endpoint, routes::up("")).ok()?;
     let mut places = std::collections::BTreeSet::new();
     for path in &missing {
         let part = sheet.groups.iter().find(|part| is_within(path, &part.group) && sheet.is_up(part))?;

@@ -10,7 +10,8 @@ use std::time::Duration;
 use woodward_engine::Time;
 use woodward_engine::spec::{Children, Kind, Supervisor};
 
-use crate::control::client::{Client, encode};
+use crate::control::client::Client;
+use crate::control::client::routes::{self, Route};
 use crate::control::places::Places;
 use crate::control::target::Target;
 use crate::os::clock;
@@ -351,18 +352,18 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
 }
 
 /// Sends a request to the daemon that is starting. There is no answer while it is not listening.
-fn query<T: serde::de::DeserializeOwned>(target: &Target, uri: &str) -> Option<T> {
+fn query<T: serde::de::DeserializeOwned>(target: &Target, route: Route<T>) -> Option<T> {
     let client = target.client().ok()?;
-    client.get(client.endpoints().first()?, uri).ok()
+    client.call(client.endpoints().first()?, route).ok()
 }
 
 fn rows(target: &Target) -> Vec<Row> {
-    query(target, "/v1/status").unwrap_or_default()
+    query(target, routes::rows("")).unwrap_or_default()
 }
 
 /// Returns the recent output of a service's current run.
 fn output(target: &Target, row: &Row) -> Option<Vec<Line>> {
-    let mut lines: Vec<Line> = query(target, &format!("/v1/logs?path={}&n=50", encode(&row.path)))?;
+    let mut lines = query(target, routes::logs(&row.path).with("n", 50))?;
     lines.retain(|line| line.generation == row.generation);
     Some(lines)
 }

@@ -8,7 +8,7 @@ use woodward_engine::Time;
 
 use super::verdicts::{self, CHECK_INTERVAL, Terms, Waited};
 use super::wait::WaitMonitor;
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::{Problem, Up};
 use crate::control::offline::{self, LastKnown};
 use crate::control::resolve::listed;
@@ -204,8 +204,7 @@ fn query_daemons(paths: &[&str], target: &Target) -> Result<UpCheck, Failure> {
     let trees = client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
     let mut found = UpCheck { trees, ..UpCheck::of_nothing() };
     for (endpoint, path) in &asked {
-        let query = if path.is_empty() { String::new() } else { format!("?path={}", encode(path)) };
-        let mut up: Up = client.get(endpoint, &format!("/v1/up{query}"))?;
+        let mut up = client.call(endpoint, routes::up(path))?;
         if up.up {
             continue;
         }

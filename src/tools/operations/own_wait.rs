@@ -7,18 +7,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, Once};
 use std::time::Duration;
 
-use http::Method;
 use nix::sys::signal::{Signal, raise};
 use serde::{Deserialize, Serialize};
 
 use super::wait::{block_on, say};
-use crate::control::client::{self, Client, Endpoint, encode};
+use crate::control::client::routes::{self, Lines, Route};
+use crate::control::client::{self, Client, Endpoint};
 use crate::control::message::{Problem, Step};
 use crate::control::target::invalid_response;
 use crate::os::clock;
 use crate::os::signal_pipe::SignalPipe;
 use crate::record::kinds::EventKind;
-use crate::record::waits::OpenWait;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 
@@ -44,7 +43,7 @@ pub(crate) struct OwnWait {
 pub(crate) fn stream(
     client: &Client,
     endpoint: &Endpoint,
-    mut uri: String,
+    mut route: Route<Lines>,
     mut on_step: impl FnMut(&str, Step),
 ) -> Result<(), Problem> {
     let mut own: Option<String> = None;
@@ -53,7 +52,7 @@ pub(crate) fn stream(
 
     let result = loop {
         empty_responses += 1;
-        let result = client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
+        let result = client.follow(endpoint, route, |text| {
             let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
             empty_responses = 0;
             first_refusal = None;
@@ -83,7 +82,7 @@ pub(crate) fn stream(
         if empty_responses >= MAX_EMPTY_RESPONSES || !is_known_to_next_daemon(client, endpoint, id) {
             break first_refusal.map_or(result, Err);
         }
-        uri = format!("/v1/waits/follow?id={}", encode(id));
+        route = routes::follow_wait(id);
     };
 
     forget();
@@ -95,7 +94,7 @@ fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bo
 
     loop {
         Client::pause(RECONNECT_INTERVAL);
-        match client.get::<Vec<OpenWait>>(endpoint, &format!("/v1/waits?id={}", encode(id))) {
+        match client.call(endpoint, routes::waits().with("id", id)) {
             Ok(_) => return true,
             Err(problem) if problem.code == Code::Usage.number() || clock::now() >= deadline => return false,
             Err(_) => {}
@@ -164,8 +163,7 @@ fn cancel_at_signal(signals: SignalPipe) {
 pub(super) fn cancel(then: impl FnOnce(Option<Result<(), Failure>>)) {
     let own = OWN_WAIT.locked();
     let result = own.as_ref().and_then(|(socket, id)| {
-        let uri = format!("/v1/waits/cancel?id={}", encode(id));
-        let result = block_on(client::ask::<OpenWait>(Method::POST, socket, &uri))?;
+        let result = block_on(routes::end_wait("cancel", id).call(socket))?;
 
         let hint = "the operation is not cancelled; see woodward waits";
         Some(result.map(drop).map_err(|problem| Failure::from(problem).hint(hint)))

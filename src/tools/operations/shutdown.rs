@@ -6,12 +6,11 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
-use hyper::Method;
 use nix::unistd::geteuid;
 
 use super::own_wait;
 use super::wait::{self, WaitMonitor};
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::{Problem, Step};
 use crate::control::resolve::listed;
 use crate::control::target::invalid_response;
@@ -45,14 +44,6 @@ pub(crate) struct Request<'a> {
 }
 
 impl Request<'_> {
-    fn uri(&self) -> String {
-        let text = self.message.map(|text| format!("text={}", encode(text)));
-        let query: Vec<String> =
-            text.into_iter().chain(self.when_idle.then(|| "when_idle=true".to_owned())).collect();
-
-        format!("/v1/shutdown{}{}", if query.is_empty() { "" } else { "?" }, query.join("&"))
-    }
-
     /// Prints `text`, unless the output is JSON.
     fn print(&self, text: &str) {
         if !self.json {
@@ -88,11 +79,11 @@ pub(crate) fn shut_down_with_progress(
     }
 
     let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::for_stdout());
-    let question = vec![(endpoint, request.uri())];
+    let route = routes::shutdown().optional("text", request.message).flag("when_idle", request.when_idle);
     let mut begun = false;
     let mut unwritten = Vec::new();
     wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
-    let streamed = client.stream(&Method::POST, question, |text| {
+    let streamed = client.follow(endpoint, route, |text| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
         match &step {
             Step::Outcome { problem: Some(problem), .. } => return Err(problem.clone()),

@@ -6,12 +6,11 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http::Method;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::{sleep, timeout};
 
 use super::wait::WaitMonitor;
-use crate::control::client::{self, Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::{Problem, Step};
 use crate::control::target::invalid_response;
 use crate::control::wait;
@@ -79,17 +78,12 @@ pub(crate) fn wait(
 
 /// Sends the lines of `/v1/wait` for one path, which may be empty.
 async fn follow(socket: PathBuf, path: String, terms: Terms, lines: Sender<Result<String, Problem>>) {
-    let ready_only = terms.proof == Proof::Readiness;
-    let mut uri =
-        format!("/v1/wait?ready_only={ready_only}&retries_within={}ms", terms.retries_within.as_millis());
-    if !path.is_empty() {
-        uri.push_str(&format!("&path={}", encode(&path)));
-    }
+    let route = routes::wait(&path, terms.retries_within).flag("ready_only", terms.proof == Proof::Readiness);
 
     // The full build of an older release refuses the request with the first code, and the small build with
     // the second.
     let refusals = [Code::Usage.number(), Code::Failed.number()];
-    let last = match client::follow(Method::GET, &socket, &uri, &lines).await {
+    let last = match route.forward(&socket, &lines).await {
         Ok(()) => return,
         Err(problem) if refusals.contains(&problem.code) => judge_here(&socket, path, terms).await,
         Err(problem) => Err(problem),
@@ -104,7 +98,7 @@ async fn judge_here(socket: &Path, path: String, terms: Terms) -> Result<Step, P
     let mut judge = wait::judge(&path, Uptimes::new(terms.proof, []), terms.retries_within);
     let (path, problem) = loop {
         let now = Moment::now();
-        let report: Report = client::ask(Method::GET, socket, "/v1/status").await?;
+        let report = routes::status("").call(socket).await?;
         match judge.assess(older_records(report).into_iter().map(Cow::Owned), now) {
             Verdict::Met => break (path, None),
             Verdict::Failed(unmet) => break (unmet.child.path.clone(), Some(wait::problem(&unmet))),

@@ -10,18 +10,14 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use http::Method;
-
-use crate::control::client;
+use crate::control::client::{self, routes};
 use crate::control::message::{Problem, Step};
 use crate::control::waiting::{is_in_transition, next_change};
 use crate::plan::ChildPath;
-use crate::record::condition::Report;
 use crate::record::condition::Roots;
 use crate::record::format::{is_within, parent, printable, span};
 use crate::record::state::ChildState;
 use crate::record::typed::Event;
-use crate::record::waits::OpenWait;
 use crate::runtime::view::State;
 use crate::util::report::{self, Code, Failure};
 use crate::util::sync::Locked;
@@ -271,8 +267,7 @@ impl Subject {
 }
 
 fn status(socket: &Path) -> Option<Vec<ChildState>> {
-    let report = client::ask::<Report>(Method::GET, socket, "/v1/status");
-    Some(block_on(async { tokio::time::timeout(QUERY_TIMEOUT, report).await })?.ok()?.ok()?.rows)
+    Some(block_on(routes::status("").call_within(QUERY_TIMEOUT, socket))?.ok()?.rows)
 }
 
 /// Describes the first of these services that delays an operation because it is busy.
@@ -282,8 +277,7 @@ fn describe_delay<'a>(mut rows: impl Iterator<Item = &'a ChildState>) -> Option<
 
 /// Describes the first service on another host that delays an operation of this daemon.
 fn describe_remote_delay(socket: &Path) -> Option<Awaited> {
-    let query = client::ask::<Vec<OpenWait>>(Method::GET, socket, "/v1/waits");
-    let waits = block_on(async { tokio::time::timeout(QUERY_TIMEOUT, query).await })?.ok()?.ok()?;
+    let waits = block_on(routes::waits().call_within(QUERY_TIMEOUT, socket))?.ok()?;
     let service = waits.iter().flat_map(|wait| &wait.services).find(|service| service.host.is_some())?;
 
     Some(Awaited::Busy(format!("{}, which is {}", service.name(), service.reason.text())))
@@ -314,7 +308,7 @@ fn describe_cause(rows: &[ChildState], paths: &[String]) -> Awaited {
 /// Returns the error to report if the daemon accepts a query and does not answer it.
 fn stays_silent(socket: &Path) -> Option<Problem> {
     block_on(async {
-        let query = tokio::time::timeout(MAX_SILENCE, client::open(Method::GET, socket, "/v1"));
+        let query = tokio::time::timeout(MAX_SILENCE, routes::about().call_within(Duration::MAX, socket));
         query.await.err()?;
         Some(client::silent(socket, MAX_SILENCE).await)
     })?

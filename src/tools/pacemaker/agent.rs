@@ -29,7 +29,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::offline;
 use crate::control::places::Host;
 use crate::control::target::{self, Target};
@@ -246,7 +246,7 @@ impl Agent {
         loop {
             if let Ok(client) = Target::any().client()
                 && let Some(daemon) = self.daemon(&client)
-                && let Ok(report) = client.get::<Report>(daemon, &format!("/v1/status/{}", encode(&self.id)))
+                && let Ok(report) = client.call(daemon, routes::status(&self.id))
             {
                 // A tree that is stopping may have given up. Wait for woodward to exit, which gives a better
                 // reason.
@@ -392,7 +392,7 @@ impl Agent {
     fn describe_stuck_stop(&self) -> String {
         let rows = Target::any().client().ok().and_then(|client| {
             let daemon = self.daemon(&client)?;
-            client.get::<Report>(daemon, &format!("/v1/status/{}", encode(&self.id))).ok()
+            client.call(daemon, routes::status(&self.id)).ok()
         });
         let now = clock::wall();
         let zone = clock::zone(clock::wall());

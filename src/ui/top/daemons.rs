@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::path::PathBuf;
 
-use hyper::Method;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::board::ChildRow;
 use super::{DaemonLocator, REFRESH_INTERVAL};
-use crate::control::client;
+use crate::control::client::routes;
 use crate::control::message::Problem;
 use crate::control::offline::{self, LastKnown};
 use crate::control::usage::ChildUsage;
@@ -174,12 +173,12 @@ impl<'p> DaemonPoller<'p> {
 }
 
 async fn query_daemon(socket: PathBuf) -> PollResult {
-    let rows = client::ask(Method::GET, &socket, "/v1/status").await?;
+    let rows = routes::status("").call(&socket).await?;
     // An older daemon has no usage endpoint.
-    let usage = client::ask(Method::GET, &socket, "/v1/usage").await.unwrap_or_default();
+    let usage = routes::usage().call(&socket).await.unwrap_or_default();
     let sampled = clock::now().0 * 1000;
 
-    let listed = client::ask(Method::GET, &socket, "/v1/problems").await;
+    let listed = routes::problems().call(&socket).await;
     let problems = listed.unwrap_or_else(|_| ProblemList::derive(&rows, clock::wall()));
     Ok(((rows, usage, sampled), problems))
 }

@@ -1,18 +1,14 @@
 //! The requests that `top` makes on behalf of the user. Each blocks, so it runs on a thread of its own.
 
-use hyper::Method;
-
 use super::DaemonLocator;
 use super::board::Action;
 use crate::control::actions;
-use crate::control::client::encode;
+use crate::control::client::routes::{self, Route};
 use crate::control::impact::Impact;
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
 use crate::record::Line;
 use crate::record::format::{is_within, parent};
-use crate::record::incidents::Incidents;
-use crate::record::why::Why;
 use crate::ui::incidents;
 use crate::ui::style::Style;
 use crate::util::report::Code;
@@ -22,21 +18,25 @@ const LOG_LINES: usize = 100;
 /// A confirmation names at most this many services in each list.
 const MAX_NAMED: usize = 6;
 
-/// Sends a query about `path`. `uri` is completed with the parameter `path`.
-fn get<T: serde::de::DeserializeOwned>(place: &DaemonLocator, uri: &str, path: &str) -> Result<T, Problem> {
+/// Sends the query that `route` builds for the full form of `path`.
+fn get<T: serde::de::DeserializeOwned>(
+    place: &DaemonLocator,
+    path: &str,
+    route: impl Fn(&str) -> Route<T>,
+) -> Result<T, Problem> {
     let client = place.client()?;
     let (endpoint, path) = client.locate(path)?;
-    client.get(endpoint, &format!("{uri}path={}", encode(&path)))
+    client.call(endpoint, route(&path))
 }
 
 /// Performs an action and returns its result. That is one line, except for `why` and `incidents`.
 pub fn perform(place: &DaemonLocator, action: &Action, unicode: bool) -> Vec<String> {
     let text = match action.command {
         "why" => {
-            let uri = format!("/v1/why?zone={}&", clock::zone(clock::wall()));
-            get::<Why>(place, &uri, &action.path).map(|why| why.text())
+            let zone = clock::zone(clock::wall());
+            get(place, &action.path, |path| routes::why(path).with("zone", zone)).map(|why| why.text())
         }
-        "incidents" => get::<Incidents>(place, "/v1/incidents?", &action.path).map(|mut found| {
+        "incidents" => get(place, &action.path, routes::incidents).map(|mut found| {
             // The text is read from its top, so the newest incident comes first.
             found.incidents.reverse();
             incidents::page(&found, Style::plain(unicode))
@@ -66,22 +66,15 @@ fn command(place: &DaemonLocator, action: &Action) -> Result<String, Problem> {
     check_offered(place, action)?;
     let client = place.client()?;
     let (endpoint, path) = client.locate(&action.path)?;
-    let uri = format!("/v1/{}?path={}&no_wait=true", action.command, encode(&path));
-    let mut refused = None;
-    client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
-        let step: Step = serde_json::from_str(text)
-            .map_err(|error| Problem::with_code(Code::Failed, error.to_string()))?;
-        if let Step::Outcome { problem: Some(problem), .. } = step {
-            refused = Some(problem.error);
-        }
-        Ok(())
-    })?;
-    Ok(refused.unwrap_or_else(|| format!("{path}: {} requested", action.command)))
+    match client.steps(endpoint, routes::command(action.command, &path).flag("no_wait", true))?.pop() {
+        Some(Step::Outcome { problem: Some(problem), .. }) => Err(problem),
+        _ => Ok(format!("{path}: {} requested", action.command)),
+    }
 }
 
 /// Returns the last output of a child and of everything below it.
 pub fn last_lines(place: &DaemonLocator, path: &str) -> Result<Vec<Line>, String> {
-    get(place, &format!("/v1/logs?n={LOG_LINES}&"), path).map_err(|problem| problem.error)
+    get(place, path, |path| routes::logs(path).with("n", LOG_LINES)).map_err(|problem| problem.error)
 }
 
 /// Describes what a start, a stop or a restart would do, such as interrupting other services.
@@ -96,7 +89,8 @@ pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
         _ => {}
     }
 
-    let Impact { path, stop, restart } = match get(place, "/v1/impact?", &action.path) {
+    let Impact { path, stop, restart } = match get(place, &action.path, |path| routes::impact(path).read_as())
+    {
         Ok(impact) => impact,
         Err(problem) => return format!("cannot tell what else would stop: {}", problem.error),
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::act::{OutputArgs, RequestArgs, poll_until, print_result, submit};
 use super::{Connection, as_json};
 use crate::cluster::looks::{Look, can_fence};
-use crate::control::client::encode;
+use crate::control::client::routes;
 use crate::control::cluster::sheet::{Seen, Sheet};
 use crate::control::target::Target;
 use crate::ui::style::{Style, WIDTH, wrap};
@@ -109,8 +109,7 @@ pub fn remove(args: &RemoveArgs) -> Result<Code, Failure> {
 pub fn fence(args: &FenceArgs) -> Result<Code, Failure> {
     let member = Connection::find(&args.target)?;
     let node = member.resolve_node(&args.node)?;
-    let uri = format!("/v1/cluster/fence?node={}", encode(&node));
-    let Some(looks) = member.get::<Vec<Look>>(&uri)? else {
+    let Some(looks) = member.get(routes::test_fence_agents(&node))? else {
         let message = format!("cannot test the fence agents for {node}: Pacemaker manages them");
         return Err(Failure::new(Code::Failed, message)
             .hint("check them with `crm_mon` or `stonith_admin --list=NODE`"));

@@ -5,7 +5,7 @@ use woodward_engine::Time;
 use super::Connection;
 use super::act::{POLL_INTERVAL, describe_next_step, is_settled};
 use crate::cluster::starts::VERDICT_DELAY;
-use crate::control::client::Client;
+use crate::control::client::{Client, routes};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Part;
 use crate::os::clock;
@@ -28,7 +28,7 @@ pub(super) fn await_services(
 
     while let Some(first) = open.first().copied() {
         // Pacemaker's resource agent has judged the start already.
-        let Some(report) = member.get::<ClusterReport>("/v1/cluster")? else { return Ok(()) };
+        let Some(report) = member.get(routes::cluster())? else { return Ok(()) };
         let is_overdue = clock::now() > began + VERDICT_DELAY;
 
         let mut pending = Vec::new();

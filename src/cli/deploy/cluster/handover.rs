@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::act::POLL_INTERVAL;
 use super::{Backend, Connection};
-use crate::control::client::Client;
+use crate::control::client::{Client, routes};
 use crate::control::cluster::sheet::Sheet;
 use crate::os::clock;
 use crate::record::format::{from_rfc3339, printable};
@@ -62,7 +62,7 @@ pub(super) fn follow_handover<T>(
 fn follow_wait(member: &Connection, groups: &[String], known: &mut Option<OpenWait>) {
     let Backend::Woodward { client, endpoint } = &member.backend else { return };
     // An older daemon has no such list.
-    let Ok(waits) = client.get::<Vec<OpenWait>>(endpoint, "/v1/waits") else { return };
+    let Ok(waits) = client.call(endpoint, routes::waits()) else { return };
     let own = waits.into_iter().find(|wait| wait.kind == WaitKind::Handover && groups.contains(&wait.path));
 
     if let Some(wait) = own.as_ref().filter(|wait| known.as_ref().is_none_or(|known| known.id != wait.id)) {

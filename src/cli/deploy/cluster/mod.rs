@@ -23,7 +23,8 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::routes::{self, Route};
+use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Sheet;
 use crate::control::message::Problem;
@@ -126,7 +127,7 @@ impl Connection {
         let mut found = Vec::new();
         let mut without = None;
         for endpoint in client.endpoints() {
-            match client.get::<Sheet>(endpoint, "/v1/cluster") {
+            match client.call(endpoint, routes::cluster_sheet()) {
                 Ok(sheet) => found.push((endpoint.clone(), sheet)),
                 Err(problem) => without = Some(problem),
             }
@@ -149,7 +150,7 @@ impl Connection {
     /// Fetches the current cluster status.
     fn refresh(&mut self) -> Result<&Sheet, Failure> {
         self.status = match &self.backend {
-            Backend::Woodward { client, endpoint } => client.get(endpoint, "/v1/cluster")?,
+            Backend::Woodward { client, endpoint } => client.call(endpoint, routes::cluster_sheet())?,
             Backend::Pacemaker { .. } => pacemaker::status::query().ok_or_else(|| {
                 Failure::new(Code::NoDaemon, "cannot reach Pacemaker: crm_mon does not respond")
             })?,
@@ -158,9 +159,9 @@ impl Connection {
     }
 
     /// Sends a GET request to the daemon. Returns `None` if the backend is Pacemaker.
-    fn get<T: DeserializeOwned>(&self, uri: &str) -> Result<Option<T>, Failure> {
+    fn get<T: DeserializeOwned>(&self, route: Route<T>) -> Result<Option<T>, Failure> {
         match &self.backend {
-            Backend::Woodward { client, endpoint } => Ok(Some(client.get(endpoint, uri)?)),
+            Backend::Woodward { client, endpoint } => Ok(Some(client.call(endpoint, route)?)),
             Backend::Pacemaker { .. } => Ok(None),
         }
     }
@@ -169,10 +170,7 @@ impl Connection {
     fn send_command(&self, verb: &str, words: &[(&str, &str)]) -> Result<(), Failure> {
         match &self.backend {
             Backend::Woodward { client, endpoint } => {
-                let pairs: Vec<String> =
-                    words.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
-                let uri = format!("/v1/cluster/{verb}?{}", pairs.join("&"));
-                client.post::<()>(endpoint, &uri).map_err(explain_refusal)
+                client.call(endpoint, routes::cluster_command(verb, words)).map_err(explain_refusal)
             }
             Backend::Pacemaker { timeout } => {
                 let get = |name: &str| {
@@ -185,7 +183,7 @@ impl Connection {
 
     /// Returns the cluster status with its verdicts, or `None` if the backend is Pacemaker or does not respond.
     fn report(&self) -> Option<ClusterReport> {
-        self.get("/v1/cluster").ok().flatten()
+        self.get(routes::cluster()).ok().flatten()
     }
 
     /// Warns of the groups that would no longer survive the loss of their hosts, unlike `before`.

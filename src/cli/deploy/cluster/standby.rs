@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::control::client::{Client, Endpoint};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::cluster::condition::{ClusterReport, is_retained, is_retired};
 use crate::control::cluster::sheet::{Away, Part, Sheet};
 use crate::control::message::Problem;
@@ -22,7 +22,7 @@ pub(super) fn cluster_report(client: &Client, endpoint: &Endpoint) -> Option<Clu
     if client.is_standalone(endpoint) {
         return None;
     }
-    client.get(endpoint, "/v1/cluster").ok()
+    client.call(endpoint, routes::cluster()).ok()
 }
 
 /// Returns the groups that run on another node or on none.

@@ -16,8 +16,9 @@ use super::handover::follow_handover;
 use super::{Backend, Connection};
 use crate::cli::control::act as local;
 use crate::cli::control::selection::Selection;
+use crate::control::client::routes;
 use crate::control::cluster::condition::{ClusterReport, is_retained, is_stopped, why_nowhere_to_go};
-use crate::control::cluster::sheet::{Part, Sheet, Wish};
+use crate::control::cluster::sheet::{Part, Wish};
 use crate::os::clock;
 use crate::runtime::verdict::Proof;
 use crate::tools::operations::verdicts::{self, Terms, Waited};
@@ -59,10 +60,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     if member.status.engine.is_none() && member.status.group(&group).is_some_and(is_retained) {
         return print_result(&mut member, output, &format!("{group} is stopped already"));
     }
-    if member
-        .get::<ClusterReport>("/v1/cluster")?
-        .is_some_and(|report| runs_here_without_etcd(&report, &group))
-    {
+    if member.get(routes::cluster())?.is_some_and(|report| runs_here_without_etcd(&report, &group)) {
         drop(watch);
         return stop_here(args, group);
     }
@@ -173,7 +171,7 @@ fn check_services(member: &Connection, group: &str, end: Time, watch: &WaitMonit
 
     let terms = Terms { proof: Proof::Uptime, retries_within: Duration::ZERO };
     let has_left = || {
-        let now = member.get::<Sheet>("/v1/cluster").ok().flatten();
+        let now = member.get(routes::cluster_sheet()).ok().flatten();
         now.is_some_and(|sheet| sheet.group(group).is_some_and(|now| now.epoch != part.epoch))
     };
     match verdicts::wait(client, &[(endpoint, group.to_owned())], terms, Some(watch), || {

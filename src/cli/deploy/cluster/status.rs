@@ -2,6 +2,7 @@
 
 use crate::cli::deploy::cluster::{Connection, as_json};
 use crate::cli::inspect::status::watch;
+use crate::control::client::routes;
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::target::Target;
 use crate::ui::cluster::page;
@@ -25,7 +26,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let show = || {
         let member = Connection::find(&args.target)?;
-        let report = member.get("/v1/cluster")?.unwrap_or_else(|| ClusterReport::from(member.status));
+        let report = member.get(routes::cluster())?.unwrap_or_else(|| ClusterReport::from(member.status));
         if args.json { as_json(&report) } else { Ok(page(&report, Style::for_stdout())) }
     };
     if args.watch {

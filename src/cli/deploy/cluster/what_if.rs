@@ -2,7 +2,7 @@
 //! same placement code as a real failover.
 
 use super::{Connection, as_json};
-use crate::control::client::encode;
+use crate::control::client::routes;
 use crate::control::cluster::sheet::{Foretold, Sheet};
 use crate::control::target::Target;
 use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
@@ -36,8 +36,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let Scenario::Kill { nodes, json, target } = &args.what;
     let member = Connection::find(target)?;
     let nodes = nodes.iter().map(|node| member.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
-    let uri = format!("/v1/cluster/foresee?dead={}", encode(&nodes.join(",")));
-    let forecasts: Vec<Foretold> = match member.get(&uri)? {
+    let forecasts = match member.get(routes::foresee(&nodes))? {
         Some(forecasts) => forecasts,
         None => crate::tools::pacemaker::status::preview(&member.status, &nodes)
             .map_err(|why| Failure::new(Code::Failed, format!("cannot predict the outcome: {why}")))?,

@@ -12,12 +12,11 @@ use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use http::Method;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::events::read_history;
 use super::successor::{Followed, connection_closed};
-use crate::control::client::{Client, encode};
+use crate::control::client::{Client, encode, routes};
 use crate::control::comes_after;
 use crate::control::message::Dropped;
 use crate::control::offline::LastKnown;
@@ -131,11 +130,10 @@ fn from_daemons(
     // Filters apply before the limit, and a follower must know which lines are old.
     let needs_all =
         filter.is_set() || args.follow || queries.iter().any(|(_, paths)| path_list(paths).is_none());
-    let uri =
-        |route: &str, paths: &[String]| format!("/v1/{route}?path={}", path_list(paths).unwrap_or_default());
+    let lines =
+        |paths: &[String], count| routes::logs(&path_list(paths).unwrap_or_default()).with("n", count);
     let answers = query_each(queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
-        let count = if needs_all { ALL_LINES } else { most };
-        client.get::<Vec<Line>>(endpoint, &format!("{}&n={count}", uri("logs", paths)))
+        client.call(endpoint, lines(paths, if needs_all { ALL_LINES } else { most }))
     })?;
 
     let mut memory: Vec<Line> =
@@ -147,7 +145,7 @@ fn from_daemons(
     if has_others || filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
         let mut stores = others.stores;
         for (endpoint, selected) in queries {
-            match client.get::<Vec<Store>>(endpoint, &uri("logs/stores", selected)) {
+            match client.call(endpoint, routes::log_stores(&path_list(selected).unwrap_or_default())) {
                 Ok(more) => {
                     stores.extend(more.into_iter().filter(|store| paths::contains(selected, &store.path)))
                 }
@@ -193,30 +191,28 @@ fn from_daemons(
 
     loop {
         // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
-        let requests = queries.iter().map(|(endpoint, paths)| {
-            (*endpoint, format!("{}&n={ALL_LINES}&follow=true", uri("logs", paths)))
-        });
+        let requests =
+            queries.iter().map(|(endpoint, paths)| (*endpoint, lines(paths, ALL_LINES).following()));
         let mut latest = seen.clone();
-        let closed =
-            client.stream_for(filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
-                match serde_json::from_str::<Line>(text) {
-                    Ok(line) if seen.get(&key(&line)).is_none_or(|last| comes_after(&line, last)) => {
-                        show(&line);
-                        latest.insert(key(&line), line);
-                    }
-                    Ok(_) => {}
-                    Err(_) => {
-                        let Dropped { dropped } =
-                            serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
-                        let note = format!(
-                            "({dropped} lines were dropped here, because this client read them too slowly)"
-                        );
-                        report::print(&format!("{}\n", if args.json { text } else { &note }));
-                    }
+        let closed = client.stream_for(filter.time_to_follow(), requests.collect(), &mut |text| {
+            match serde_json::from_str::<Line>(text) {
+                Ok(line) if seen.get(&key(&line)).is_none_or(|last| comes_after(&line, last)) => {
+                    show(&line);
+                    latest.insert(key(&line), line);
                 }
-                report::exit_if_output_closed();
-                Ok(())
-            });
+                Ok(_) => {}
+                Err(_) => {
+                    let Dropped { dropped } =
+                        serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+                    let note = format!(
+                        "({dropped} lines were dropped here, because this client read them too slowly)"
+                    );
+                    report::print(&format!("{}\n", if args.json { text } else { &note }));
+                }
+            }
+            report::exit_if_output_closed();
+            Ok(())
+        });
 
         let Some(result) = closed else { return Ok(()) };
         let mut last_error = result.err();
@@ -225,9 +221,8 @@ fn from_daemons(
             if !followed.await_successor(client) {
                 return Err(connection_closed("logs", last_error));
             }
-            let answers = queries.iter().map(|(endpoint, selected)| {
-                client.get(endpoint, &format!("{}&n={ALL_LINES}", uri("logs", selected)))
-            });
+            let answers =
+                queries.iter().map(|(endpoint, selected)| client.call(endpoint, lines(selected, ALL_LINES)));
             match answers.collect() {
                 Ok(answers) => break answers,
                 Err(problem) => last_error = Some(problem),
@@ -242,9 +237,9 @@ fn from_daemons(
     }
 }
 
-/// Encodes paths for a request, unless there are too many.
+/// Joins paths for a request, unless there are too many.
 fn path_list(paths: &[String]) -> Option<String> {
-    Some(encode(&paths.join(","))).filter(|list| list.len() <= MAX_PATH_LIST_BYTES)
+    Some(paths.join(",")).filter(|list| encode(list).len() <= MAX_PATH_LIST_BYTES)
 }
 
 /// Shows stored output without a daemon.

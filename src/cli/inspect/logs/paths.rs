@@ -4,10 +4,9 @@ use std::path::Path;
 
 use crate::cli::control::selection::{is_pattern, matching, suggest_replicas};
 use crate::cli::deploy::cluster::explain_not_found;
-use crate::control::client::{Client, Endpoint};
+use crate::control::client::{Client, Endpoint, routes};
 use crate::control::offline::{self, LastKnown};
 use crate::control::target::{Target, warn_if_silent};
-use crate::runtime::view::Row;
 use crate::util::report::{Code, Failure};
 
 /// A daemon and the full paths that are selected in it. No paths means everything.
@@ -92,7 +91,7 @@ impl Scope<'_> {
             let mut found = false;
             if is_pattern(asked) {
                 for (endpoint, paths) in &mut queries {
-                    let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
+                    let rows = client.call(endpoint, routes::rows(""))?;
                     let matches = matching(asked, rows.iter().map(|row| row.path.as_str()))?;
                     found |= !matches.is_empty();
                     paths.extend(matches.into_iter().map(str::to_owned));

@@ -2,6 +2,7 @@
 //! other node.
 
 use super::{Connection, as_json};
+use crate::control::client::routes;
 use crate::control::cluster::sheet::{Part, Sheet};
 use crate::control::target::Target;
 use crate::os::clock;
@@ -43,7 +44,7 @@ struct Explanation<'a> {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let member = Connection::find(&args.target)?;
     let group = member.resolve_group(&args.group)?;
-    let facts: Vec<FactLine> = steady(member.get("/v1/events")?.unwrap_or_default());
+    let facts = steady(member.get(routes::events(""))?.unwrap_or_default());
     let Some(part) = member.status.group(&group) else {
         return Err(Failure::usage(format!("cannot find {group}: there is no group with that name")));
     };

@@ -3,12 +3,10 @@
 
 use std::path::Path;
 
-use hyper::Method;
-
 use crate::cli::running::apply::pending_changes;
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::routes::{self, Lines, Route};
+use crate::control::client::{Client, Endpoint};
 use crate::control::message::Step;
-use crate::control::target::invalid_response;
 use crate::daemon::trees::{absolute, through_links};
 use crate::plan::ChildPath;
 use crate::record::format::printable;
@@ -28,8 +26,8 @@ pub(super) struct Supervised {
     pub summary: Option<String>,
     client: Client,
     endpoint: Endpoint,
-    /// The query that names the tree file and the variables.
-    query: String,
+    /// The apply with the tree file and the variables.
+    route: Route<Lines>,
     has_new_variables: bool,
 }
 
@@ -58,8 +56,7 @@ impl Supervised {
             word.split("%%").map(|part| part.replace("%i", instance)).collect::<Vec<_>>().join("%")
         };
         let source = expand(new.words.get(2).map_or("", String::as_str));
-        let mut query =
-            format!("file={}", encode(&absolute(&through_links(Path::new(&source))).to_string_lossy()));
+        let mut route = routes::apply().with("file", absolute(&through_links(Path::new(&source))).display());
 
         // Sending an unchanged variable would replace the value that an operator has set with
         // `woodward apply`.
@@ -67,7 +64,7 @@ impl Supervised {
             given.contains(name) || old.variables.get(*name) != Some(*value)
         };
         for (name, value) in new.variables.iter().filter(is_sent) {
-            query += &format!("&var.{}={}", encode(name), encode(&expand(value)));
+            route = route.with(&format!("var.{name}"), expand(value));
         }
 
         let (client, endpoint) = daemon_of(unit, &keeper)?;
@@ -77,7 +74,7 @@ impl Supervised {
             summary: None,
             client,
             endpoint,
-            query,
+            route,
             has_new_variables: old.variables != new.variables,
         };
         supervised.summary = supervised.predict()?;
@@ -91,8 +88,7 @@ impl Supervised {
             self.endpoint.daemon.trees.first().map(|tree| ChildPath::new(tree).tree()).unwrap_or_default();
         let below = path.split_once('/').map_or("", |(_, below)| below);
 
-        let uri = format!("/v1/start?path={}", encode(&format!("{tree}/{below}")));
-        let _ = self.client.stream(&Method::POST, vec![(&self.endpoint, uri)], |_| Ok(()));
+        let _ = self.client.steps(&self.endpoint, routes::command("start", &format!("{tree}/{below}")));
     }
 
     /// Returns a summary of what the daemon would do, or `None` if nothing changes.
@@ -128,12 +124,7 @@ impl Supervised {
     fn request(&self, dry_run: bool) -> Result<Vec<Step>, Failure> {
         // After a failure the daemon must not keep values that the installed unit does not have.
         let rollback = self.has_new_variables && !dry_run;
-        let uri = format!("/v1/apply?dry_run={dry_run}&rollback={rollback}&{}", self.query);
-        let mut steps = Vec::new();
-        self.client.stream(&Method::POST, vec![(&self.endpoint, uri)], |json| {
-            steps.push(serde_json::from_str(json).map_err(|error| invalid_response(&error))?);
-            Ok(())
-        })?;
-        Ok(steps)
+        let route = self.route.clone().flag("dry_run", dry_run).flag("rollback", rollback);
+        Ok(self.client.steps(&self.endpoint, route)?)
     }
 }
