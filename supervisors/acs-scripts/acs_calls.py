@@ -290,6 +290,11 @@ def request_component(name: str, timeout: float | None = TIMEOUT) -> None:
         manager().call("get_component", MANAGER_HANDLE, name, True, timeout=timeout)
 
 
+def release_component(name: str) -> None:
+    """Makes the manager deactivate a component, even if it has clients."""
+    manager().call("force_release_component", MANAGER_HANDLE, name, timeout=12 * TIMEOUT)
+
+
 def container_keys(name: str) -> dict[str, bytes]:
     """Returns the persistent object key that the ORB of each language gives to a container of this name."""
     own = os.fsencode(name)

@@ -19,6 +19,7 @@ from acs_calls import (
     known_components,
     logins,
     read_record,
+    release_component,
     request_component,
 )
 
@@ -28,8 +29,11 @@ BROKEN_STATES = {4: "ERROR", 6: "ABORTING", 7: "DEFUNCT"}
 PARALLEL_CALLS = 16
 # The records from which the manager learns which components to activate.
 MANAGER_RECORD, COMPONENTS_RECORD = "MACI/Managers/Manager", "MACI/Components"
-# The seconds between two attempts to activate a component. The delay doubles after each failure.
-FIRST_DELAY, LONGEST_DELAY = 2, 300
+# Three seconds after a failed activation, a Java container deactivates the component that has its handle by then, and
+# the manager does not learn of that. An earlier attempt would be undone.
+FIRST_DELAY = 4
+# The seconds between two attempts double after each failure, up to this limit.
+LONGEST_DELAY = 300
 # The seconds after which the database is read again, to find the components that were added to it.
 READ_INTERVAL = 30
 ACTIVATION_TIMEOUT = 24 * TIMEOUT
@@ -78,7 +82,7 @@ class Run:
     """One run of a container that is ready."""
 
     id: str
-    # These components were active when the container became ready.
+    # The manager owned these components when the container became ready.
     activated: Collection[str] = ()
 
 
@@ -102,19 +106,28 @@ class Retries:
         self.logins: set[tuple[str, int]] = set()
         # The last delay of each component that has failed, and the time of its next attempt.
         self.backoff: dict[str, tuple[float, float]] = {}
+        # The time at which each newly active component is checked once more.
+        self.unconfirmed: dict[str, float] = {}
 
     def step(self, current_runs: Callable[[], Mapping[str, Run]]) -> None:
         """Makes the attempts that are due. `current_runs` returns the runs by container."""
         runs = current_runs()
-        if any(run != self.runs.get(container) for container, run in runs.items()):
+        restarted = {container for container, run in runs.items() if run != self.runs.get(container)}
+        if restarted:
             self.next_read = 0
-            self.backoff.clear()
+            self.backoff = {name: it for name, it in self.backoff.items() if self.startup.get(name) not in restarted}
+            self.shorten_delays()
         self.runs = runs
 
         if runs and time.monotonic() >= self.next_read:
             self.startup = startup_components(lambda container: container in runs)
             self.next_read = time.monotonic() + READ_INTERVAL
         own = {name: container for name, container in self.startup.items() if container in runs}
+        for name in [name for name, due in self.unconfirmed.items() if time.monotonic() >= due]:
+            if name in own and self.activated.get(name) == runs[own[name]].id:
+                self.release_if_lost(name)
+            del self.unconfirmed[name]
+
         pending = {name: container for name, container in own.items() if self.activated.get(name) != runs[container].id}
         if not pending:
             return
@@ -123,13 +136,32 @@ class Retries:
         logged_in = logins()
         current = {(container, login.handle) for container, login in logged_in.items()}
         if current - self.logins:
-            self.backoff.clear()
+            self.shorten_delays()
         self.logins = current
 
         for name, container in pending.items():
             # An activation takes time, in which the container may have begun to stop.
             if container in logged_in and current_runs().get(container) == runs[container]:
                 self.attend_to(name, runs[container])
+
+    def shorten_delays(self) -> None:
+        soon = time.monotonic() + FIRST_DELAY
+        self.backoff = {name: (0, min(due, soon)) for name, (_, due) in self.backoff.items()}
+
+    def release_if_lost(self, name: str) -> None:
+        """Another client's request can activate a component too soon after a failure. See `FIRST_DELAY`."""
+        if any(component.object.is_gone() for component in known_components(name)):
+            print(f"{self.startup[name]} has deactivated {name} by itself", flush=True)
+            with suppress(Raised):
+                release_component(name)
+            self.backoff[name] = 0, 0
+            del self.activated[name]
+            self.save()
+
+    def save(self) -> None:
+        draft = self.file.with_suffix(".new")
+        draft.write_text(json.dumps(self.activated))
+        draft.replace(self.file)
 
     def attend_to(self, name: str, run: Run) -> None:
         active = known_components(name)
@@ -138,14 +170,16 @@ class Retries:
             with suppress(Raised):
                 request_component(name)
 
-        if active or name in run.activated or self.try_to_activate(name):
+        was_released = name in run.activated and name not in self.backoff
+        if active or was_released or self.try_to_activate(name):
+            self.backoff.pop(name, None)
+            self.unconfirmed[name] = time.monotonic() + 2 * FIRST_DELAY
             self.activated[name] = run.id
-            draft = self.file.with_suffix(".new")
-            draft.write_text(json.dumps(self.activated))
-            draft.replace(self.file)
+            self.save()
 
     def try_to_activate(self, name: str) -> bool:
-        delay, due = self.backoff.get(name, (0, 0))
+        # The manager's own attempt has just failed.
+        delay, due = self.backoff.setdefault(name, (0, time.monotonic() + FIRST_DELAY))
         if time.monotonic() < due:
             return False
 
@@ -154,7 +188,7 @@ class Retries:
         if known_components(name):
             print(f"activated {name}", flush=True)
             # Other components may have been waiting for this one.
-            self.backoff.clear()
+            self.shorten_delays()
             return True
 
         delay = min(max(2 * delay, FIRST_DELAY), LONGEST_DELAY)

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from acs_calls import (
+    MANAGER_HANDLE,
     CallFailed,
     Component,
     Object,
@@ -110,7 +111,7 @@ class Container:
         self.adopted = self.directory / "adopted"
         # This file has the monitors of the notification services from before the container's start.
         self.monitors = self.directory / "monitors.json"
-        # This file exists once the container has become ready, and has the components that were active then.
+        # This file exists once the container has become ready, and has the components that the manager owned then.
         self.ready = self.directory / "ready"
         # These files exist once the tree has begun to stop the container, and once it is killed after its cleanup.
         self.stopping = self.directory / "stopping"
@@ -170,12 +171,13 @@ class Container:
             self.adopted.write_text(str(logins(self.name)[self.name].handle))
 
     def note_ready(self) -> None:
-        active = []
+        # The manager does not own a component that it has reactivated for a client, and deactivates it with that client.
+        owned = []
         with suppress(CallFailed):
-            active = [component.name for component in known_components() if component.container == self.name]
+            owned = [it.name for it in known_components() if it.container == self.name and MANAGER_HANDLE in it.clients]
 
         draft = self.ready.with_suffix(".new")
-        draft.write_text(json.dumps(active))
+        draft.write_text(json.dumps(owned))
         draft.replace(self.ready)
 
     def restore_components(self) -> list[str]:

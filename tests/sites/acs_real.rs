@@ -297,6 +297,19 @@ fn startup_components_are_retried_unless_they_were_released_or_their_container_i
 }
 
 #[test]
+fn a_component_that_its_container_drops_after_the_activation_is_activated_again() {
+    enter_private_network();
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1");
+    acs.choose("drop-frodoContainer", "");
+    let acs = acs.boot();
+
+    let count = |line: &str| acs.lines("lifecycle").iter().filter(|it| *it == line).count();
+    acs.bed.wait("a second activation", |_| count("frodoContainer initialize") == 2);
+    assert_eq!(count("frodoContainer cleanUp"), 1);
+    acs.bed.stop();
+}
+
+#[test]
 fn a_container_that_cannot_work_is_refused_with_the_reason() {
     enter_private_network();
     let acs = Acs::up(&shipped_tree(), "127.0.0.1");
