@@ -374,7 +374,7 @@ fn open_record(
     refused: Vec<String>,
 ) -> Result<Record, Failure> {
     let places = Places { settings: settings.clone(), ..Places::new(args.run.clone(), args.history.clone()) };
-    let record = Record::open_as(places, Some(os.clone()), drop_in::options(args));
+    let record = Record::open_as(places, Some(os.clone()), drop_in::options(args), args.trees.init);
     let record = record.map_err(|e| cannot("keep records", e))?;
     let _ = opened_record.set(record.clone());
     // A subscriber is already set only if this runs twice in one process, as in a test.

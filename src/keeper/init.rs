@@ -270,12 +270,14 @@ impl Init {
     }
 
     fn handle_command_exit(&mut self, code: u8) {
-        let code = if self.command.success.contains(&code) { 0 } else { code };
         self.terminal.take_back(self.pid);
-        self.report_failure_beside_tree(code);
-        if self.command.verbose {
+        if self.tree.is_some() {
+            self.report_exit_beside_tree(code);
+        } else if self.command.verbose {
             log_line(&format!("{} exited with code {code}", program_name(&self.command)));
         }
+
+        let code = if self.command.success.contains(&code) { 0 } else { code };
         match self.stop_tree_after_command(code) {
             Some(code) => self.terminate_leftovers(code),
             None => self.state = State::StoppingTree { code },

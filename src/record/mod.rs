@@ -254,11 +254,11 @@ impl Record {
     ///
     /// If `os` is given, the keeper shares the log pipes and drains them while no daemon is running.
     pub fn open(places: Places, os: Option<Os>) -> io::Result<Record> {
-        Record::open_as(places, os, None)
+        Record::open_as(places, os, None, false)
     }
 
-    /// Like [`Record::open`], with the activity log of a daemon that was started as `supervisord`.
-    pub(crate) fn open_as(places: Places, os: Option<Os>, drop_in: Option<DropIn>) -> io::Result<Record> {
+    /// Like [`Record::open`], for a daemon that was started as `supervisord` or is an init.
+    pub(crate) fn open_as(places: Places, os: Option<Os>, drop_in: Option<DropIn>, is_init: bool) -> io::Result<Record> {
         let back = EventCallback::default();
         let logger = Arc::new(Logger::start()?);
         let settings = &places.settings;
@@ -268,7 +268,7 @@ impl Record {
             RecentEvents::open(&places.run, settings.memory_facts.0, &mut ledger, &mut losses);
 
         let inner = Arc::new(Inner {
-            sinks: Arc::new(Sinks::start(&places, &logger, &back, drop_in)?),
+            sinks: Arc::new(Sinks::start(&places, &logger, &back, drop_in, is_init)?),
             deliveries: Arc::default(),
             logger,
             store: Mutex::new(ledger),

@@ -9,6 +9,8 @@
 //! | The command is still running `grace` after a stop signal | The tree is stopped. |
 //! | The tree exits by itself | The command gets SIGTERM, and SIGKILL after `grace`. If the tree has failed, the init exits with the tree's code. |
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use super::{Command, Init, Reach, State, program_name, supervise_with};
 use crate::daemon::STOP_SIGNALS;
 use crate::log::{log_line, write_line};
@@ -26,6 +28,8 @@ pub(super) struct Tree {
     failure: Option<u8>,
     /// The result of [`oom_kills`] at the start.
     oom_kills: Option<u64>,
+    /// Whether the command's process has finished waiting for the tree, and runs the command.
+    has_begun: &'static AtomicBool,
 }
 
 /// Runs a keeper, and beside it a command like [`super::supervise`]. The command's process first calls
@@ -44,14 +48,32 @@ pub fn supervise_beside(command: Command, config: Config, await_tree: &dyn Fn() 
         }
     };
 
+    let has_begun = shared_flag();
     let tree = Tree {
         keeper: Some(keeper),
         is_stopping: false,
         deadline: None,
         failure: None,
         oom_kills: oom_kills(),
+        has_begun,
     };
-    supervise_with(command, Some(tree), await_tree)
+    supervise_with(command, Some(tree), &|| {
+        let may_start = await_tree();
+        has_begun.store(may_start, Ordering::Relaxed);
+        may_start
+    })
+}
+
+/// Returns a flag that a child can set for its parent. If there is no memory to share, the flag is set already.
+fn shared_flag() -> &'static AtomicBool {
+    static SET: AtomicBool = AtomicBool::new(true);
+
+    let (access, sharing) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_ANONYMOUS);
+    // SAFETY: a new mapping is zeroed, which is a valid `false`, and it is never unmapped.
+    unsafe {
+        let page = libc::mmap(std::ptr::null_mut(), 1, access, sharing, -1, 0);
+        if page == libc::MAP_FAILED { &SET } else { &*page.cast() }
+    }
 }
 
 /// Leaves the terminal and the input to the command, and has the tree stopped if the init is killed.
@@ -122,19 +144,18 @@ impl Init {
         tree.deadline
     }
 
-    /// Reports a failure of the command as the reason for the stop of the tree, which knows only of a request.
-    pub(super) fn report_failure_beside_tree(&self, code: u8) {
-        let Some(tree) = self.tree.as_ref().filter(|tree| tree.keeper.is_some()) else { return };
-        if code == 0 || tree.is_stopping || tree.deadline.is_some() {
-            return;
-        }
+    /// Reports how the command has ended. The tree knows only of a request to stop.
+    pub(super) fn report_exit_beside_tree(&self, code: u8) {
+        let Some(tree) = self.tree.as_ref().filter(|tree| tree.has_begun.load(Ordering::Relaxed)) else { return };
 
-        let is_oom_kill = i32::from(code) == 128 + libc::SIGKILL && oom_kills() > tree.oom_kills;
+        let was_stopped = tree.keeper.is_none() || tree.is_stopping || tree.deadline.is_some();
+        let has_failed = code != 0 && !self.command.success.contains(&code) && !was_stopped;
+        let is_oom_kill = has_failed && i32::from(code) == 128 + libc::SIGKILL && oom_kills() > tree.oom_kills;
+
+        let how = if has_failed { "failed" } else { "exited" };
         let cause = if is_oom_kill { ", most likely because the container ran out of memory" } else { "" };
-        log_line(&format!(
-            "{} failed with status {code}{cause}; stopping the tree",
-            program_name(&self.command)
-        ));
+        let then = if tree.keeper.is_some() && !tree.is_stopping { "; stopping the tree" } else { "" };
+        log_line(&format!("{} {how} with status {code}{cause}{then}", program_name(&self.command)));
     }
 
     /// Stops the tree because the command has exited with `code`. Returns the exit code of the init, or `None`

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use super::init_log::InitLog;
 use super::sink_thread::JobHandler;
 use super::supervisord::Entry;
 use crate::plan::supervisord::with_program_names;
@@ -60,6 +61,8 @@ pub(in crate::record) struct Console {
     open_line: Cell<Option<(StdStream, u64)>>,
     /// The number of output lines that are queued for the console and have not been written completely.
     unwritten: Arc<AtomicU64>,
+    /// Set if routine events are left out.
+    init_log: Option<InitLog>,
 }
 
 /// The name of the file, next to the history, to which a detached woodward writes its standard error.
@@ -96,7 +99,13 @@ impl Console {
             raw: RawLines::default(),
             open_line: Cell::default(),
             unwritten,
+            init_log: None,
         }
+    }
+
+    /// Leaves out routine events, as an init does.
+    pub(in crate::record) fn without_routine_events(self) -> Console {
+        Console { init_log: Some(InitLog::default()), ..self }
     }
 
     /// Rotates the log by copying and truncating it, because both the keeper and the daemon have it open. If
@@ -239,8 +248,13 @@ impl Console {
             }
             Job::Text(out, entry) => self.write_output(*out, &entry.text, entry.repeats.as_ref()),
             Job::Facts(lines) => {
+                let lines = match &mut self.init_log {
+                    Some(init_log) => init_log.select(lines),
+                    None => lines.iter().map(Arc::as_ref).collect(),
+                };
+
                 let mut text = Vec::new();
-                for line in lines.iter().filter(|line| is_shown(line)) {
+                for line in lines.into_iter().filter(|line| is_shown(line)) {
                     self.push_event(&mut text, line);
                 }
                 self.write(StdStream::Error, &text);

@@ -2,6 +2,7 @@
 
 pub mod console;
 pub(super) mod diagnostics;
+mod init_log;
 pub(super) mod journal;
 pub(super) mod sink_thread;
 pub(super) mod sinks;

@@ -22,7 +22,7 @@ use crate::record::output::logger::Logger;
 use crate::record::output::stream::{Batch, Sink, StreamName};
 use crate::record::recent::InheritedEvent;
 use crate::record::{EventCallback, Places, history};
-use crate::settings;
+use crate::settings::{self, Level};
 use crate::util::mounts;
 use crate::util::sync::Locked;
 
@@ -87,6 +87,7 @@ impl Sinks {
         logger: &Arc<Logger>,
         back: &EventCallback,
         drop_in: Option<DropIn>,
+        is_init: bool,
     ) -> io::Result<Sinks> {
         let room = || space_callback(Arc::downgrade(logger));
         let settings = &places.settings;
@@ -123,7 +124,12 @@ impl Sinks {
             history.map(|files| SinkThread::start("history", queue_capacity, files, room())).transpose()?;
 
         let unwritten = Arc::new(AtomicU64::new(0));
-        let console = Console::new(settings.format, unwritten.clone());
+        let mut console = Console::new(settings.format, unwritten.clone());
+        // A drop-in has a selection of its own, and programs that read JSON expect every event.
+        let is_verbose = matches!(settings.log_level, Level::Info | Level::Debug | Level::Trace);
+        if is_init && drop_in.is_none() && settings.format == settings::Format::Text && !is_verbose {
+            console = console.without_routine_events();
+        }
         let owns_console = places.console;
         let terminal = owns_console && (console.is_terminal() || places.copies_to_console && !is_in_unit());
         let console = Arc::new(SinkThread::start("console", queue_capacity, console, room())?);

@@ -215,6 +215,13 @@ impl Dispatcher {
             line.text = format!("{} by {who}", line.text);
             line = line.wanted_by(who);
         }
+        // No operator can start a child whose failure stops its tree, such as an init step.
+        if matches!(fact.what, What::Parked { until: None })
+            && let Some((tree, _)) = path.split_once('/')
+            && engine.find(tree).and_then(|root| engine.row(root)).is_none_or(|root| matches!(root.state, State::Stopping | State::Stopped))
+        {
+            "is not retried; the tree stops".clone_into(&mut line.text);
+        }
         if observed.is_external {
             self.describe_external(fact, &mut line);
         }
