@@ -408,8 +408,8 @@ fn send_one(
         }
     });
 
-    if streamed.is_err() && !args.json {
-        wait::print(&printer.close_line());
+    if !args.json {
+        wait::print(&printer.flush());
     }
     streamed?;
     Ok((along, printer.finish()))

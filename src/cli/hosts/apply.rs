@@ -69,8 +69,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
 
     let changed: Vec<_> = planned.iter().map(|one| (one.host, one.tree.clone())).collect();
 
-    // Without files, the check prints the same forecast as the apply.
-    let prints_checks = source.is_some() || site.invocation.has("dry-run");
+    // Without files, the check has the same forecast as the apply.
+    let prints_checks = source.is_some() && site.json || site.invocation.has("dry-run");
     rollout::schedule(site, &hosts, planned, &mut change, false, prints_checks).await;
     if site.invocation.has("dry-run") || change.has_problem() && !site.keep_going {
         return Ok(change.finish(rollout::CHECK_FAILED));

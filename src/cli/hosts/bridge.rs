@@ -22,6 +22,7 @@ use tokio::sync::{RwLock, mpsc};
 
 use super::first_deployment::EmptyHost;
 use super::own_waits::OwnWaits;
+use crate::cli::running::apply::FILES_READ;
 use crate::control::client::REQUESTER_VARIABLE;
 use crate::control::hosts::Process;
 use crate::control::hosts::bundle::Bundle;
@@ -129,7 +130,7 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
     let (mut reader, mut writer) = tokio::io::split(channel);
     let forward = async {
         while let Some(output) = outputs.recv().await {
-            if let Some(output) = own_waits.filter(output).await {
+            if let Some(output) = own_waits.filter(output).await.filter(|output| !is_files_read(output)) {
                 protocol::write(&mut writer, &output).await?;
             }
         }
@@ -200,6 +201,10 @@ fn parse_stderr(line: String) -> Output {
         Ok(Error { error, hint, code }) => Output::Error(Problem { hint, ..Problem::new(code, error) }),
         Err(_) => Output::Stderr(line),
     }
+}
+
+fn is_files_read(output: &Output) -> bool {
+    matches!(output, Output::Stderr(line) if line == FILES_READ)
 }
 
 /// Runs work that waits for the disk or a daemon on another thread, so that the heartbeats go on.
@@ -383,8 +388,8 @@ async fn deploy(
         let mut lock = Some(lock);
         let mut errors = Vec::new();
         while let Some(output) = receiver.recv().await {
-            // The command prints nothing here until the daemon has read the files.
-            if matches!(output, Output::Stdout(_)) {
+            // The command prints nothing on standard output until the daemon has read the files.
+            if matches!(output, Output::Stdout(_)) || is_files_read(&output) {
                 drop(lock.take());
             }
             match output {

@@ -1,5 +1,4 @@
-//! Carries out a change on several hosts: prints the plan, runs its stages, and prints a result for each
-//! host.
+//! Carries out a change on several hosts: runs its stages, and prints a result for each host.
 
 use std::collections::BTreeMap;
 
@@ -86,13 +85,13 @@ impl<'a> Change<'a> {
         self.progress.iter().filter_map(|progress| progress.problem.as_ref())
     }
 
-    /// Prints the plan, changes `parallel` hosts at a time, and prints the results.
+    /// Changes `parallel` hosts at a time, and prints the results.
     pub(super) async fn run(mut self, parallel: usize) -> Code {
         let outcome = self.execute(parallel, self.site.keep_going).await;
         self.conclude(outcome)
     }
 
-    /// Prints the plan and carries it out. Returns why any steps were skipped, or the signal that has
+    /// Carries out the plan. Returns why any steps were skipped, or the signal that has
     /// interrupted it.
     pub(super) async fn execute(&mut self, parallel: usize, keep_going: bool) -> Result<String, Signal> {
         let signals = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM]).ok();
@@ -187,6 +186,7 @@ impl<'a> Change<'a> {
         why.unwrap_or_default()
     }
 
+    /// Prints the plan, as JSON or for a dry run.
     fn print_plan(&self, parallel: usize) {
         let steps = || {
             let stages = self.stages.values().enumerate();
@@ -201,7 +201,7 @@ impl<'a> Change<'a> {
                 json!({"what": "hosts", "plan": steps().map(object).collect::<Value>()})
             ));
         }
-        if self.stages.is_empty() {
+        if self.stages.is_empty() || !self.site.invocation.has("dry-run") {
             return;
         }
 
@@ -225,12 +225,12 @@ impl<'a> Change<'a> {
         self.hosts.iter().map(|host| host.name.len()).max().unwrap_or(0)
     }
 
-    /// Prints a line for each host, and returns the exit code. `why_skipped` is for hosts whose steps did not
-    /// run.
+    /// Prints the result of each host, and returns the exit code. `why_skipped` is for hosts whose steps did not
+    /// run. Unless something has gone wrong, hosts with the same result share a line.
     pub(super) fn finish(self, why_skipped: &str) -> Code {
-        let style = Style::for_stdout();
-        let width = self.name_width();
-        let mut text = if self.site.json { String::new() } else { "\n".to_owned() };
+        let is_success = !self.has_problem();
+        let mut text = if self.site.json || is_success { String::new() } else { "\n".to_owned() };
+        let mut results: Vec<(String, &str, Colour, String)> = Vec::new();
         let mut hints = Vec::new();
 
         for (host, Progress { planned, done, problem, note, is_undone, .. }) in
@@ -261,17 +261,22 @@ impl<'a> Change<'a> {
                 continue;
             }
 
+            match results.iter_mut().find(|(_, other, _, why)| is_success && *other == result && *why == reason) {
+                Some((names, ..)) => *names += &format!(", {}", host.name),
+                None => results.push((host.name.clone(), result, colour, reason)),
+            }
+            hints.extend(problem.as_ref().and_then(|problem| hint_for(&host.name, problem)));
+        }
+
+        let style = Style::for_stdout();
+        let width = if is_success { 0 } else { self.name_width() };
+        for (names, result, colour, reason) in results {
             let mut lines = reason.lines().map(printable);
             let gap = " ".repeat(9 - result.len());
-            let first = format!(
-                "{:<width$}  {}{gap}{}",
-                host.name,
-                style.paint(colour, result),
-                lines.next().unwrap_or_default()
-            );
+            let first =
+                format!("{names:<width$}  {}{gap}{}", style.paint(colour, result), lines.next().unwrap_or_default());
             text.extend([first.trim_end(), "\n"]);
             text.extend(lines.map(|line| format!("    {line}\n")));
-            hints.extend(problem.as_ref().and_then(|problem| hint_for(&host.name, problem)));
         }
 
         text.extend(hints.first().map(|hint| format!("hint: {hint}\n")));

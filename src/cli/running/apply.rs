@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-pub(in crate::cli) use super::follow::{Output, pending_changes, send_and_follow};
+pub(in crate::cli) use super::follow::{FILES_READ, Output, pending_changes, send_and_follow};
 use crate::cli::inspect::revisions::daemon_of;
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{Client, Endpoint};

@@ -6,13 +6,14 @@ use std::time::Duration;
 use crate::cli::deploy::cluster::locate_remote;
 use crate::cli::inspect::revisions::changed_code_notes;
 use crate::control::client::routes::{self, Lines, Route};
-use crate::control::client::{Client, Endpoint};
+use crate::control::client::{Client, Endpoint, REQUESTER_VARIABLE};
 use crate::control::message::{Problem, Step};
 use crate::control::waiting::describe;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::Effect;
 use crate::record::format::printable;
+use crate::record::kinds::EventKind;
 use crate::record::typed::{Marks, Notice};
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::values::ChangedValue;
@@ -22,13 +23,17 @@ use crate::tools::operations::wait::{self, WaitMonitor};
 use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::{Style, WIDTH};
 use crate::util::report::{self, Code, Failure};
+use crate::util::secrets::HIDDEN;
 
-/// The summary names at most this many services that are not up.
+/// A line names at most this many changed keys, or services that are not up.
 const MAX_NAMED: usize = 3;
 /// How long a client waits for the next daemon.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often it then asks for the outcome.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The line on standard error by which a command under `-H` tells the bridge that the daemon has read the files.
+pub(in crate::cli) const FILES_READ: &str = r#"{"files_read":true}"#;
 
 /// Options for printing the progress of an apply.
 pub(in crate::cli) struct Output {
@@ -56,8 +61,12 @@ pub(in crate::cli) fn send_and_follow(
     let mut worst = Code::Done;
     for endpoint in endpoints {
         let mut follower = Follower::new(endpoint, route, output, wait);
-        wait.waiting_for("the daemon to read the tree files and run `before_apply`, after any earlier apply");
+        wait.waiting_for("the daemon to check and prepare the change");
+        let mut tells_bridge = !output.json && std::env::var_os(REQUESTER_VARIABLE).is_some();
         let streamed = own_wait::stream(client, endpoint, route.clone(), |json, step| {
+            if std::mem::take(&mut tells_bridge) {
+                report::print_stderr(FILES_READ);
+            }
             let text = follower.step(step);
             wait::print(&if output.json { format!("{json}\n") } else { text });
         });
@@ -78,7 +87,11 @@ struct Follower<'a> {
     output: &'a Output,
     wait: &'a WaitMonitor,
     style: Style,
-    printer: Option<ProgressPrinter>,
+    printer: ProgressPrinter,
+    /// The one-shots with `apply_first` that have run or are running.
+    ran_first: BTreeSet<String>,
+    /// The path of the last of them and the text of its start, until its result is known.
+    running_first: Option<(String, String)>,
     forecasts: Vec<Forecast>,
     /// The trees that run, each with whether its change has succeeded.
     running: Vec<(String, bool)>,
@@ -94,19 +107,21 @@ struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    fn new(
-        endpoint: &'a Endpoint,
-        route: &'a Route<Lines>,
-        output: &'a Output,
-        wait: &'a WaitMonitor,
-    ) -> Follower<'a> {
+    fn new(endpoint: &'a Endpoint, route: &'a Route<Lines>, output: &'a Output, wait: &'a WaitMonitor) -> Follower<'a> {
+        let style = Style::for_stdout();
+        let path = endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
+        let mut printer = ProgressPrinter::new("apply", path, output.wait, style);
+        printer.leaves_out_up = true;
+
         Follower {
             endpoint,
             route,
             output,
             wait,
-            style: Style::for_stdout(),
-            printer: None,
+            style,
+            printer,
+            ran_first: BTreeSet::new(),
+            running_first: None,
             forecasts: Vec::new(),
             running: Vec::new(),
             inactive: Vec::new(),
@@ -131,64 +146,98 @@ impl<'a> Follower<'a> {
         }
         match step {
             Step::Forecast(forecast) => self.forecast(forecast),
-            Step::Fact(fact) if fact.marks().apply_first => {
+            Step::Fact(fact) if fact.marks().apply_first && fact.has_kind(EventKind::StartedByApply) => {
                 self.wait.waiting_for(format!("{} to finish", fact.path));
+                let earlier = self.end_first_run();
+                self.ran_first.insert(fact.path.clone());
+                self.running_first = Some((fact.path, fact.text));
+                earlier
+            }
+            Step::Fact(fact) if fact.marks().apply_first => {
+                self.running_first = None;
                 self.style.for_locale(&format!("{}  {}\n", fact.path, fact.text))
             }
             Step::Fact(fact) if is_about_busy(&fact) => {
                 self.wait.look_for_busy_services(&self.endpoint.socket, &fact.path);
-                let open = self.close_line();
-                self.style.for_locale(&format!("{open}{}  {}\n", fact.path, printable(&fact.text)))
+                self.style.for_locale(&format!("{}  {}\n", fact.path, printable(&fact.text)))
             }
             Step::Fact(fact) if fact.part::<Notice<'_>>().port_taken => {
                 self.has_taken_port = true;
                 self.progress(Step::Fact(fact))
             }
-            Step::Fact(fact) if fact.marks().followed || fact.part::<Notice<'_>>().notice => {
-                let open = self.close_line();
-                let label = if fact.part::<Notice<'_>>().notice { "note: " } else { "" };
-                self.style.for_locale(&format!("{open}{label}{}\n", printable(&fact.text)))
+            Step::Fact(fact) if fact.part::<Notice<'_>>().notice => {
+                self.style.for_locale(&format!("note: {}\n", printable(&fact.text)))
             }
+            Step::Fact(fact) if fact.marks().followed => {
+                let is_in_summary = self.output.wait && fact.text == self.subject(&fact.path);
+                if is_in_summary { String::new() } else { format!("{}\n", printable(&fact.text)) }
+            }
+            Step::Outcome { .. } => self.unfinished_first_run() + &self.progress(step),
             step => self.progress(step),
         }
     }
 
-    fn close_line(&mut self) -> String {
-        self.printer.as_mut().map(ProgressPrinter::close_line).unwrap_or_default()
+    /// Returns the name of a tree in its summary, such as `revision 2 of shop`.
+    fn subject(&self, tree: &str) -> String {
+        self.revisions.get(tree).map_or_else(|| tree.to_owned(), |number| format!("revision {number} of {tree}"))
+    }
+
+    /// Returns the line of the one-shot that was running first. The change goes on only if that has succeeded.
+    fn end_first_run(&mut self) -> String {
+        self.running_first.take().map(|(path, _)| format!("{path}  done\n")).unwrap_or_default()
+    }
+
+    /// Returns the line of a one-shot that has run first, for a change that has got no further.
+    fn unfinished_first_run(&mut self) -> String {
+        self.running_first.take().map(|(path, text)| format!("{path}  {text}\n")).unwrap_or_default()
     }
 
     fn forecast(&mut self, forecast: Forecast) -> String {
-        let mut text = self.close_line();
+        let mut text = self.end_first_run();
         if self.forecasts.iter().any(|earlier| earlier.tree == forecast.tree) && !self.is_rolling_back {
             self.is_rolling_back = true;
             text.push_str("the apply failed; rolling back\n");
         }
-        if self.output.several_trees {
-            text.push_str(&format!("{}:\n", forecast.tree));
+
+        if self.output.wait && !self.route.has("dry_run") {
+            text.extend(forecast.paths.iter().filter_map(|path| self.expect(path)));
+        } else {
+            text.extend(self.output.several_trees.then(|| format!("{}:\n", forecast.tree)));
+            text.push_str(&format_forecast(&forecast));
         }
-        text.push_str(&format_forecast(&forecast));
+
         self.forecasts.push(forecast);
         let trees = self.forecasts.iter().map(|one| one.tree.clone()).collect();
         self.wait.waiting_for_paths(&self.endpoint.socket, trees);
         self.style.for_locale(&text)
     }
 
+    /// Prepares the line of a path. Returns it if the path changes without a stop or a start.
+    fn expect(&mut self, path: &PathForecast) -> Option<String> {
+        let reason = match (path.what, changed_keys(path)) {
+            (What::Stay, keys) => return Some(format!("{}  {} changed\n", path.path, keys?)),
+            (What::Stop, _) => Some("removed".to_owned()),
+            (_, Some(keys)) => Some(format!("{keys} changed")),
+            (_, None) => path.with.as_ref().map(|with| format!("with {with}")),
+        };
+
+        if !path.supervisor && !self.ran_first.contains(&path.path) {
+            self.printer.expect(&path.path, path.what, reason);
+        }
+        None
+    }
+
     fn progress(&mut self, step: Step) -> String {
         let output = self.output;
-        let style = self.style;
-        let path = self.endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
-        let printer =
-            self.printer.get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
-        printer.leaves_out_up = true;
 
         // Without a heading, the lines would appear to come from the release that was just restored.
         let heading = match &step {
             Step::Outcome { lines, .. } if self.is_rolling_back && !lines.is_empty() => {
-                style.for_locale(&printer.close_line()) + "last output of the failed release:\n"
+                self.printer.flush() + "last output of the failed release:\n"
             }
             _ => String::new(),
         };
-        let text = heading + &printer.step(&step, clock::wall());
+        let text = heading + &self.printer.step(&step, clock::wall());
 
         match step {
             Step::Outcome { path, row: Some(row), problem, .. } if output.wait && row.state == State::Up => {
@@ -213,6 +262,10 @@ impl<'a> Follower<'a> {
     fn print_summaries(&mut self, client: &Client) {
         let endpoint = self.endpoint;
         let is_text = !self.output.json;
+        if is_text {
+            wait::print(&(self.unfinished_first_run() + &self.printer.flush()));
+        }
+
         for forecast in self.forecasts.iter().filter(|_| is_text && self.route.has("dry_run")) {
             let stays =
                 |path: &String| forecast.paths.iter().all(|it| it.path != *path || it.what == What::Stay);
@@ -226,7 +279,9 @@ impl<'a> Follower<'a> {
         for (tree, succeeded) in self.running.iter().filter(|_| is_text) {
             let forecast = self.forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
             let is_certain = (*succeeded || self.is_rolling_back) && !self.has_taken_port;
-            wait::print(&self.style.for_locale(&final_summary(client, endpoint, tree, forecast, is_certain)));
+            let subject = if *succeeded { self.subject(tree) } else { tree.clone() };
+            let summary = final_summary(client, endpoint, tree, &subject, forecast, is_certain);
+            wait::print(&self.style.for_locale(&summary));
         }
         for (tree, summary) in self.inactive.drain(..) {
             let elsewhere = locate_remote(client, endpoint, &tree);
@@ -238,13 +293,16 @@ impl<'a> Follower<'a> {
     /// Returns the result of the request. If the response was cut off, it asks the next daemon.
     fn finish(self, client: &Client, streamed: Result<(), Failure>) -> Result<(), Failure> {
         let Follower { endpoint, route, output, printer, forecasts, revisions, has_outcome, .. } = self;
-        let ended = streamed.and_then(|()| match printer {
-            None if !route.has("dry_run") => {
+        let ended = streamed.and_then(|()| {
+            if has_outcome {
+                printer.finish()
+            } else if route.has("dry_run") {
+                Ok(())
+            } else {
                 let error = "cannot get the result of apply: lost the connection to the daemon";
                 Err(Failure::new(Code::TryAgain, error)
                     .hint("repeat the command, which is safe, or check woodward revisions"))
             }
-            printer => printer.map_or(Ok(()), ProgressPrinter::finish),
         });
         // Only the daemon that was lost could report whether the variables were saved, or what became of
         // other trees.
@@ -328,7 +386,7 @@ fn follow_again(
             line["revision"] = number.into();
             wait::print(&format!("{line}\n"));
         } else if outcome.is_ok() {
-            wait::print(&final_summary(client, endpoint, tree, None, true));
+            wait::print(&final_summary(client, endpoint, tree, tree, None, true));
         }
 
         result = result.and(outcome);
@@ -342,6 +400,7 @@ fn final_summary(
     client: &Client,
     endpoint: &Endpoint,
     tree: &str,
+    subject: &str,
     forecast: Option<&Forecast>,
     is_certain: bool,
 ) -> String {
@@ -353,11 +412,13 @@ fn final_summary(
     let down: Vec<&Row> =
         rows.iter().filter(|row| row.kind != Kind::Supervisor && !row.is_as_planned()).collect();
     let named: Vec<String> = down.iter().take(MAX_NAMED).map(|row| describe(row)).collect();
+    let is_unchanged = forecast.is_some_and(|forecast| !forecast.paths.iter().any(is_affected));
     let summary = match down.len() {
-        0 if is_certain => format!("{tree} is up\n"),
-        0 => format!("{tree} is running\n"),
-        1..=MAX_NAMED => format!("{tree} is running, but {}\n", named.join("; ")),
-        all => format!("{tree} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED),
+        0 if is_certain && is_unchanged => format!("{subject} is up; no service has changed\n"),
+        0 if is_certain => format!("{subject} is up\n"),
+        0 => format!("{subject} is running\n"),
+        1..=MAX_NAMED => format!("{subject} is running, but {}\n", named.join("; ")),
+        all => format!("{subject} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED),
     };
     pending.chain([summary]).collect()
 }
@@ -389,23 +450,54 @@ fn pending_change(path: &PathForecast) -> Option<String> {
         .then(|| format!("not in effect until woodward restart {}: {}", path.path, keys.join(", ")))
 }
 
-/// Formats a forecast as four groups: stay, restart, start and stop. Each group shows its number of services,
-/// even if that is zero, and lists the paths that are affected.
+fn is_affected(path: &PathForecast) -> bool {
+    path.what != What::Stay || !path.changed.is_empty() || !path.values.is_empty()
+}
+
+/// Lists the keys of a path that have changed, such as `command, nice`.
+fn changed_keys(path: &PathForecast) -> Option<String> {
+    let mut keys: Vec<&str> = path.changed.iter().map(|changed| changed.change.key.as_str()).collect();
+    if keys.is_empty() {
+        keys.extend(path.values.iter().map(|value| value.key.as_str()));
+    }
+
+    match keys.len() {
+        0 => None,
+        1..=MAX_NAMED => Some(keys.join(", ")),
+        all => Some(format!("{} and {} more", keys[..MAX_NAMED].join(", "), all - MAX_NAMED)),
+    }
+}
+
+/// Formats a forecast in groups: stay, restart, start and stop. Each group shows its number of services, and
+/// lists the paths that are affected. An empty group is left out.
 fn format_forecast(forecast: &Forecast) -> String {
     let mut out = String::new();
     for what in What::ALL {
-        out.push_str(&format!("{what} {}\n", forecast.number(what)));
+        let mut listed = String::new();
         for path in forecast.paths.iter().filter(|path| path.what == what) {
             let why = reason(path);
             if (what == What::Stay || path.supervisor) && why.is_empty() && path.values.is_empty() {
                 continue;
             }
-            out.push_str(format!("  {}  {why}", path.path).trim_end());
-            out.push('\n');
-            path.values.iter().for_each(|value| out.push_str(&format_changed_value(value)));
+
+            listed.push_str(format!("  {}  {why}", path.path).trim_end());
+            listed.push('\n');
+            listed.extend(path.values.iter().filter(|value| is_informative(path, value)).map(format_changed_value));
+        }
+
+        match forecast.number(what) {
+            0 if listed.is_empty() => {}
+            0 => out += &format!("{what}\n{listed}"),
+            count => out += &format!("{what} {count}\n{listed}"),
         }
     }
     out
+}
+
+/// Returns false for a key that the path's own line names, and whose values look alike because they are masked.
+fn is_informative(path: &PathForecast, value: &ChangedValue) -> bool {
+    let is_masked = [&value.from, &value.to].iter().all(|text| text.as_deref() == Some(HIDDEN));
+    !is_masked || path.changed.iter().all(|changed| changed.change.key != value.key)
 }
 
 /// Formats a changed value, such as `memory_max  "1G" -> "2G"`. Long values are printed on separate lines.
@@ -476,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn all_four_groups_are_shown_even_if_empty() {
+    fn an_empty_group_is_left_out() {
         let paths = vec![
             path("acs", What::Stay, None, &[("intensity", Effect::Now)]),
             path("acs/naming", What::Restart, None, &[("command", Effect::Restart)]),
@@ -494,7 +586,6 @@ restart 2
   acs/cdb  restarts with acs/naming
 start 1
   acs/new
-stop 0
 ";
         assert_eq!(shown, expected);
     }

@@ -94,10 +94,11 @@ pub struct Forecast {
 }
 
 impl Forecast {
-    /// Returns a summary such as `stay 11, restart 2, start 1, stop 0`. It counts services, not supervisors.
+    /// Returns a summary such as `stay 11, restart 2, start 1`. It counts services, not supervisors.
     pub fn count(&self) -> String {
-        let words = What::ALL.map(|what| format!("{what} {}", self.number(what)));
-        words.join(", ")
+        let counts = What::ALL.into_iter().map(|what| (what, self.number(what))).filter(|(_, count)| *count > 0);
+        let words: Vec<String> = counts.map(|(what, count)| format!("{what} {count}")).collect();
+        if words.is_empty() { "no services".to_owned() } else { words.join(", ") }
     }
 
     /// Returns the number of services with this outcome.

@@ -130,7 +130,6 @@ pub(crate) fn shut_down_with_progress(
         return Ok(());
     }
 
-    wait::print(&printer.close_line());
     unwritten.iter().for_each(|text| print_stderr(format_args!("warning: {text}")));
     wait.inspect(|wait| wait.waiting_for(format!("woodward to exit (pid {keeper})")));
 

@@ -1,5 +1,8 @@
 //! Prints the progress of a start, stop, restart or apply as the daemon reports it.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use woodward_engine::Exit;
 
 use crate::control::message::{Problem, Step};
@@ -9,27 +12,22 @@ use crate::record::format::printable;
 use crate::record::format::{self, about, leaf, parent};
 use crate::record::kinds::EventKind;
 use crate::record::typed::{Event, External};
+use crate::runtime::apply::What;
 use crate::runtime::view::{Row, State};
 use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
 use crate::util::report::{Code, Failure};
-use std::collections::HashMap;
 
-/// Formats the daemon's progress messages as text, with one line for each start or stop.
+/// Formats the daemon's progress messages as text.
 ///
-/// A line begins when a child begins to start or stop. The result is appended to that line, unless output for
-/// another child came in between.
+/// A service gets one line, when it has reached its new state. Supervisors get none. Everything that goes wrong
+/// is printed as it happens.
 pub(crate) struct ProgressPrinter {
     verb: &'static str,
     path: String,
     wait: bool,
     style: Style,
-    /// The child whose line is still unfinished.
-    open_line: Option<String>,
-    /// For each child, the operation in progress and its start time in milliseconds since the Unix epoch.
-    in_progress: HashMap<String, (&'static str, u64)>,
-    /// The PID of each child's main process, from its `started` event.
-    pids: HashMap<String, i32>,
+    children: BTreeMap<String, Progress>,
     /// The outcomes received, with `None` for success. An apply has one outcome per tree.
     outcomes: Vec<Option<Problem>>,
     /// The result for a failover group that is up on another node, which the local row does not show.
@@ -40,24 +38,54 @@ pub(crate) struct ProgressPrinter {
     has_taken_port: bool,
 }
 
+/// What is known about the change of one child.
+#[derive(Default)]
+struct Progress {
+    /// The operation in progress, and its start time in milliseconds since the Unix epoch.
+    operation: Option<(Operation, u64)>,
+    /// The PID of the main process, from the `started` event.
+    pid: Option<i32>,
+    is_supervisor: bool,
+    /// What an apply does with the child, as long as no line has reported that.
+    expected: Option<What>,
+    /// Why the command changes the child. It is added to the child's next line.
+    reason: Option<String>,
+    /// A description that is printed only if no later line takes its place.
+    withheld: Option<Withheld>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Operation {
+    Start,
+    Stop,
+}
+
+enum Withheld {
+    /// A stop that a start is expected to follow.
+    Stop(String),
+    /// The start of the requested service, and its shorter form for the final line.
+    Start { description: String, summary: String },
+}
+
 impl ProgressPrinter {
     pub(crate) fn new(verb: &'static str, path: &str, wait: bool, style: Style) -> ProgressPrinter {
-        let in_progress = HashMap::new();
-        let pids = HashMap::new();
-        let outcomes = Vec::new();
         ProgressPrinter {
             verb,
             path: path.to_owned(),
             wait,
             style,
-            open_line: None,
-            in_progress,
-            pids,
-            outcomes,
+            children: BTreeMap::new(),
+            outcomes: Vec::new(),
             remote_state: None,
             leaves_out_up: false,
             has_taken_port: false,
         }
+    }
+
+    /// Notes what an apply is about to do with a service, and why.
+    pub(crate) fn expect(&mut self, path: &str, what: What, reason: Option<String>) {
+        let child = self.children.entry(path.to_owned()).or_default();
+        (child.expected, child.reason) = (Some(what), reason);
     }
 
     /// Returns the text to print for `step`.
@@ -73,7 +101,8 @@ impl ProgressPrinter {
                 };
 
                 let mut text = String::new();
-                if !goes_along.is_empty() {
+                // A command that waits prints a line for each of these services.
+                if !goes_along.is_empty() && !self.wait {
                     text += &format!("{doing} {path} also {does}: {}\n", names(goes_along));
                 }
                 if !stays_up.is_empty() {
@@ -88,16 +117,28 @@ impl ProgressPrinter {
             }
             Step::Fact(fact) if fact.part::<crate::record::typed::Notice<'_>>().port_taken => {
                 self.has_taken_port = true;
-                format!("{}warning: {}\n", self.close_line(), printable(&fact.text))
+                format!("warning: {}\n", printable(&fact.text))
             }
             Step::Fact(fact) => self.format_event(fact),
             Step::Outcome { path, row, problem, lines } => {
-                let mut out = self.close_line();
+                let own_start = self.children.get_mut(path).and_then(|child| {
+                    let is_up = problem.is_none() && row.as_ref().is_some_and(|row| row.state == State::Up);
+                    child.withheld.take_if(|_| is_up)
+                });
+                let mut out = self.flush();
+                if problem.is_none() && self.wait {
+                    out += &self.changes_without_events(path);
+                }
+
                 let indent = blanks(width(self.short_name(path)) + 2);
                 for line in lines {
                     out.push_str(&format!("{indent}| {}\n", printable(&line.text)));
                 }
-                out.push_str(&self.summary(path, row.as_deref(), problem.as_ref(), now));
+
+                out += &self.summary(path, row.as_deref(), problem.as_ref(), now);
+                if let Some(Withheld::Start { summary, .. }) = own_start {
+                    out = format!("{}; {summary}\n", out.trim_end());
+                }
                 self.outcomes.push(problem.clone());
                 self.style.for_locale(&out)
             }
@@ -123,95 +164,139 @@ impl ProgressPrinter {
         path.strip_prefix(above).map_or(path, |rest| rest.trim_start_matches('/'))
     }
 
-    fn format_event(&mut self, fact: &FactLine) -> String {
-        let description = match fact.event_kind() {
-            EventKind::Starting => return self.begin_line(fact, "starting"),
-            EventKind::Asked | EventKind::Stopping => return self.begin_line(fact, "stopping"),
-            EventKind::EventsSkipped => return format!("{}({})\n", self.close_line(), fact.text),
-            EventKind::Started => {
-                if let Some(pid) = fact.started_pid() {
-                    self.pids.insert(fact.path.clone(), pid);
-                }
-                return String::new();
-            }
-            EventKind::Ready => {
-                let pid = self.pids.get(&fact.path).map(|pid| format!(", pid {pid}")).unwrap_or_default();
-                format!("up{}{pid}", self.take_duration(fact))
-            }
-            EventKind::Applied if matches!(fact.event(), Event::Applied { pending: true, .. }) => {
-                fact.text.clone()
-            }
-            EventKind::Done => format!("done{}", self.take_duration(fact)),
-            EventKind::Declined => "declined to start".to_owned(),
-            EventKind::StartFailed => {
-                format!("failed{}: {}", self.take_duration(fact), fact.outcome())
-            }
-            // The start failed, and the `start_failed` event that follows has more detail.
-            EventKind::Ended
-                if self.in_progress.get(&fact.path).is_some_and(|(doing, _)| *doing == "starting") =>
-            {
-                return String::new();
-            }
-            EventKind::Ended if fact.exit().is_some_and(|end| end.asked) => {
-                format!("stopped{}{}", self.take_duration(fact), describe_stop(fact))
-            }
-            EventKind::Ended
-            | EventKind::HookFailed
-            | EventKind::Killed
-            | EventKind::Stuck
-            | EventKind::LimitExceeded
-            | EventKind::JobSuspended
-            | EventKind::WorkCut
-            | EventKind::Signalled
-            | EventKind::Reloaded => fact.text.clone(),
-            EventKind::BusyNeverSeen | EventKind::BusyDrained if fact.marks().own => fact.text.clone(),
-            _ if is_about_busy(fact) => printable(&fact.text).into_owned(),
-            _ => return String::new(),
-        };
-
-        let goes_on = self.open_line.as_deref() == Some(fact.path.as_str());
-        if goes_on {
-            self.open_line = None;
-            return self.style.for_locale(&format!(" {description}\n"));
-        }
-        self.style.for_locale(&format!(
-            "{}{}  {description}\n",
-            self.close_line(),
-            self.short_name(&fact.path)
-        ))
+    /// Returns the lines that have been withheld. Call it if the response may have ended without an outcome.
+    pub(crate) fn flush(&mut self) -> String {
+        let withheld = self.children.iter().filter(|(_, child)| child.withheld.is_some());
+        let paths: Vec<String> = withheld.map(|(path, _)| path.clone()).collect();
+        paths.iter().map(|path| self.release(path)).collect()
     }
 
-    /// Begins a line for the operation, unless the child is already known to be performing it.
-    fn begin_line(&mut self, fact: &FactLine, doing: &'static str) -> String {
-        if self.in_progress.get(&fact.path).is_some_and(|(known, _)| *known == doing) {
-            return String::new();
-        }
-        self.in_progress.insert(fact.path.clone(), (doing, fact.at));
-        let out = format!(
-            "{}{}  {doing} {}",
-            self.close_line(),
-            self.short_name(&fact.path),
-            self.style.ellipsis()
-        );
-        self.open_line = Some(fact.path.clone());
-        out
-    }
-
-    /// Returns the newline that ends the unfinished line, if there is one.
-    pub(crate) fn close_line(&mut self) -> String {
-        if self.open_line.take().is_some() { "\n".to_owned() } else { String::new() }
-    }
-
-    /// Marks the child's operation as finished and returns ` after <duration>`. Returns an empty string if no
-    /// operation was in progress.
-    fn take_duration(&mut self, fact: &FactLine) -> String {
-        match self.in_progress.remove(&fact.path) {
-            Some((_, began)) => {
-                let time = std::time::Duration::from_millis(fact.at.saturating_sub(began));
-                format!(" after {}", about(time))
+    /// Returns the line that has been withheld for `path`, if there is one.
+    fn release(&mut self, path: &str) -> String {
+        match self.children.get_mut(path).and_then(|child| child.withheld.take()) {
+            Some(Withheld::Stop(description) | Withheld::Start { description, .. }) => {
+                self.result_line(path, &description)
             }
             None => String::new(),
         }
+    }
+
+    /// Returns a line for each service of `tree` that an apply has added or removed while it did not run.
+    fn changes_without_events(&mut self, tree: &str) -> String {
+        let own = self.children.iter_mut().filter(|(path, _)| format::is_within(path, tree));
+        own.filter_map(|(path, child)| match child.expected.take()? {
+            What::Start => Some(format!("{path}  added\n")),
+            What::Stop => Some(format!("{path}  removed\n")),
+            What::Stay | What::Restart => None,
+        })
+        .collect()
+    }
+
+    fn format_event(&mut self, fact: &FactLine) -> String {
+        let path = fact.path.as_str();
+        match fact.event_kind() {
+            EventKind::EventsSkipped => format!("({})\n", fact.text),
+            EventKind::Starting
+            | EventKind::Asked
+            | EventKind::Stopping
+            | EventKind::Started
+            | EventKind::Ready
+            | EventKind::Done
+            | EventKind::Declined
+            | EventKind::StartFailed
+            | EventKind::Ended => match self.advance(fact) {
+                Some(description) => self.release(path) + &self.result_line(path, &description),
+                None => String::new(),
+            },
+            _ if is_worth_a_line(fact) => self.release(path) + &self.line(path, &printable(&fact.text)),
+            _ => String::new(),
+        }
+    }
+
+    /// Takes note of a step of a start or a stop. Returns its description if it gets a line now.
+    fn advance(&mut self, fact: &FactLine) -> Option<String> {
+        let is_requested = fact.path == self.path;
+        let child = self.children.entry(fact.path.clone()).or_default();
+        let is_stop = |withheld: &mut Withheld| matches!(withheld, Withheld::Stop(_));
+
+        match fact.event_kind() {
+            EventKind::Starting => {
+                child.is_supervisor = fact.starts_supervisor();
+                child.begin(Operation::Start, fact.at);
+                None
+            }
+            kind @ (EventKind::Asked | EventKind::Stopping) => {
+                child.is_supervisor |= kind == EventKind::Stopping;
+                child.begin(Operation::Stop, fact.at);
+                None
+            }
+            EventKind::Started => {
+                child.pid = fact.started_pid();
+                None
+            }
+            EventKind::Ready => {
+                let after = child.end(fact.at);
+                let was_stopped = child.withheld.take_if(is_stop).is_some();
+                let pid = child.pid.map(|pid| format!(", pid {pid}")).unwrap_or_default();
+                let description = format!("{}up{after}{pid}", if was_stopped { "restarted, " } else { "" });
+
+                if child.is_supervisor {
+                    None
+                } else if is_requested && child.withheld.is_none() {
+                    let summary = format!("{}{after}", if was_stopped { "restarted, ready" } else { "ready" });
+                    child.withheld = Some(Withheld::Start { description, summary });
+                    None
+                } else {
+                    Some(description)
+                }
+            }
+            // The one-shot has not run, because it has run first or because a rollback skips it.
+            EventKind::Done if child.operation.is_none() && self.verb == "apply" => None,
+            kind @ (EventKind::Done | EventKind::Declined | EventKind::StartFailed) => {
+                let after = child.end(fact.at);
+                child.withheld.take_if(is_stop);
+                Some(match kind {
+                    EventKind::Done => format!("done{after}"),
+                    EventKind::Declined => "declined to start".to_owned(),
+                    _ => format!("failed{after}: {}", fact.outcome()),
+                })
+            }
+            // The event that follows, `start_failed` or `done`, has more detail.
+            _ if matches!(child.operation, Some((Operation::Start, _))) => None,
+            _ if fact.exit().is_some_and(|end| end.asked) => {
+                let description = format!("stopped{}{}", child.end(fact.at), describe_stop(fact));
+                let is_clean = !fact.is_failure() && fact.exit().is_some_and(|end| end.error.is_none());
+                let starts_again = matches!(self.verb, "start" | "restart")
+                    || matches!(child.expected, Some(What::Restart | What::Start));
+
+                if child.is_supervisor {
+                    None
+                } else if starts_again && is_clean && child.withheld.is_none() {
+                    child.withheld = Some(Withheld::Stop(description));
+                    None
+                } else {
+                    Some(description)
+                }
+            }
+            _ => Some(fact.text.clone()),
+        }
+    }
+
+    /// Returns a line that reports the new state of a child, with the reason for the change.
+    fn result_line(&mut self, path: &str, description: &str) -> String {
+        let reason = self.children.get_mut(path).and_then(|child| {
+            child.expected = None;
+            child.reason.take()
+        });
+
+        match reason {
+            Some(reason) => self.line(path, &format!("{description} ({reason})")),
+            None => self.line(path, description),
+        }
+    }
+
+    fn line(&self, path: &str, description: &str) -> String {
+        self.style.for_locale(&format!("{}  {description}\n", self.short_name(path)))
     }
 
     /// Returns the final line, which reports the child's current state.
@@ -258,7 +343,7 @@ impl ProgressPrinter {
             State::Parked => "is parked".to_owned(),
             State::Backoff => match row.next.as_deref().and_then(format::from_rfc3339) {
                 Some(next) => {
-                    let left = std::time::Duration::from_millis(next.saturating_sub(now));
+                    let left = Duration::from_millis(next.saturating_sub(now));
                     format!("is backing off; next attempt in {}", about(left))
                 }
                 None => "is backing off".to_owned(),
@@ -271,6 +356,37 @@ impl ProgressPrinter {
         };
         let released = if self.verb == "release" && row.held.is_none() { "; not held" } else { "" };
         format!("{path} {state}{held}{released}\n")
+    }
+}
+
+impl Progress {
+    fn begin(&mut self, operation: Operation, at: u64) {
+        if self.operation.is_none_or(|(known, _)| known != operation) {
+            self.operation = Some((operation, at));
+        }
+    }
+
+    /// Ends the operation and returns ` after <duration>`, or an empty string if none was in progress.
+    fn end(&mut self, at: u64) -> String {
+        let time = self.operation.take().map(|(_, began)| Duration::from_millis(at.saturating_sub(began)));
+        time.map(|time| format!(" after {}", about(time))).unwrap_or_default()
+    }
+}
+
+/// Returns whether an event that is not a step of a start or a stop is printed.
+fn is_worth_a_line(fact: &FactLine) -> bool {
+    match fact.event_kind() {
+        EventKind::Applied => matches!(fact.event(), Event::Applied { pending: true, .. }),
+        EventKind::HookFailed
+        | EventKind::Killed
+        | EventKind::Stuck
+        | EventKind::LimitExceeded
+        | EventKind::JobSuspended
+        | EventKind::WorkCut
+        | EventKind::Signalled
+        | EventKind::Reloaded => true,
+        EventKind::BusyNeverSeen | EventKind::BusyDrained => fact.marks().own,
+        _ => is_about_busy(fact),
     }
 }
 

@@ -84,7 +84,7 @@ fn a_failed_start_prints_the_reason_and_last_log_lines() {
         ],
     );
     insta::assert_snapshot!(text, @r#"
-    manager  starting … failed after 1.2s: exit 42 before it was ready
+    manager  failed after 1.2s: exit 42 before it was ready
              | cannot reach the configuration database at 127.0.0.1:3212
     acs/manager is backing off; next attempt in 400ms
     "#);
@@ -92,7 +92,7 @@ fn a_failed_start_prints_the_reason_and_last_log_lines() {
 }
 
 #[test]
-fn a_restart_lists_the_siblings_that_also_restart() {
+fn a_restart_has_one_line_for_each_service() {
     let path = "acs/logging/channel";
     let logger = "acs/logging/logger";
     let asked = |step: Step| with(step, "asked", json!(true));
@@ -118,12 +118,8 @@ fn a_restart_lists_the_siblings_that_also_restart() {
     );
 
     insta::assert_snapshot!(text, @r#"
-    restarting acs/logging/channel also restarts: logger
-    logger  stopping … stopped after 519ms: exit 0
-    channel  stopping … stopped after 10s: SIGKILL
-    channel  starting … up after 1s, pid 91223
-    logger  starting … up after 224ms, pid 91240
-    acs/logging/channel is up, pid 91223
+    logger  restarted, up after 224ms, pid 91240
+    acs/logging/channel is up, pid 91223; restarted, ready after 1s
     "#);
     assert!(end.is_ok());
 }
@@ -147,18 +143,18 @@ fn a_stop_lists_the_dependents_that_keep_running() {
     );
     insta::assert_snapshot!(text, @r#"
     dependents of acs/naming that are not stopped: manager, logging
-    naming  stopping … stopped after 20ms: exit 0
+    naming  stopped after 20ms: exit 0
     acs/naming is stopped; start it again with woodward start acs/naming
     "#);
 }
 
 #[test]
-fn children_that_start_together_get_separate_lines() {
+fn a_supervisor_gets_no_line() {
     let (text, _) = print_steps(
         "start",
         "t/g",
         &[
-            fact(0, "t/g", "starting", ""),
+            with(fact(0, "t/g", "starting", ""), "supervisor", json!(true)),
             fact(1, "t/g/a", "starting", ""),
             fact(1, "t/g/b", "starting", ""),
             fact(300, "t/g/b", "ready", "ready"),
@@ -168,12 +164,36 @@ fn children_that_start_together_get_separate_lines() {
         ],
     );
     insta::assert_snapshot!(text, @r#"
-    g  starting …
-    g/a  starting …
-    g/b  starting … up after 299ms
+    g/b  up after 299ms
     g/a  up after 399ms
-    g  up after 400ms
     t/g is up
+    "#);
+}
+
+#[test]
+fn a_failed_restart_reports_the_services_that_stay_down_and_a_crash_after_the_start() {
+    let stopped = |at, path| with(fact(at, path, "ended", "ended"), "asked", json!(true));
+    let problem = Problem::with_code(Code::Failed, "cannot restart t/a");
+    let (text, _) = print_steps(
+        "restart",
+        "t/a",
+        &[
+            fact(0, "t/b", "asked", ""),
+            with(stopped(5, "t/b"), "exit_code", json!(0)),
+            fact(5, "t/a", "asked", ""),
+            with(stopped(9, "t/a"), "exit_code", json!(0)),
+            fact(10, "t/a", "starting", ""),
+            fact(30, "t/a", "ready", "ready"),
+            fact(90, "t/a", "ended", "ended: exit 3"),
+            outcome(row("t/a", State::Parked, None), Some(problem), &[]),
+        ],
+    );
+
+    insta::assert_snapshot!(text, @r#"
+    a  restarted, up after 20ms
+    a  ended: exit 3
+    b  stopped after 5ms: exit 0
+    t/a is parked
     "#);
 }
 
@@ -207,6 +227,6 @@ fn skipped_events_and_failed_stop_commands_are_shown() {
         fact(1, "t/a", "hook_failed", "stop command: exit 3"),
     ];
     let text: String = steps.iter().map(|step| printer.step(step, NOW)).collect();
-    let expected = "\n(12 events were skipped here; woodward events shows them)\na  stop command: exit 3\n";
-    assert!(text.ends_with(expected), "{text}");
+    let expected = "(12 events were skipped here; woodward events shows them)\na  stop command: exit 3\n";
+    assert_eq!(text, expected);
 }

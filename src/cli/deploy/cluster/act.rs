@@ -490,6 +490,7 @@ pub(super) struct Progress {
     quiet: bool,
     /// Prints each step on its own line, because several groups are reported at once.
     line_per_step: bool,
+    group: String,
     steps: Vec<String>,
     down_since: Option<Time>,
     /// The time from stopping on one node until being up on the other.
@@ -498,7 +499,7 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(quiet: bool) -> Progress {
-        Progress { quiet, line_per_step: false, steps: Vec::new(), down_since: None, downtime: None }
+        Progress { quiet, line_per_step: false, group: String::new(), steps: Vec::new(), down_since: None, downtime: None }
     }
 
     fn with_line_per_step(self) -> Progress {
@@ -525,18 +526,17 @@ impl Progress {
         if self.steps.last() == Some(&step) || (self.steps.is_empty() && up) {
             return;
         }
-        let begins = self.steps.is_empty() || self.line_per_step;
-        let front = if begins { format!("{}  ", part.group) } else { ", ".to_owned() };
-        if !self.quiet {
-            waiting::print(&format!("{front}{step}{}", if self.line_per_step { "\n" } else { "" }));
+        if self.line_per_step && !self.quiet {
+            waiting::print(&format!("{}  {step}\n", part.group));
         }
+        part.group.clone_into(&mut self.group);
         self.steps.push(step);
     }
 
-    /// Ends the progress line.
+    /// Prints the line with all steps.
     pub(super) fn close(&mut self) {
         if !self.steps.is_empty() && !self.quiet && !self.line_per_step {
-            waiting::print("\n");
+            waiting::print(&format!("{}  {}\n", self.group, self.steps.join(", ")));
         }
     }
 }

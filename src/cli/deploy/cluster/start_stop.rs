@@ -203,7 +203,10 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
     let outcome = poll_until(&mut member, args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
         progress.update(part);
-        watch.waiting_for(describe_next_step(part));
+        watch.waiting_for(match (&part.node, part.phase.as_deref()) {
+            (Some(node), Some("active")) => format!("{group} to be up on {node}"),
+            _ => describe_next_step(part),
+        });
 
         // Pacemaker has already finished its actions, and raises the epoch only if it has tried a start.
         let is_new = part.epoch > before || sheet.engine.is_some();
