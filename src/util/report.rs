@@ -6,8 +6,10 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::sync::Locked;
 use super::terminal;
 
 /// The parameters of the colour codes that woodward's own output uses.
@@ -18,6 +20,9 @@ static JSON: AtomicBool = AtomicBool::new(false);
 
 /// Whether the reader of standard output has gone away.
 static OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// The text of [`show_progress`] that the terminal shows now.
+static PROGRESS: Mutex<String> = Mutex::new(String::new());
 
 /// Selects JSON or text for the failures that this process reports.
 pub(crate) fn use_json(json: bool) {
@@ -153,6 +158,10 @@ pub fn print(text: &str) {
 
 /// Like [`print()`], but keeps control sequences.
 pub(crate) fn print_unfiltered(text: &str) {
+    if !text.is_empty() {
+        show_progress("");
+    }
+
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => {}
@@ -163,6 +172,19 @@ pub(crate) fn print_unfiltered(text: &str) {
             print_stderr(format_args!("cannot write to standard output: {error}"));
             std::process::exit(Code::Failed.number().into());
         }
+    }
+}
+
+/// Shows a line on standard error, which must be a terminal, until other text takes its place. An empty `text`
+/// only erases it.
+pub(crate) fn show_progress(text: &str) {
+    let mut shown = PROGRESS.locked();
+    if *shown != text {
+        let erase = if shown.is_empty() { "" } else { "\r\x1b[K" };
+        // A line that has wrapped could not be erased, so wrapping is switched off for it.
+        let line = if text.is_empty() { String::new() } else { format!("\x1b[?7l{text}\x1b[?7h") };
+        let _ = std::io::stderr().write_all(format!("{erase}{line}").as_bytes());
+        text.clone_into(&mut shown);
     }
 }
 
@@ -200,6 +222,7 @@ pub(crate) fn print_stderr_raw(text: impl fmt::Display) {
 /// Like [`print_stderr_raw`], but keeps control characters, such as the carriage return that a raw terminal needs.
 pub(crate) fn print_stderr_unfiltered(text: &str) {
     if !background::queue(text) {
+        show_progress("");
         let _ = std::io::stderr().write_all(text.as_bytes());
     }
 }

@@ -21,7 +21,7 @@ use crate::record::work::WorkAtRisk;
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::view::State;
 use crate::tools::operations::own_wait;
-use crate::tools::operations::wait::{self, Timeout, WaitMonitor};
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
@@ -133,7 +133,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
             let failure = Failure::from(problem.clone());
             if args.json {
                 let outcome = Step::Outcome { path, row: None, problem: Some(problem), lines: Vec::new() };
-                wait::print(&format!("{}\n", serde_json::json!(outcome)));
+                report::print(&format!("{}\n", serde_json::json!(outcome)));
             }
             failure.report();
             worst = if worst == Code::Done { failure.code } else { worst };
@@ -161,7 +161,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         if args.json {
             let step = &Step::Plan { path, goes_along, stays_up };
             let plan = serde_json::json!(WithCutWork { step, cut: work.cut_if_any() });
-            wait::print(&format!("{plan}\n"));
+            report::print(&format!("{plan}\n"));
             continue;
         }
 
@@ -184,7 +184,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
             text += "  would suspend its schedule\n";
         }
         text.extend(work.describe().iter().map(|line| format!("  {line}\n")));
-        wait::print(&Style::for_stdout().for_locale(&text));
+        report::print(&Style::for_stdout().for_locale(&text));
     }
 
     Ok(worst)
@@ -331,7 +331,7 @@ fn report_left_running(paths: &[String], json: bool) {
                 problem: Some(problem(path)),
                 lines: Vec::new(),
             };
-            wait::print(&format!("{}\n", serde_json::json!(outcome)));
+            report::print(&format!("{}\n", serde_json::json!(outcome)));
         }
         return;
     }
@@ -395,7 +395,7 @@ fn send_one(
     let streamed = own_wait::stream(client, endpoint, route, |text, step| {
         wait.note(&step);
         let printed = printer.step(&step, clock::wall());
-        wait::print(&if args.json { format!("{text}\n") } else { printed });
+        report::print(&if args.json { format!("{text}\n") } else { printed });
 
         if let Step::Fact(fact) = &step
             && is_about_busy(fact)
@@ -409,7 +409,7 @@ fn send_one(
     });
 
     if !args.json {
-        wait::print(&printer.flush());
+        report::print(&printer.flush());
     }
     streamed?;
     Ok((along, printer.finish()))

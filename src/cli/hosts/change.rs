@@ -261,7 +261,10 @@ impl<'a> Change<'a> {
                 continue;
             }
 
-            match results.iter_mut().find(|(_, other, _, why)| is_success && *other == result && *why == reason) {
+            match results
+                .iter_mut()
+                .find(|(_, other, _, why)| is_success && *other == result && *why == reason)
+            {
                 Some((names, ..)) => *names += &format!(", {}", host.name),
                 None => results.push((host.name.clone(), result, colour, reason)),
             }
@@ -273,8 +276,11 @@ impl<'a> Change<'a> {
         for (names, result, colour, reason) in results {
             let mut lines = reason.lines().map(printable);
             let gap = " ".repeat(9 - result.len());
-            let first =
-                format!("{names:<width$}  {}{gap}{}", style.paint(colour, result), lines.next().unwrap_or_default());
+            let first = format!(
+                "{names:<width$}  {}{gap}{}",
+                style.paint(colour, result),
+                lines.next().unwrap_or_default()
+            );
             text.extend([first.trim_end(), "\n"]);
             text.extend(lines.map(|line| format!("    {line}\n")));
         }

@@ -19,7 +19,7 @@ use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::values::ChangedValue;
 use crate::runtime::view::{Kind, Row, State};
 use crate::tools::operations::own_wait;
-use crate::tools::operations::wait::{self, WaitMonitor};
+use crate::tools::operations::wait::WaitMonitor;
 use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::{Style, WIDTH};
 use crate::util::report::{self, Code, Failure};
@@ -68,7 +68,7 @@ pub(in crate::cli) fn send_and_follow(
                 report::print_stderr(FILES_READ);
             }
             let text = follower.step(step);
-            wait::print(&if output.json { format!("{json}\n") } else { text });
+            report::print(&if output.json { format!("{json}\n") } else { text });
         });
         follower.print_summaries(client);
         // A failure in one daemon must not keep the request from reaching the others.
@@ -107,7 +107,12 @@ struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    fn new(endpoint: &'a Endpoint, route: &'a Route<Lines>, output: &'a Output, wait: &'a WaitMonitor) -> Follower<'a> {
+    fn new(
+        endpoint: &'a Endpoint,
+        route: &'a Route<Lines>,
+        output: &'a Output,
+        wait: &'a WaitMonitor,
+    ) -> Follower<'a> {
         let style = Style::for_stdout();
         let path = endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
         let mut printer = ProgressPrinter::new("apply", path, output.wait, style);
@@ -179,7 +184,9 @@ impl<'a> Follower<'a> {
 
     /// Returns the name of a tree in its summary, such as `revision 2 of shop`.
     fn subject(&self, tree: &str) -> String {
-        self.revisions.get(tree).map_or_else(|| tree.to_owned(), |number| format!("revision {number} of {tree}"))
+        self.revisions
+            .get(tree)
+            .map_or_else(|| tree.to_owned(), |number| format!("revision {number} of {tree}"))
     }
 
     /// Returns the line of the one-shot that was running first. The change goes on only if that has succeeded.
@@ -230,10 +237,11 @@ impl<'a> Follower<'a> {
     fn progress(&mut self, step: Step) -> String {
         let output = self.output;
 
-        // Without a heading, the lines would appear to come from the release that was just restored.
+        // Without a heading, the lines would appear to come from the service or the release that was named last.
         let heading = match &step {
-            Step::Outcome { lines, .. } if self.is_rolling_back && !lines.is_empty() => {
-                self.printer.flush() + "last output of the failed release:\n"
+            Step::Outcome { lines, .. } if !lines.is_empty() => {
+                let source = if self.is_rolling_back { "the failed release" } else { &lines[0].path };
+                format!("{}last output of {source}:\n", self.printer.flush())
             }
             _ => String::new(),
         };
@@ -263,30 +271,30 @@ impl<'a> Follower<'a> {
         let endpoint = self.endpoint;
         let is_text = !self.output.json;
         if is_text {
-            wait::print(&(self.unfinished_first_run() + &self.printer.flush()));
+            report::print(&(self.unfinished_first_run() + &self.printer.flush()));
         }
 
         for forecast in self.forecasts.iter().filter(|_| is_text && self.route.has("dry_run")) {
             let stays =
                 |path: &String| forecast.paths.iter().all(|it| it.path != *path || it.what == What::Stay);
-            wait::print(&changed_code_notes(client, endpoint, &forecast.tree, &stays));
+            report::print(&changed_code_notes(client, endpoint, &forecast.tree, &stays));
         }
 
         let digest = self.forecasts.last().and_then(|last| last.digest.as_ref());
         if let Some(digest) = digest.filter(|_| is_text && self.route.is_apply()) {
-            wait::print(&format!("to apply exactly this, add --expect {digest}\n"));
+            report::print(&format!("to apply exactly this, add --expect {digest}\n"));
         }
         for (tree, succeeded) in self.running.iter().filter(|_| is_text) {
             let forecast = self.forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
             let is_certain = (*succeeded || self.is_rolling_back) && !self.has_taken_port;
             let subject = if *succeeded { self.subject(tree) } else { tree.clone() };
             let summary = final_summary(client, endpoint, tree, &subject, forecast, is_certain);
-            wait::print(&self.style.for_locale(&summary));
+            report::print(&self.style.for_locale(&summary));
         }
         for (tree, summary) in self.inactive.drain(..) {
             let elsewhere = locate_remote(client, endpoint, &tree);
             let standby = |(_, line)| format!("applied on this standby node only; {line}\n");
-            wait::print(&elsewhere.map_or(summary, standby));
+            report::print(&elsewhere.map_or(summary, standby));
         }
     }
 
@@ -384,9 +392,9 @@ fn follow_again(
                 lines: Vec::new()
             });
             line["revision"] = number.into();
-            wait::print(&format!("{line}\n"));
+            report::print(&format!("{line}\n"));
         } else if outcome.is_ok() {
-            wait::print(&final_summary(client, endpoint, tree, tree, None, true));
+            report::print(&final_summary(client, endpoint, tree, tree, None, true));
         }
 
         result = result.and(outcome);
@@ -418,7 +426,9 @@ fn final_summary(
         0 if is_certain => format!("{subject} is up\n"),
         0 => format!("{subject} is running\n"),
         1..=MAX_NAMED => format!("{subject} is running, but {}\n", named.join("; ")),
-        all => format!("{subject} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED),
+        all => {
+            format!("{subject} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED)
+        }
     };
     pending.chain([summary]).collect()
 }
@@ -482,7 +492,9 @@ fn format_forecast(forecast: &Forecast) -> String {
 
             listed.push_str(format!("  {}  {why}", path.path).trim_end());
             listed.push('\n');
-            listed.extend(path.values.iter().filter(|value| is_informative(path, value)).map(format_changed_value));
+            listed.extend(
+                path.values.iter().filter(|value| is_informative(path, value)).map(format_changed_value),
+            );
         }
 
         match forecast.number(what) {

@@ -11,7 +11,7 @@ use crate::record::work::CutWork;
 use crate::runtime::own_unit::Unit;
 use crate::settings::boot;
 use crate::tools::operations::shutdown::{Request, shut_down_with_progress};
-use crate::tools::operations::wait::{self, Timeout, WaitMonitor};
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::tools::systemd::boot_unit::BootUnit;
 use crate::util::report::{self, Code, Failure};
 use std::path::PathBuf;
@@ -95,7 +95,7 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
             let step = Step::Outcome { path: tree.clone(), row: None, problem, lines: Vec::new() };
             let cut = request.cut.paths().into_iter().filter(|path| is_within(path, tree));
             let line = WithCutWork { step: &step, cut: (!args.no_wait).then(|| cut.collect()) };
-            wait::print(&format!("{}\n", serde_json::json!(line)));
+            report::print(&format!("{}\n", serde_json::json!(line)));
         }
         if ended.is_ok() && !args.json && stops_unit.is_none() {
             announce_return_at_boot(&endpoint.daemon.trees);
@@ -119,7 +119,7 @@ fn announce_return_at_boot(trees: &[String]) {
     for tree in
         entries.iter().filter(is_enabled).map(|entry| boot::tree_of(entry)).filter(|it| trees.contains(it))
     {
-        wait::print(&format!(
+        report::print(&format!(
             "hint: the next boot starts {tree} again; to prevent that, run woodward disable {tree}\n"
         ));
     }

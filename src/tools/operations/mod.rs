@@ -12,3 +12,4 @@ pub mod shutdown;
 pub mod sweep;
 pub(crate) mod verdicts;
 pub(crate) mod wait;
+mod wait_messages;

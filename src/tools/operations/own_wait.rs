@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, raise};
 use serde::{Deserialize, Serialize};
 
-use super::wait::{block_on, say};
+use super::wait::block_on;
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{self, Client, Endpoint};
 use crate::control::message::{Problem, Step};
@@ -18,7 +18,7 @@ use crate::control::target::invalid_response;
 use crate::os::clock;
 use crate::os::signal_pipe::SignalPipe;
 use crate::record::kinds::EventKind;
-use crate::util::report::{Code, Failure};
+use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sync::Locked;
 
 /// How long a command waits for the next daemon.
@@ -75,7 +75,7 @@ pub(crate) fn stream(
 
         let Some(id) = &own else { break result };
         if empty_responses == 0 {
-            say("lost the connection to the daemon; reconnecting to the waiting operation", true);
+            print_stderr("lost the connection to the daemon; reconnecting to the waiting operation");
         } else {
             first_refusal = first_refusal.or_else(|| result.clone().err());
         }
@@ -109,7 +109,7 @@ pub(crate) fn cancel_on_interrupt(socket: &Path, id: &str) {
     if std::env::var_os(client::REQUESTER_VARIABLE).is_some()
         && let Ok(line) = serde_json::to_string(&OwnWait { socket: socket.to_owned(), id: id.to_owned() })
     {
-        say(&line, false);
+        print_stderr(line);
     }
 
     catch_interrupts();
@@ -132,7 +132,7 @@ fn catch_interrupts() {
         let caught = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM])
             .and_then(|signals| std::thread::Builder::new().spawn(move || cancel_at_signal(signals)));
         if let Err(error) = caught {
-            say(&format!("warning: Ctrl-C will not cancel this operation: {error}"), true);
+            print_stderr(format_args!("warning: Ctrl-C will not cancel this operation: {error}"));
         }
     });
 }
@@ -150,9 +150,9 @@ fn cancel_at_signal(signals: SignalPipe) {
 
     cancel(|result| {
         match result {
-            Some(Ok(())) => say("the operation was cancelled", false),
-            Some(Err(failure)) => say(&failure.render(), false),
-            None => INTERRUPT_TEXT.locked().iter().for_each(|text| say(text, false)),
+            Some(Ok(())) => print_stderr("the operation was cancelled"),
+            Some(Err(failure)) => print_stderr(failure.render()),
+            None => INTERRUPT_TEXT.locked().iter().for_each(print_stderr),
         }
         // If the signal is ignored, the command goes on to report the outcome.
         let _ = Signal::try_from(i32::from(number)).and_then(raise);

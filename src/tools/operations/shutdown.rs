@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::unistd::geteuid;
 
 use super::own_wait;
-use super::wait::{self, WaitMonitor};
+use super::wait::WaitMonitor;
 use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::{Problem, Step};
 use crate::control::resolve::listed;
@@ -24,7 +24,7 @@ use crate::record::work::{CutWork, WorkAtRisk};
 use crate::runtime::own_unit::{TIMEOUT, Unit, UnitState};
 use crate::ui::progress::ProgressPrinter;
 use crate::ui::style::Style;
-use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::report::{self, Code, Failure, print_stderr};
 
 /// The time between two checks of whether woodward has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -47,7 +47,7 @@ impl Request<'_> {
     /// Prints `text`, unless the output is JSON.
     fn print(&self, text: &str) {
         if !self.json {
-            wait::print(text);
+            report::print(text);
         }
     }
 }
@@ -111,7 +111,7 @@ pub(crate) fn shut_down_with_progress(
         {
             unwritten.push(printable(&fact.text).into_owned());
         }
-        wait::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
+        report::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
         Ok(())
     });
     own_wait::forget();

@@ -3,13 +3,13 @@
 //! Both run on threads of their own, so that they also work while the command is blocked on a daemon or on
 //! `systemctl`.
 
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use super::wait_messages::WaitMessages;
 use crate::control::client::{self, routes};
 use crate::control::message::{Problem, Step};
 use crate::control::waiting::{is_in_transition, next_change};
@@ -22,21 +22,13 @@ use crate::runtime::view::State;
 use crate::util::report::{self, Code, Failure};
 use crate::util::sync::Locked;
 
-/// The time after which a command reports what it is waiting for.
-const QUIET_TIME: Duration = Duration::from_secs(2);
-/// The time between two queries of the daemon, once [`QUIET_TIME`] has passed.
+/// The time between two queries of the daemon, and before the first.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A query that takes longer counts as unanswered.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A command gives up on a daemon that has answered nothing for this long, as other clients do.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
-/// A wait without a known cause is not reported for this many queries, because the daemon may yet name one.
-const UNEXPLAINED_QUERIES: u32 = 3;
 const NO_ANSWER: &str = "the daemon to answer";
-
-/// The unfinished last line of standard output. The lock also keeps the threads from printing at the same
-/// time.
-static OPEN_LINE: Mutex<String> = Mutex::new(String::new());
 
 /// The `--timeout` option.
 #[derive(Default)]
@@ -89,9 +81,9 @@ impl WaitMonitor {
             let watcher = watcher.clone();
             threads.push(repeat_after(timeout, move || watcher.time_out(timeout)));
         }
-        let mut reported = Vec::new();
-        let mut unexplained = 0;
-        threads.push(repeat_after(QUIET_TIME, move || watcher.report(&mut reported, &mut unexplained)));
+        let mut messages = WaitMessages::default();
+        let mut was_silent = false;
+        threads.push(repeat_after(POLL_INTERVAL, move || watcher.report(&mut messages, &mut was_silent)));
         WaitMonitor { subject, _threads: threads }
     }
 
@@ -133,18 +125,8 @@ impl WaitMonitor {
 impl Drop for WaitMonitor {
     fn drop(&mut self) {
         *self.subject.locked() = None;
+        report::show_progress("");
     }
-}
-
-/// Prints progress on standard output. A message about waiting does not break into a line that this function
-/// has left open.
-pub(crate) fn print(text: &str) {
-    let mut open = OPEN_LINE.locked();
-    match text.rsplit_once('\n') {
-        Some((_, rest)) => rest.clone_into(&mut open),
-        None => open.push_str(text),
-    }
-    report::print(text);
 }
 
 /// Calls `action` after `delay` and then at every poll interval, until the returned sender is dropped.
@@ -174,20 +156,21 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Says what the command is waiting for, unless that is among the messages already `reported`.
-    fn report(&self, reported: &mut Vec<String>, unexplained: &mut u32) {
+    /// Reports what the command is waiting for, and gives up on a daemon that stays silent.
+    fn report(&self, messages: &mut WaitMessages, was_silent: &mut bool) {
         let Some(subject) = self.subject.locked().clone() else { return };
         let awaited = subject.describe();
-        let text = awaited.text();
 
-        *unexplained = if matches!(awaited, Awaited::Unexplained(_)) { *unexplained + 1 } else { 0 };
-        let is_premature = (1..=UNEXPLAINED_QUERIES).contains(&*unexplained);
-        if !is_premature && !reported.contains(&text) && self.subject.locked().is_some() {
-            say(&format!("waiting for {text}"), true);
-            reported.push(text.clone());
+        // The lock keeps the message from coming after the end of the wait.
+        if let Some(_subject) = &*self.subject.locked() {
+            messages.report(&awaited.text(), !matches!(awaited, Awaited::Unexplained(_)));
         }
-        if let Subject::Paths(socket, ..) = &subject
-            && matches!(awaited, Awaited::SilentDaemon)
+
+        // The long query comes second, so that the silence has been mentioned before it.
+        let is_silent = matches!(awaited, Awaited::SilentDaemon);
+        if std::mem::replace(was_silent, is_silent)
+            && is_silent
+            && let Subject::Paths(socket, ..) = &subject
             && let Some(problem) = stays_silent(socket)
         {
             self.exit(&problem.into());
@@ -214,7 +197,7 @@ impl Watcher {
     fn exit(&self, failure: &Failure) {
         let subject = self.subject.locked();
         if subject.is_some() {
-            say(&failure.render(), false);
+            failure.report();
             std::process::exit(failure.code.number().into());
         }
     }
@@ -316,24 +299,4 @@ fn stays_silent(socket: &Path) -> Option<Problem> {
 
 pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Option<T> {
     Some(tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?.block_on(future))
-}
-
-/// Prints a message on a line of its own on standard error. `resume`: repeat the interrupted line, if
-/// both streams go to one place.
-pub(super) fn say(text: &str, resume: bool) {
-    let open = OPEN_LINE.locked();
-    report::print_stderr(format_args!("{}{text}", if open.is_empty() { "" } else { "\n" }));
-    if resume && is_one_stream() {
-        report::print(&open);
-    }
-}
-
-/// Returns whether standard output and standard error are mixed, as on a terminal or after `2>&1`.
-fn is_one_stream() -> bool {
-    let (output, errors) = (std::io::stdout(), std::io::stderr());
-    let is_same_file = match (nix::sys::stat::fstat(&output), nix::sys::stat::fstat(&errors)) {
-        (Ok(one), Ok(other)) => (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino),
-        _ => false,
-    };
-    is_same_file || (output.is_terminal() && errors.is_terminal())
 }

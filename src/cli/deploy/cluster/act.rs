@@ -17,7 +17,7 @@ use crate::control::cluster::sheet::{Part, Sheet};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::about;
-use crate::tools::operations::wait::{self as waiting, Timeout, WaitMonitor};
+use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::tools::pacemaker::status::unfenced_node;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::quantities;
@@ -499,7 +499,14 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(quiet: bool) -> Progress {
-        Progress { quiet, line_per_step: false, group: String::new(), steps: Vec::new(), down_since: None, downtime: None }
+        Progress {
+            quiet,
+            line_per_step: false,
+            group: String::new(),
+            steps: Vec::new(),
+            down_since: None,
+            downtime: None,
+        }
     }
 
     fn with_line_per_step(self) -> Progress {
@@ -527,7 +534,7 @@ impl Progress {
             return;
         }
         if self.line_per_step && !self.quiet {
-            waiting::print(&format!("{}  {step}\n", part.group));
+            report::print(&format!("{}  {step}\n", part.group));
         }
         part.group.clone_into(&mut self.group);
         self.steps.push(step);
@@ -536,7 +543,7 @@ impl Progress {
     /// Prints the line with all steps.
     pub(super) fn close(&mut self) {
         if !self.steps.is_empty() && !self.quiet && !self.line_per_step {
-            waiting::print(&format!("{}  {}\n", self.group, self.steps.join(", ")));
+            report::print(&format!("{}  {}\n", self.group, self.steps.join(", ")));
         }
     }
 }
