@@ -258,7 +258,12 @@ impl Record {
     }
 
     /// Like [`Record::open`], for a daemon that was started as `supervisord` or is an init.
-    pub(crate) fn open_as(places: Places, os: Option<Os>, drop_in: Option<DropIn>, is_init: bool) -> io::Result<Record> {
+    pub(crate) fn open_as(
+        places: Places,
+        os: Option<Os>,
+        drop_in: Option<DropIn>,
+        is_init: bool,
+    ) -> io::Result<Record> {
         let back = EventCallback::default();
         let logger = Arc::new(Logger::start()?);
         let settings = &places.settings;

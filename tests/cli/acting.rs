@@ -9,8 +9,7 @@ use crate::support::bed::{Bed, is_alive, kill};
 fn a_stopped_service_stays_down_until_it_is_started() {
     let bed = Bed::up(TREE);
     let pid = bed.pid("t/web");
-    let text = check(&bed, &["stop", "web"], 0, &["web  stopping ", "t/web is stopped"]);
-    assert!(text.contains("stopped after"), "{text}");
+    check(&bed, &["stop", "web"], 0, &["web  stopped after", "t/web is stopped"]);
     assert!(!is_alive(pid));
     check(&bed, &["status"], 0, &["degraded, 2 of 3 up", "stopped by"]);
     check(
@@ -19,7 +18,7 @@ fn a_stopped_service_stays_down_until_it_is_started() {
         1,
         &["cannot restart t/web: it is stopped", "hint: woodward start t/web"],
     );
-    check(&bed, &["start", "web"], 0, &["web  starting ", "up after", "t/web is up, pid"]);
+    check(&bed, &["start", "web"], 0, &["t/web is up, pid", "; ready after"]);
     assert_ne!(bed.pid("t/web"), pid);
 
     bed.stop();
@@ -29,12 +28,7 @@ fn a_stopped_service_stays_down_until_it_is_started() {
 fn restart_also_restarts_the_restart_group_unless_only_is_given() {
     let bed = Bed::up(TREE);
     let second = bed.generation("t/pair/second");
-    check(
-        &bed,
-        &["restart", "first"],
-        0,
-        &["restarting t/pair/first also restarts: second", "t/pair/first is up, pid"],
-    );
+    check(&bed, &["restart", "first"], 0, &["second  restarted, up after", "t/pair/first is up, pid"]);
     bed.wait_until_up();
     assert!(bed.generation("t/pair/second") > second);
     assert_eq!(bed.row("t/pair")["limit"]["used"], 0);

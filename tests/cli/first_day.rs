@@ -26,9 +26,8 @@ fn patterns_and_the_all_flag_select_several_services() {
 fn a_sibling_in_the_restart_group_is_not_restarted_twice() {
     let bed = Bed::up(TREE);
     let before = bed.generation("t/pair/second");
-    let output =
-        check(&bed, &["restart", "first", "second"], 0, &["restarting t/pair/first also restarts: second"]);
-    assert_eq!(output.matches("second  starting").count(), 1, "{output}");
+    let output = check(&bed, &["restart", "first", "second"], 0, &["second  restarted, up after"]);
+    assert_eq!(output.matches("restarted,").count(), 2, "{output}");
     assert!(bed.generation("t/pair/second") > before);
     bed.stop();
 }

@@ -20,6 +20,7 @@ mod readme;
 mod refusing;
 mod secrets;
 mod several;
+mod transcripts;
 mod tutorial;
 mod verdicts;
 

@@ -7,6 +7,7 @@ use std::process::{Child, Stdio};
 
 use super::ssh::{Operator, Ran};
 use crate::support::bed::{Bed, kill};
+use crate::support::transcript::assert_transcript;
 
 const OLD: &str =
     "id = \"t\"\n[[child]]\nid = \"web\"\ncommand = \"sleep 1000\"\nenvironment = { HOME = \"${dir}\" }\n";
@@ -39,7 +40,7 @@ fn a_file_is_copied_with_its_includes_and_layers_after_every_host_has_checked_it
     write(&hosts[1], "db.env", "NAME=b\n");
     operator.run(0, &["apply", "site.toml", "-H", "a", "--dry-run"]).shows("a: add t/part/db");
     assert_eq!(hosts[0].read("tree.toml"), OLD);
-    operator.run(0, &["apply", "site.toml", "-H", "all"]).shows("a done b done");
+    operator.run(0, &["apply", "site.toml", "-H", "all"]).shows("a, b done");
     for host in &hosts {
         assert_eq!([host.read("tree.toml"), host.read("parts/part.toml")], [&new, PART]);
         assert_eq!([host.state("t/part/db"), host.state("t/extra")], ["up", "up"]);
@@ -47,7 +48,7 @@ fn a_file_is_copied_with_its_includes_and_layers_after_every_host_has_checked_it
     assert_eq!((hosts[0].pid("t/web"), hosts[0].read("db.env")), (web, "NAME=a\n".to_owned()));
 
     fs::remove_file(operator.bed.path().join("site.d/extra.toml")).expect("it is there");
-    operator.run(0, &["apply", "site.toml", "-H", "a"]).shows("a: remove t/extra");
+    operator.run(0, &["apply", "site.toml", "-H", "a"]).shows("a: t/extra stopped").shows("(removed)");
     assert!(
         !hosts[0].path().join("tree.d/extra.toml").exists()
             && hosts[0].path().join("tree.d/own.toml").exists()
@@ -84,6 +85,31 @@ fn a_directory_has_a_file_for_each_host_and_a_rollback_restores_the_old_file() {
         "a done, b done, c skipped"
     );
     assert_eq!(hosts.each_ref().map(|host| host.read("tree.toml")), [OLD; 3]);
+}
+
+#[test]
+fn the_transcript_of_a_rollout_to_three_hosts() {
+    let tree = |release: u32| {
+        format!(
+            "id = 't'\n[[child]]\nid = 'web'\ncommand = 'sleep 1000'\nfiles = ['/bin/sh']\nenvironment.RELEASE = '{release}'\n\
+             shutdown = '1m'\nlimit = {{ exhausted = 'park', retry_after = '1h' }}\n"
+        )
+    };
+    let operator = Operator::new("web = [\"a\", \"b\", \"c\"]");
+    let _hosts = ["a", "b", "c"].map(|name| operator.host(name, &tree(1)));
+    write(&operator.bed, "t.toml", &tree(2));
+
+    let ran = operator.run(0, &["apply", "t.toml", "-H", "all"]);
+    assert_transcript(
+        &(ran.stdout + &ran.stderr),
+        "a: t/web  restarted, up after N, pid N (environment.RELEASE changed)
+         a: revision 2 of t is up
+         b: t/web  restarted, up after N, pid N (environment.RELEASE changed)
+         b: revision 2 of t is up
+         c: t/web  restarted, up after N, pid N (environment.RELEASE changed)
+         c: revision 2 of t is up
+         a, b, c  done",
+    );
 }
 
 /// Returns a tree whose migration waits for the file `RELEASE.go`, and whose service waits for `RELEASE.ready` or `RELEASE.crash`.
@@ -215,7 +241,7 @@ fn a_rollback_compares_hosts_by_digest() {
     operator.run(64, &["rollback", "other", "-H", "all"]).shows("none of the hosts runs this tree");
     assert_eq!(served(), ["v3", "v2"]);
     let web = hosts[1].pid("t/web");
-    operator.run(0, &["rollback", "t", "-H", "all", "--digest", digest]).shows("a done b done");
+    operator.run(0, &["rollback", "t", "-H", "all", "--digest", digest]).shows("a, b done");
     assert_eq!((served(), hosts[1].pid("t/web")), (["v2"; 2].map(str::to_owned), web));
 
     deploy("v4", "all");

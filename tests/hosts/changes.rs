@@ -55,9 +55,9 @@ fn upgrade_and_shutdown_reach_every_host_and_can_be_repeated() {
     for (host, (daemon, service)) in hosts.iter().zip(before) {
         assert!(daemon_pid(host) != daemon && host.pid("t/web") == service);
     }
-    operator.run(0, &["shutdown", "-H", "all"]).shows("a done b done");
+    operator.run(0, &["shutdown", "-H", "all"]).shows("a, b done");
     assert!(hosts.iter_mut().all(|host| host.wait_for_exit().success()));
-    operator.run(0, &["shutdown", "-H", "all"]).shows("a skipped woodward is not running");
+    operator.run(0, &["shutdown", "-H", "all"]).shows("a, b skipped woodward is not running");
 }
 
 #[test]

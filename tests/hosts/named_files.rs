@@ -64,7 +64,7 @@ fn named_files_are_copied_with_their_modes_and_leave_the_data_of_a_host_alone() 
     assert!(!host.path().join("app/test.db").exists() && !host.path().join("app/.git").exists());
 
     let web = host.pid("t/web");
-    operator.run(0, &["apply", "t.toml", "-H", "a"]).shows("is up to date");
+    operator.run(0, &["apply", "t.toml", "-H", "a"]).shows("no service has changed");
     assert_eq!(host.pid("t/web"), web);
 
     // A link on the host is replaced, and not written through.
@@ -74,7 +74,8 @@ fn named_files_are_copied_with_their_modes_and_leave_the_data_of_a_host_alone() 
     symlink("../elsewhere", host.path().join("app/name")).expect("a link can be made");
     fs::remove_file(operator.bed.path().join("app/lib/old")).expect("it is there");
     write_release(&operator, "two");
-    operator.run(0, &["apply", "t.toml", "-H", "a"]).shows("remove");
+    operator.run(0, &["apply", "t.toml", "-H", "a", "--dry-run"]).shows("remove");
+    operator.run(0, &["apply", "t.toml", "-H", "a"]);
 
     assert_eq!(release_of(&host), both("two"));
     assert_eq!([host.read("app/test.db"), host.read("elsewhere")], ["the host's", "unrelated"]);
@@ -168,7 +169,7 @@ fn a_copy_into_the_directory_of_the_tree_file_removes_only_what_was_copied() {
 
     let exists = ["notes", "first", "second", "env"].map(|name| host.path().join("site").join(name).exists());
     assert_eq!(exists, [true, true, false, false]);
-    operator.run(0, &["apply", "site/t.toml", "-H", "a"]).shows("is up to date");
+    operator.run(0, &["apply", "site/t.toml", "-H", "a", "--dry-run"]).shows("is up to date");
 }
 
 #[test]

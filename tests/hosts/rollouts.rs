@@ -44,7 +44,7 @@ fn a_repeated_rollout_continues_and_is_undone_as_one() {
     operator
         .run(0, &["status", "-H", "all"])
         .shows("note: on b, t: the next start, such as after a reboot, will read");
-    operator.run(0, &["rollback", "-H", "all"]).shows("was edited on this host").shows("a done b done");
+    operator.run(0, &["rollback", "-H", "all"]).shows("was edited on this host").shows("a, b done");
     assert_eq!(hosts.each_ref().map(|host| host.read("trees/t.toml")), [TREE, &edited]);
     assert!(!hosts[0].path().join("trees/t.d/extra.toml").exists());
     assert!(hosts.iter().all(|host| host.status().iter().all(|row| row["path"] != "t/extra")));

@@ -1,6 +1,7 @@
 //! Tests `run TREE -- COMMAND`.
 
 use super::*;
+use crate::support::transcript::assert_transcript;
 
 /// A service that notes its start and its stop.
 const SERVICE: &str =
@@ -38,6 +39,60 @@ fn the_command_runs_with_the_input_between_the_start_and_the_stop_of_the_tree() 
     }
 }
 
+/// A tree with a silent step that runs `step`, and a silent service.
+fn silent_tree(step: &str) -> String {
+    format!(
+        "id = 'box'\nshutdown = '50s'\n[[child]]\nid = 'step'\nkind = 'init'\ncommand = '{step}'\n\
+         [[child]]\nid = 'side'\nshutdown = '40s'\ncommand = ['sh', '-c', 'echo $$ > pid; exec sleep 1000']\n"
+    )
+}
+
+/// Returns woodward's own lines, without the report of a disk that is too slow for its exit.
+fn own_log(init: &Init) -> String {
+    init.read("errors").split_inclusive('\n').filter(|line| !line.contains("unwritten")).collect()
+}
+
+#[test]
+fn the_transcript_of_a_container() {
+    let script = "until grep -q 'box ready' errors; do sleep 0.01; done";
+    let mut init = run(InitMode::Pid1, &silent_tree("true"), &[], script);
+    assert_eq!(init.exit_code(), 0);
+    assert_transcript(
+        &own_log(&init),
+        "woodward: box ready
+         woodward: sh exited with status 0; stopping the tree
+         woodward: box tree ended: stopped on request",
+    );
+}
+
+#[test]
+fn the_log_reports_a_failed_step_and_no_command_that_never_ran() {
+    let mut init = run(InitMode::Pid1, &silent_tree("false"), &[], "true");
+    assert_eq!(init.exit_code(), 1);
+
+    let log = init.read("errors");
+    assert!(
+        log.contains("box/step start failed: exit 1") && log.contains("box/step is not retried"),
+        "{log}"
+    );
+    assert!(!log.contains("manually") && !log.contains("with status"), "{log}");
+}
+
+#[test]
+fn the_log_reports_a_crash_and_its_recovery_and_routine_events_only_on_request() {
+    let script = "until [ -s pid ] && grep -q 'box ready' errors; do sleep 0.01; done; kill -KILL $(cat pid)
+        until sed 1,/SIGKILL/d errors | grep -q 'box/side ready'; do sleep 0.01; done";
+
+    for (options, is_verbose) in [(&[][..], false), (&["--set", "log_level=info"], true)] {
+        let mut init = run(InitMode::Pid1, &silent_tree("true"), options, script);
+        assert_eq!(init.exit_code(), 0);
+
+        let log = init.read("errors");
+        assert!(log.contains("box/side ended: SIGKILL"), "{log}");
+        assert_eq!(log.contains("box/step done"), is_verbose, "{log}");
+    }
+}
+
 #[test]
 fn the_command_runs_only_if_the_steps_that_must_succeed_have() {
     for (keys, code, log) in [
@@ -62,9 +117,9 @@ fn the_command_does_not_wait_for_the_retries_of_a_missing_program() {
 /// The process that waits for the tree gets SIGPIPE if the daemon closes a connection early.
 #[test]
 fn sigpipe_kills_the_command_but_not_the_process_that_waits_for_the_tree() {
-    let step = "kind = 'init'\ncommand = ['sh', '-c', 'until [ -e go ]; do sleep 0.01; done']";
+    let step = "kind = 'init'\ncommand = ['sh', '-c', 'echo started; until [ -e go ]; do sleep 0.01; done']";
     let mut init = run(InitMode::Pid1, &tree(step), &[], "echo ran >> log; kill -PIPE $$");
-    init.wait_for_output("box/step started");
+    init.wait_for_output("box/step: started");
 
     // The first child is the keeper.
     let waiting = until("the process of the command", || children(init.pid()).get(1).copied());

@@ -61,7 +61,7 @@ fn containers_that_share_dev_shm_have_their_own_trees_and_clients() {
     let one = in_a_pod(pod.path(), TREE);
     one.wait_for_output("box ready");
     let slow = in_a_pod(pod.path(), &TREE.replace("box", "slow").replace("\"serving\"\n", "\"never\"\n"));
-    slow.wait_for_output("slow/server started");
+    slow.wait_for_output("slow/server: serving");
     // The log line appears slightly before the status reflects it.
     until("the first to be up", || is_up(&one).then_some(()));
     assert!(!is_up(&slow), "each is asked for itself");

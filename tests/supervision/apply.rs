@@ -119,10 +119,7 @@ fn a_changed_command_restarts_the_service_and_its_restart_group() {
     assert_eq!(along.expect("t/c")["with"], "t/b");
     assert!(bed.client_ok(&["why", "t/b"]).contains("restarted by apply: command changed"));
     let text = bed.client_ok(&["apply", "tree.toml", "--dry-run"]);
-    assert!(
-        text.starts_with("stay 3\nrestart 0\nstart 0\nstop 0\nto apply exactly this, add --expect "),
-        "{text}"
-    );
+    assert!(text.starts_with("stay 3\nto apply exactly this, add --expect "), "{text}");
     bed.stop();
 }
 
@@ -157,7 +154,7 @@ fn sighup_applies_the_tree_and_reports_errors() {
     kill(bed.keeper_pid(), libc::SIGHUP);
     bed.wait("b to restart", |bed| running(bed).get("t/b").is_some_and(|b| *b != before["t/b"]));
     assert_eq!(running(&bed)["t/a"], before["t/a"]);
-    bed.wait("the summary", |bed| bed.output().contains("applied t: stay 1, restart 1, start 0, stop 0"));
+    bed.wait("the summary", |bed| bed.output().contains("applied t: stay 1, restart 1\n"));
     bed.stop();
 }
 
@@ -530,7 +527,7 @@ fn a_dry_run_shows_changed_values_but_no_secrets() {
     let told = bed.client_ok(&["apply", "--dry-run"]);
     assert!(told.contains("    memory_high  \"64M\" -> \"128M\"\n"), "{told}");
     assert!(told.contains("sleep 1000") && told.contains("sleep 1001"), "{told}");
-    assert!(told.contains("environment.DB_PASSWORD  (not shown) -> (not shown)"), "{told}");
+    assert!(told.contains("environment.DB_PASSWORD"), "{told}");
     let shown = bed.client_ok(&["status", "a"]) + &bed.client_ok(&["apply", "--dry-run", "--json"]) + &told;
     assert!(!shown.contains("hunter"), "{shown}");
     bed.stop();

@@ -66,7 +66,7 @@ fn a_project_behind_a_pointer_file_is_deployed_in_its_own_directory() {
     let db = bed.pid("shop/db");
     let text = apply(&bed, &["project/shop.toml", "--var", "release=v2", "--save"], 0);
     assert!(!text.contains("next start"), "{text}");
-    assert!(apply(&bed, &["trees/shop.toml"], 0).contains("restart 0"));
+    assert!(apply(&bed, &["trees/shop.toml"], 0).contains("no service has changed"));
     assert_eq!(bed.pid("shop/db"), db);
 
     // The file is now valid only with the saved variable.

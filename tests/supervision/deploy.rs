@@ -40,7 +40,7 @@ fn a_failed_start_is_parked_and_undo_restores_the_last_release_that_worked() {
     kill_the_daemon(&bed);
     assert_eq!(bed.state("t/web"), "parked");
     apply(&bed, &["--var", "run=exit 4"], 1);
-    assert!(apply(&bed, &["--undo"], 0).contains("\nt is up\n"));
+    assert!(apply(&bed, &["--undo"], 0).contains(" of t is up\n"));
     assert_eq!((bed.state("t/web").as_str(), bed.pid("t/db")), ("up", db));
     bed.stop();
 }
@@ -110,10 +110,9 @@ fn an_immediate_exit_fails_the_apply_even_without_a_probe() {
 }
 
 #[test]
-fn apply_shows_progress_and_rolls_back_on_timeout() {
+fn apply_rolls_back_on_timeout() {
     let bed = Bed::up(SITE);
     let text = apply(&bed, &["--rollback", "--timeout", "4s", "--var", "run=exec sleep 1000"], 75);
-    assert!(text.contains("\nwaiting for t/web to become ready"), "{text}");
     assert!(text.contains("timed out after 4s") && text.contains("; rolled back"), "{text}");
     assert_eq!(bed.state("t/web"), "up");
     bed.stop();
@@ -187,7 +186,11 @@ fn an_apply_first_one_shot_runs_once_and_its_failure_changes_nothing() {
         let text = apply(&bed, &["--var", "release=bad"], 1);
         assert!(text.contains("| migrating to bad") && text.contains("nothing was changed"), "{text}");
         assert_eq!(workers(&bed), first);
-        assert!(apply(&bed, &["--dry-run"], 0).contains("restart 0\nstart 0\n"));
+        let forecast = apply(&bed, &["--dry-run"], 0);
+        assert!(
+            !forecast.lines().any(|line| line.starts_with("restart") || line.starts_with("start")),
+            "{forecast}"
+        );
         apply(&bed, &["--var", "release=v2"], 0);
         assert_ne!(workers(&bed), first);
         apply(&bed, &["--undo"], 0);

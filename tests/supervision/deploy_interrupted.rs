@@ -137,7 +137,7 @@ fn a_daemon_crash_after_a_rollback_restarts_nothing() {
     bed.write("fail", "");
     apply(&bed, &["--var", "r=9", "--rollback"], 1);
     kill_the_daemon(&bed);
-    assert!(apply(&bed, &[], 0).contains("restart 0\n"));
+    assert!(apply(&bed, &[], 0).contains("no service has changed"));
     assert_eq!(others(&bed), before);
     bed.stop();
 }

@@ -55,7 +55,7 @@ fn a_command_stops_the_child_first_and_returns_when_it_is_back() {
     let bed = start();
     for command in [&["restart", "manager"][..], &["restart", "--only", "manager"]] {
         assert_eq!(preview(&bed, command), json!(["t/containers"]));
-        assert!(bed.client_ok(command).contains("also restarts: containers"));
+        assert!(bed.client_ok(command).contains("containers/c  restarted"));
         assert_eq!(take_trail(&bed), "-c -manager +manager +c");
     }
 

@@ -71,7 +71,10 @@ fn a_rollback_skips_failed_revisions_and_can_be_repeated() {
     let bed = start("");
     assert_eq!(bed.client(&["rollback"]).status.code(), Some(64));
     let text = apply(&bed, &["--var", "r=v2", "-m", "new checkout"], 0);
-    assert!(text.contains("revision 2 of t\n") && text.contains("/tree.toml --var r=v2 --save"), "{text}");
+    assert!(
+        text.contains("revision 2 of t is up\n") && text.contains("/tree.toml --var r=v2 --save"),
+        "{text}"
+    );
     apply(&bed, &[], 0);
     apply(&bed, &["--var", "r=bad"], 1);
     assert!(!words(&bed, &["status"]).contains("--save"), "a value that has failed is not worth saving");
@@ -182,7 +185,9 @@ fn a_failing_before_apply_does_not_block_the_way_back() {
     let text = apply(&bed, &["--var", "r=bad", "--rollback"], 1);
     assert!(text.contains("`before_apply` failed") && text.contains("; rolled back"), "{text}");
     assert!(
-        text.split_once("rolling back").is_some_and(|(_, rest)| rest.contains("t/web  starting")),
+        text.split_once("rolling back").is_some_and(|(_, rest)| rest
+            .lines()
+            .any(|line| line.starts_with("t/web ") && line.contains("up after"))),
         "{text}"
     );
     assert_eq!(served(&bed), "v1 bad v1");
@@ -329,6 +334,6 @@ fn an_apply_does_not_advise_restarting_a_running_job() {
     bed.client_ok(&["start", "--no-wait", "job"]);
     bed.wait("the job", |bed| bed.row("t/job")["pid"].is_number());
     let text = apply(&bed, &["--var", "r=v2"], 0);
-    assert!(text.contains("t/job  command") && !text.contains("woodward restart"), "{text}");
+    assert!(text.contains("t/job  command changed") && !text.contains("woodward restart"), "{text}");
     bed.stop();
 }

@@ -8,4 +8,5 @@ pub mod etcd;
 pub mod random;
 mod reset_at_start;
 pub mod run_state;
+pub mod transcript;
 pub mod wait;

@@ -146,11 +146,14 @@ impl Init {
 
     /// Reports how the command has ended. The tree knows only of a request to stop.
     pub(super) fn report_exit_beside_tree(&self, code: u8) {
-        let Some(tree) = self.tree.as_ref().filter(|tree| tree.has_begun.load(Ordering::Relaxed)) else { return };
+        let Some(tree) = self.tree.as_ref().filter(|tree| tree.has_begun.load(Ordering::Relaxed)) else {
+            return;
+        };
 
         let was_stopped = tree.keeper.is_none() || tree.is_stopping || tree.deadline.is_some();
         let has_failed = code != 0 && !self.command.success.contains(&code) && !was_stopped;
-        let is_oom_kill = has_failed && i32::from(code) == 128 + libc::SIGKILL && oom_kills() > tree.oom_kills;
+        let is_oom_kill =
+            has_failed && i32::from(code) == 128 + libc::SIGKILL && oom_kills() > tree.oom_kills;
 
         let how = if has_failed { "failed" } else { "exited" };
         let cause = if is_oom_kill { ", most likely because the container ran out of memory" } else { "" };

@@ -21,14 +21,17 @@ impl InitLog {
         // These events say more than the exit that precedes them.
         let is_conclusion =
             |event: &&Arc<FactLine>| matches!(event.event_kind(), EventKind::Done | EventKind::StartFailed);
-        let concluded: HashSet<&str> = events.iter().filter(is_conclusion).map(|it| it.path.as_str()).collect();
+        let concluded: HashSet<&str> =
+            events.iter().filter(is_conclusion).map(|it| it.path.as_str()).collect();
 
         let is_printed = |event: &&FactLine| match event.event_kind() {
             EventKind::DaemonStarted => event.meaning() == Meaning::DaemonStart { follows: true },
             EventKind::Ready | EventKind::Done => {
                 self.restarting.remove(&event.path) || parent(&event.path).is_none()
             }
-            EventKind::Ended => event.meaning() != Meaning::Stopped && !concluded.contains(event.path.as_str()),
+            EventKind::Ended => {
+                event.meaning() != Meaning::Stopped && !concluded.contains(event.path.as_str())
+            }
             EventKind::Restart | EventKind::Backoff | EventKind::StartedByHand => {
                 // An instance may be gone before it is ready, and would then stay in the set.
                 self.restarting.extend((!event.path.contains('#')).then(|| event.path.clone()));

@@ -96,7 +96,8 @@ pub struct Forecast {
 impl Forecast {
     /// Returns a summary such as `stay 11, restart 2, start 1`. It counts services, not supervisors.
     pub fn count(&self) -> String {
-        let counts = What::ALL.into_iter().map(|what| (what, self.number(what))).filter(|(_, count)| *count > 0);
+        let counts =
+            What::ALL.into_iter().map(|what| (what, self.number(what))).filter(|(_, count)| *count > 0);
         let words: Vec<String> = counts.map(|(what, count)| format!("{what} {count}")).collect();
         if words.is_empty() { "no services".to_owned() } else { words.join(", ") }
     }

@@ -218,7 +218,10 @@ impl Dispatcher {
         // No operator can start a child whose failure stops its tree, such as an init step.
         if matches!(fact.what, What::Parked { until: None })
             && let Some((tree, _)) = path.split_once('/')
-            && engine.find(tree).and_then(|root| engine.row(root)).is_none_or(|root| matches!(root.state, State::Stopping | State::Stopped))
+            && engine
+                .find(tree)
+                .and_then(|root| engine.row(root))
+                .is_none_or(|root| matches!(root.state, State::Stopping | State::Stopped))
         {
             "is not retried; the tree stops".clone_into(&mut line.text);
         }

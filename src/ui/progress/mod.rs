@@ -243,7 +243,8 @@ impl ProgressPrinter {
                 if child.is_supervisor {
                     None
                 } else if is_requested && child.withheld.is_none() {
-                    let summary = format!("{}{after}", if was_stopped { "restarted, ready" } else { "ready" });
+                    let summary =
+                        format!("{}{after}", if was_stopped { "restarted, ready" } else { "ready" });
                     child.withheld = Some(Withheld::Start { description, summary });
                     None
                 } else {
