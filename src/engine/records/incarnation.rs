@@ -9,7 +9,7 @@
 //!
 //! The parent handles the supervisor's exit like that of any other child.
 
-use super::child::{ChildIndex, ChildStatus, DesiredState, Stop};
+use super::child::{Child, ChildIndex, ChildStatus, DesiredState, Stop};
 use super::node::{Msg, NodeIndex, Phase};
 use super::plan::ChildSpec;
 use super::timers::Alarm;
@@ -105,19 +105,34 @@ impl Engine {
         }
         self.report_started(node_index);
         let node = &mut self.nodes[node_index];
-        if node.unready == 0 {
-            node.ready = true;
-            node.phase = Phase::Running;
-            let child = node.child;
-            if let Some(child_index) = child {
-                self.mark_dirty(child_index);
-            }
-            if let Some(child_index) = child
-                && self.child[child_index].state == (ChildStatus::Up { ready: false })
-            {
-                self.mark_ready(child_index);
-            }
+        if node.unready > 0 {
+            return;
         }
+
+        node.phase = Phase::Running;
+        let is_ready = !self.has_interrupted_start(node_index);
+        self.nodes[node_index].ready = is_ready;
+
+        let Some(child_index) = self.nodes[node_index].child else { return };
+        self.mark_dirty(child_index);
+        if is_ready && self.child[child_index].state == (ChildStatus::Up { ready: false }) {
+            self.mark_ready(child_index);
+        }
+    }
+
+    /// Returns whether an apply or a restart delays a child that has never been ready. If no sibling is
+    /// starting or stopping, a waiting child needs one that stays down, and its supervisor is ready without it.
+    fn has_interrupted_start(&self, node_index: NodeIndex) -> bool {
+        let children = || self.children(node_index).map(|child_index| &self.child[child_index]);
+        let is_due = |child: &Child| {
+            !child.was_ready
+                && (child.state == ChildStatus::Waiting || child.mark && child.desired == DesiredState::Up)
+        };
+        let is_changing = |child: &Child| {
+            child.state.is_pending() || child.state.is_live() && !child.state.is_ready_or_done()
+        };
+
+        self.nodes[node_index].swap.is_some() || children().any(is_due) && children().any(is_changing)
     }
 
     /// Stops all children in reverse order, after which the supervisor exits with `reason`. Interrupts the

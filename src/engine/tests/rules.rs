@@ -22,6 +22,8 @@ mod operator;
 mod play;
 #[path = "rules/queued.rs"]
 mod queued;
+#[path = "rules/readiness.rs"]
+mod readiness;
 #[path = "rules/reload.rs"]
 mod reload;
 #[path = "rules/steps.rs"]
