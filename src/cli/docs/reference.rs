@@ -138,10 +138,14 @@ fn section(command: &Command, path: &str, above: &[&Shared]) -> String {
         text += &format!("\n{}\n", escape(&note.to_string()));
     }
     if !command.has_subcommands() {
-        let examples = help::examples(path);
-        let examples: Vec<String> =
-            examples.iter().map(|one| format!("# {}\n{}\n", one.purpose, one.line)).collect();
-        text += &format!("\n```sh\n{}```\n", examples.join("\n"));
+        // The purpose of each example is left out, because it repeats the description of the command or an option.
+        let mut lines: Vec<String> = Vec::new();
+        for example in help::examples(path) {
+            if !lines.contains(&example.line) {
+                lines.push(example.line);
+            }
+        }
+        text += &format!("\n```sh\n{}\n```\n", lines.join("\n"));
     }
 
     let anchor = format!("woodward-{}", path.replace(' ', "-"));
