@@ -41,9 +41,7 @@ pub(crate) fn keeper_of(daemon: i32) -> i32 {
     let program = |pid: i32| {
         std::fs::read_link(format!("/proc/{pid}/exe")).ok().map(|exe| without_deleted_suffix(&exe))
     };
-    let stat = std::fs::read_to_string(format!("/proc/{daemon}/stat")).unwrap_or_default();
-    let parent = stat.rsplit(')').next().and_then(|rest| rest.split_ascii_whitespace().nth(1)?.parse().ok());
-    match parent {
+    match os::Stat::of(daemon).parent() {
         Some(parent) if program(parent).is_some_and(|exe| Some(exe) == program(daemon)) => parent,
         _ => daemon,
     }

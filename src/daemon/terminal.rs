@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::os::Stat;
 use crate::util::task::spawn;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,19 +25,10 @@ pub(super) struct Terminal {
     lost: Arc<OnceLock<Instant>>,
 }
 
-fn has_terminal(pid: i32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The terminal is the fifth field after the name.
-    stat.rsplit(')')
-        .next()
-        .and_then(|rest| rest.split_ascii_whitespace().nth(4))
-        .is_some_and(|number| number != "0")
-}
-
 impl Terminal {
     /// Starts watching the terminal of the keeper. Returns `None` if the keeper has none.
     pub(super) fn watch(keeper: i32) -> Option<Terminal> {
-        let terminal = has_terminal(keeper).then(|| Terminal { keeper, lost: Arc::default() })?;
+        let terminal = Stat::of(keeper).has_terminal().then(|| Terminal { keeper, lost: Arc::default() })?;
         // A background job gets no signal when its terminal is closed, and must not take a later one for a
         // hang-up.
         let watched = terminal.clone();
@@ -49,7 +41,7 @@ impl Terminal {
     }
 
     fn lost_at(&self) -> Option<Instant> {
-        (!has_terminal(self.keeper)).then(|| *self.lost.get_or_init(Instant::now))
+        (!Stat::of(self.keeper).has_terminal()).then(|| *self.lost.get_or_init(Instant::now))
     }
 
     /// Returns whether a SIGHUP that has just arrived comes from the closing of the terminal.

@@ -63,10 +63,7 @@ pub fn zone(wall: u64) -> i32 {
 /// Returns the start time of a process in clock ticks since boot, or 0 if it does not exist. Together with
 /// the PID, this identifies a process within one boot.
 pub fn started(pid: i32) -> u64 {
-    // The start time is field 22. The text begins at field 3, after the PID and the name.
-    let ticks =
-        super::process::process_tree::stat(pid).split_ascii_whitespace().nth(19).and_then(|n| n.parse().ok());
-    ticks.unwrap_or(0)
+    super::Stat::of(pid).field(22).unwrap_or(0)
 }
 
 /// Returns the host's boot ID, which changes at every boot.

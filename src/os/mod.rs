@@ -55,7 +55,7 @@ pub use own_process::detach;
 pub use own_process::memory;
 pub(crate) use own_process::{run_state, runtime, signal_pipe, stop_signals, watches};
 pub use process::process_list::Members;
-pub(crate) use process::process_tree::lacks_pidfd_open;
+pub(crate) use process::process_tree::{Stat, lacks_pidfd_open};
 pub use process::process_tree::{ends_within, is_suspended};
 pub use process::program::{group_number, make_directories, user_numbers};
 pub(crate) use process::{container, core_dump, credentials};

@@ -280,6 +280,44 @@ fn a_shutdown_fails_if_services_outlive_the_keeper() {
     bed.wait("the exit", |_| !is_alive(db));
 }
 
+#[test]
+fn a_shutdown_notices_a_name_that_is_not_utf8_and_an_exited_main_thread() {
+    let mut bed = Bed::up(
+        r#"
+id = 't'
+[[child]]
+id = 'cut'
+ready.log = 'ok'
+command = ['sh', '-c', 'printf "gr\303" >/proc/self/comm; echo ok; sleep 1000 & wait']
+[[child]]
+id = 'threads'
+command = ['python3', '-c', """
+import ctypes, threading, time
+threading.Thread(target=time.sleep, args=[1000]).start()
+ctypes.CDLL(None).pthread_exit(None)"""]
+[[child]]
+id = 'last'
+shutdown = '1h'
+ready.log = 'ok'
+command = ['sh', '-c', 'trap "" TERM; echo ok; exec sleep 1000']
+"#,
+    );
+    let (cut, threads) = (bed.pid("t/cut"), bed.pid("t/threads"));
+    let stat = |pid| std::fs::read(format!("/proc/{pid}/stat")).expect("the process exists");
+    assert!(String::from_utf8(stat(cut)).is_err());
+    bed.wait("the main thread's exit", |_| String::from_utf8_lossy(&stat(threads)).contains(") Z "));
+    let mut shutdown = spawn(&bed, &["shutdown"]);
+    bed.wait("the message", |bed| bed.read("errors").contains("waiting for t/last to stop"));
+
+    bed.kill_keeper();
+    assert_eq!(shutdown.wait().expect("it exits").code(), Some(1));
+    for service in [format!("t/cut, pid {cut}"), format!("t/threads, pid {threads}")] {
+        assert!(bed.read("errors").contains(&service), "{}", bed.read("errors"));
+    }
+
+    check(&bed, &["sweep", "tree.toml", "--state", "state", "--within", "100ms"], 0, &[]);
+}
+
 #[tokio::test]
 async fn the_library_does_not_wait_for_a_stopped_child() {
     let bed = Bed::new();

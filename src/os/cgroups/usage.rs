@@ -11,10 +11,10 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::cgroup::Group;
-use crate::os::Os;
 use crate::os::container::{ContainerProcess, Wrapped, wrapped_by};
 use crate::os::keeper::client::Client;
 use crate::os::keeper::slots::GenerationState;
+use crate::os::{Os, Stat};
 use crate::plan::container::MAX_PIDS;
 use crate::plan::resources::Controller;
 
@@ -94,7 +94,7 @@ impl Os {
         Usage {
             cpu_us: group.cpu_us.map(own).or_else(|| cpu_time(pid)),
             memory: group.memory.or_else(|| self.memory_of_processes(path, generation, pid)),
-            tasks: group.tasks.or_else(|| threads(pid)),
+            tasks: group.tasks.or_else(|| Stat::of(pid).threads()),
             ..group
         }
     }
@@ -222,14 +222,6 @@ fn quota(text: &str) -> Option<f64> {
     Some(quota.parse::<f64>().ok()? / period.parse::<f64>().ok()?)
 }
 
-/// Returns the fields of `/proc/PID/stat` after the name, which may contain any bytes.
-fn stat(pid: i32) -> Option<Vec<u64>> {
-    let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let text = String::from_utf8_lossy(&text);
-    let rest = text.rsplit_once(") ")?.1;
-    Some(rest.split(' ').map(|word| word.trim().parse().unwrap_or(0)).collect())
-}
-
 fn cpu_time(pid: i32) -> Option<u64> {
     sum_cpu_fields(pid, 2)
 }
@@ -242,13 +234,10 @@ fn cpu_time_with_children(pid: i32) -> Option<u64> {
 /// Sums the first `fields` of the user time, the system time, and the children's user and system times.
 /// Returns microseconds.
 fn sum_cpu_fields(pid: i32, fields: usize) -> Option<u64> {
-    let ticks = stat(pid)?.get(11..11 + fields)?.iter().sum::<u64>();
+    let stat = Stat::of(pid);
+    let ticks = (14..14 + fields).map(|number| stat.field::<u64>(number)).sum::<Option<u64>>()?;
     let second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok()??;
     Some(ticks * 1_000_000 / u64::try_from(second).ok()?.max(1))
-}
-
-fn threads(pid: i32) -> Option<u64> {
-    stat(pid)?.get(17).copied()
 }
 
 #[cfg(test)]
@@ -286,7 +275,7 @@ mod tests {
     fn without_a_cgroup_usage_is_read_from_the_main_process() {
         let own = i32::try_from(std::process::id()).unwrap_or(0);
         assert!(cpu_time(own).is_some());
-        assert!(threads(own).is_some_and(|threads| (1..100_000).contains(&threads)));
-        assert_eq!(threads(0), None);
+        assert!(Stat::of(own).threads().is_some_and(|threads| (1..100_000).contains(&threads)));
+        assert_eq!(Stat::of(0).threads(), None);
     }
 }

@@ -11,6 +11,7 @@
 use std::fs;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, FromRawFd, OwnedFd};
+use std::str::FromStr;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -168,8 +169,8 @@ fn process_group_is_alive(group: i32) -> bool {
     }
     let Ok(processes) = fs::read_dir("/proc") else { return true };
     processes.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).any(|pid| {
-        let stat = stat(pid);
-        !has_ended(&stat) && stat.split(' ').nth(2) == Some(&group.to_string())
+        let stat = Stat::of(pid);
+        !stat.has_ended() && stat.field(5) == Some(group)
     })
 }
 
@@ -205,8 +206,9 @@ pub fn ends_within(pid: i32, time: Duration) -> bool {
 fn poll_for_exit(pid: i32, time: Duration) -> bool {
     const INTERVAL_MS: u16 = 50;
     let has_exited = || {
+        // An entry that is missing proves nothing, because `hidepid` hides those of other users.
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), None) == Err(nix::errno::Errno::ESRCH)
-            || stat(pid).starts_with('Z')
+            || Stat::read(pid).is_ok_and(|stat| stat.state().is_some() && stat.has_ended())
     };
     for _ in 0..time.as_millis().div_ceil(INTERVAL_MS.into()) {
         if has_exited() {
@@ -219,7 +221,7 @@ fn poll_for_exit(pid: i32, time: Duration) -> bool {
 
 /// Returns whether a process is stopped by a signal such as SIGSTOP. A stop by a debugger does not count.
 pub fn is_suspended(pid: i32) -> bool {
-    stat(pid).starts_with('T')
+    Stat::of(pid).state() == Some('T')
 }
 
 /// Returns the children of a process's main thread.
@@ -234,30 +236,50 @@ fn try_children(pid: i32) -> io::Result<Vec<i32>> {
 
 /// Returns whether a process is a zombie or does not exist.
 pub(in crate::os) fn is_zombie(pid: i32) -> bool {
-    read_proc_file(&format!("/proc/{pid}/stat")).is_ok_and(|stat| has_ended(after_name(&stat)))
+    Stat::read(pid).is_ok_and(|stat| stat.has_ended())
 }
 
-/// Returns whether the `stat` fields after the name describe an exited process. If `main` has called
-/// pthread_exit(3), the process shows as a zombie while its other threads keep running.
-fn has_ended(stat: &str) -> bool {
-    let mut fields = stat.split_ascii_whitespace();
-    match fields.next() {
-        Some("Z" | "X") => fields.nth(16).is_none_or(|threads| matches!(threads, "0" | "1")),
-        state => state.is_none(),
+/// The fields of `/proc/PID/stat` after the name. There are none if the process does not exist.
+#[derive(Default)]
+pub(crate) struct Stat(String);
+
+impl Stat {
+    /// Reads the fields. A process that cannot be read is treated as if it did not exist.
+    pub(crate) fn of(pid: i32) -> Stat {
+        Stat::read(pid).unwrap_or_default()
     }
-}
 
-pub(in crate::os) fn parent(pid: i32) -> Option<i32> {
-    stat(pid).split_ascii_whitespace().nth(1)?.parse().ok()
-}
+    fn read(pid: i32) -> io::Result<Stat> {
+        let text = read_proc_file(&format!("/proc/{pid}/stat"))?;
+        Ok(Stat(text.rsplit_once(") ").map_or("", |(_, rest)| rest).to_owned()))
+    }
 
-/// Returns the fields of `/proc/PID/stat` after the name: state, parent, process group and so on.
-pub(in crate::os) fn stat(pid: i32) -> String {
-    after_name(&read_proc_file(&format!("/proc/{pid}/stat")).unwrap_or_default()).to_owned()
-}
+    /// Returns a field by its number in proc_pid_stat(5), where the first one after the name is 3.
+    pub(in crate::os) fn field<T: FromStr>(&self, number: usize) -> Option<T> {
+        self.0.split_ascii_whitespace().nth(number - 3)?.parse().ok()
+    }
 
-fn after_name(stat: &str) -> &str {
-    stat.rsplit_once(") ").map_or("", |(_, rest)| rest)
+    fn state(&self) -> Option<char> {
+        self.field(3)
+    }
+
+    pub(crate) fn parent(&self) -> Option<i32> {
+        self.field(4)
+    }
+
+    pub(crate) fn has_terminal(&self) -> bool {
+        self.field::<i32>(7).is_some_and(|device| device != 0)
+    }
+
+    pub(in crate::os) fn threads(&self) -> Option<u64> {
+        self.field(20)
+    }
+
+    /// Returns whether the process has exited. If `main` has called pthread_exit(3), the process shows as a
+    /// zombie while its other threads keep running.
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(self.state(), None | Some('Z' | 'X')) && self.threads().is_none_or(|threads| threads <= 1)
+    }
 }
 
 /// Reads a file under `/proc/PID`, and returns an empty string if the process does not exist. Invalid UTF-8
@@ -285,17 +307,17 @@ mod tests {
             libc::prctl(libc::PR_SET_NAME, c"Gr\xf6\xdfe".as_ptr());
             libc::syscall(libc::SYS_gettid) as i32
         };
-        assert!(stat(thread).starts_with(['R', 'S']), "{}", stat(thread));
+        assert!(matches!(Stat::of(thread).state(), Some('R' | 'S')));
         assert!(crate::os::clock::started(thread) > 0);
     }
 
     #[test]
     fn a_process_is_alive_if_only_its_main_thread_exited() {
         let of = |state: &str, threads: u8| {
-            format!("{state} 1 7 7 0 -1 4227084 9 0 0 0 5 3 0 0 20 0 {threads} 0 29659 0 0")
+            Stat(format!("{state} 1 7 7 0 -1 4227084 9 0 0 0 5 3 0 0 20 0 {threads} 0 29659 0 0"))
         };
-        let ended = [("S", 1), ("Z", 2), ("Z", 1)].map(|(state, threads)| has_ended(&of(state, threads)));
+        let ended = [("S", 1), ("Z", 2), ("Z", 1)].map(|(state, threads)| of(state, threads).has_ended());
         assert_eq!(ended, [false, false, true]);
-        assert!(has_ended(""), "nobody");
+        assert!(Stat::default().has_ended(), "it does not exist");
     }
 }

@@ -252,7 +252,7 @@ fn keeper_exits_soon(keeper: i32, started: u64) -> bool {
 /// Returns the unit that systemd would restart when this daemon's keeper exits, and its restart count so far.
 fn restarting_unit(daemon: i32) -> Option<(Unit, u64)> {
     // Use the parent PID directly, because not every user may check that the parent runs the same program.
-    let keeper = proc_stat(daemon).split(' ').nth(1)?.parse().ok()?;
+    let keeper = os::Stat::of(daemon).parent()?;
     let unit = Unit::containing(keeper)?;
     let state = UnitState::parse(&systemctl(unit.show_command()).ok()?);
     state.could_restart(keeper).then_some((unit, state.restarts))
@@ -296,14 +296,7 @@ fn systemctl(command: Vec<String>) -> Result<String, String> {
 /// Returns whether the process is still running. A zombie does not count, and neither does a process that
 /// reused the PID, which has a different start time than `started`.
 fn is_running(pid: i32, started: u64) -> bool {
-    let stat = proc_stat(pid);
-    !stat.is_empty() && !stat.starts_with(['Z', 'X']) && clock::started(pid) == started
-}
-
-/// Returns `/proc/PID/stat` from the state field on, or an empty string if the process is gone.
-fn proc_stat(pid: i32) -> String {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").map(|(_, rest)| rest.to_owned()).unwrap_or_default()
+    !os::Stat::of(pid).has_ended() && clock::started(pid) == started
 }
 
 #[cfg(test)]

@@ -151,8 +151,10 @@ impl Cgroups {
                 is_other(&at) && fs::read(at.join(LOCATION_FILE)).is_ok_and(|its| its == note)
             })
         };
-        let parents =
-            Group::new(self.root.clone()).all_processes().into_iter().filter_map(process_tree::parent);
+        let parents = Group::new(self.root.clone())
+            .all_processes()
+            .into_iter()
+            .filter_map(|pid| process_tree::Stat::of(pid).parent());
         parents.collect::<BTreeSet<i32>>().into_iter().find(serves)
     }
 
