@@ -12,7 +12,6 @@ use super::api::DaemonApi;
 use super::message::{Problem, Run, Shown};
 use super::params::Params;
 use super::server::{Path, Response, ServerState, State, json, resolve_one, run_blocking};
-use crate::plan::external::External;
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::resources::LIMITS;
 use crate::plan::{Check, Health, Plan, WorkerPlan};
@@ -191,8 +190,7 @@ impl<'a> ChildPlan<'a> {
     }
 
     fn command(&self) -> Vec<String> {
-        let worker = self.worker.filter(|worker| External::of(worker).is_none());
-        worker.map(|worker| hide_arguments(self.secrets, &worker.command)).unwrap_or_default()
+        self.worker.map(|worker| hide_arguments(self.secrets, &worker.command)).unwrap_or_default()
     }
 
     /// Returns the child's keys with a short description of each value. `set` lists the limits overridden by
@@ -219,8 +217,8 @@ impl<'a> ChildPlan<'a> {
         if let Some(child) = self.child {
             // An external child has no process, so it has no restart type, restart limit or stop timeout to
             // show.
-            let external = self.worker.and_then(External::of);
-            match &external {
+            let external = self.worker.and_then(|worker| worker.external.as_deref());
+            match external {
                 Some(external) => external.condition().into_iter().for_each(|text| say("ready", text)),
                 None => say("restart", restart_type_name(&child.restart)),
             }

@@ -2,7 +2,6 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use crate::plan::external::External;
 use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
 use crate::settings::{Refused, Settings};
@@ -165,10 +164,7 @@ fn has_parent_component(path: &Path) -> bool {
 pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
     let mut workers = plans.iter().flat_map(|plan| &plan.workers);
     let worker = workers.find(|w| {
-        w.working_directory.is_none()
-            && External::of(w).is_none()
-            && w.unit.is_none()
-            && w.container.is_none()
+        w.working_directory.is_none() && w.external.is_none() && w.unit.is_none() && w.container.is_none()
     })?;
     let link = linked_directory()?;
     let target = std::env::current_dir().ok()?;

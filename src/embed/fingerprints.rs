@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::plan::container::OWN;
 use crate::plan::scheduling::Scheduling;
 use crate::plan::{Identity, Plan, WorkerPlan};
 use crate::runtime::applied::Applied;
@@ -78,6 +79,12 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
          nice: {nice:?}, oom_score_adjust: {oom_score_adjust:?}, limits: {limits:?} }}"
     );
 
+    // Released versions had the settings of an external child in its command. It has no provider in an
+    // embedded tree.
+    let command = worker.external.as_ref().map_or(command.clone(), |external| {
+        [OWN, "external", "", ""].into_iter().chain(external.device.as_deref()).map(str::to_owned).collect()
+    });
+
     let cpus = if cpu_affinity.is_empty() { String::new() } else { format!(" cpus {cpu_affinity:?}") };
     let scheduling =
         if *scheduling == Scheduling::default() { String::new() } else { format!(" {scheduling:?}") };
@@ -89,6 +96,7 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::external::External;
 
     #[test]
     fn a_service_without_newer_keys_keeps_its_released_fingerprint() {
@@ -97,6 +105,13 @@ mod tests {
             oom_score_adjust: None, limits: [] } None [] Null Sandbox { no_new_privileges: false, capabilities: None, \
             private_tmp: false, read_only_paths: [], strict: None } []";
         assert_eq!(fingerprint(&worker, &HashSet::new()), released);
+
+        let external = Some(Box::new(External { device: Some("/dev/a".to_owned()), ..External::default() }));
+        assert_eq!(
+            fingerprint(&WorkerPlan { external, ..worker.clone() }, &HashSet::new()),
+            released.replacen("[]", r#"["/proc/self/exe", "external", "", "", "/dev/a"]"#, 1)
+        );
+
         worker.identity.cpu_affinity = vec![1];
         assert_ne!(fingerprint(&worker, &HashSet::new()), released);
     }

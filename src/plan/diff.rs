@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use woodward_engine::spec;
 
 use super::container::differ_in_limits;
-use super::external::External;
 use super::resources::{Home, LIMITS, Resources};
 use super::{Check, Health, Identity, Plan, Sandbox, WorkerPlan};
 use crate::tree::keys::{self, Apply};
@@ -55,6 +54,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         apply_first: _,
         schedule: _,
         task: _,
+        external: _,
         unit: _,
         container: _,
         command: _,
@@ -265,7 +265,7 @@ impl ChangeList {
 
     /// Compares the keys that define what runs.
     fn program(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
-        let externals = (External::of(old), External::of(new));
+        let externals = (old.external.as_deref(), new.external.as_deref());
         let kinds =
             [(old.oneshot, old.task, externals.0.is_some()), (new.oneshot, new.task, externals.1.is_some())];
         self.service(kinds[0] != kinds[1], "kind");

@@ -74,7 +74,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns whether `[failover]` has `failsafe`. [`Failover`] is released and cannot gain a field for it.
+    /// Returns whether `[failover]` has `failsafe`. Programs can build a [`Plan`] and a [`Failover`] only by
+    /// listing all fields, so neither can gain one for it.
     #[cfg(feature = "full")]
     pub(crate) fn is_failsafe(&self) -> bool {
         self.failover.is_some() && self.workers.iter().any(|worker| worker.failsafe)
@@ -145,6 +146,8 @@ pub struct WorkerPlan {
     /// Whether this is a task inside a program that embeds woodward. A task has no process and no command,
     /// and cannot be defined in a tree file.
     pub task: bool,
+    /// The settings of an external child, which has no process and no command.
+    pub external: Option<Box<external::External>>,
     /// The systemd unit that this service controls. `command` is then a proxy for the unit; see
     /// `tree/service/unit.rs`.
     pub unit: Option<String>,

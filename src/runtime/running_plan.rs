@@ -222,6 +222,7 @@ pub(super) struct CompactWorker {
     pub(super) command: Command,
     pub(super) description: InLabels,
     pub(super) output: InLabels,
+    pub(super) external: InLabels,
     labels: Option<Box<Labels>>,
     common: Arc<WorkerPlan>,
 }
@@ -277,7 +278,7 @@ impl WorkerRef {
     /// Compacts a plan, sharing its common part with an equal one from `neighbours` if there is one.
     fn sharing_with(mut plan: WorkerPlan, neighbours: &mut Vec<Arc<WorkerPlan>>) -> WorkerRef {
         let path = std::mem::take(&mut plan.path).into();
-        let external = External::of(&plan);
+        let external = plan.external.take().map(|external| *external);
         let command = Command::new(&std::mem::take(&mut plan.command));
         let is_file = matches!(plan.output, Output::File { .. });
         let output = is_file.then(|| std::mem::take(&mut plan.output));
@@ -291,6 +292,7 @@ impl WorkerRef {
                 command,
                 description: InLabels,
                 output: InLabels,
+                external: InLabels,
                 labels,
                 common,
             }),
@@ -300,12 +302,20 @@ impl WorkerRef {
 
     /// Rebuilds the complete plan.
     pub(super) fn to_plan(&self) -> WorkerPlan {
-        let CompactWorker { path, command, description: InLabels, output: InLabels, labels, common } =
-            &*self.worker;
+        let CompactWorker {
+            path,
+            command,
+            description: InLabels,
+            output: InLabels,
+            external: InLabels,
+            labels,
+            common,
+        } = &*self.worker;
         let mut whole =
             WorkerPlan { path: path.to_string(), command: command.to_argv(), ..(**common).clone() };
         if let Some(labels) = labels {
             whole.description = labels.description.clone();
+            whole.external = labels.external.clone().map(Box::new);
             labels.output.iter().for_each(|file| whole.output = file.clone());
         }
         whole
@@ -379,6 +389,10 @@ mod tests {
             [child.template]
             id = "w"
             command = "sleep ${arg.n}"
+            [[child]]
+            id = "adapter"
+            kind = "external"
+            ready.device = "/dev/ttyUSB0"
         "#;
 
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
@@ -388,7 +402,7 @@ mod tests {
         let whole = running.to_plan();
         assert_eq!((&whole.tree, &whole.workers), (&plan.tree, &plan.workers));
 
-        let [a, b, c, d, _] = running.workers.as_slice() else { panic!("five workers") };
+        let [a, b, c, d, _, _] = running.workers.as_slice() else { panic!("six workers") };
         let common = |one: &WorkerRef, other: &WorkerRef| Arc::ptr_eq(&one.common, &other.common);
         assert!(common(a, b) && common(a, c) && !common(a, d));
         let children = &running.children.as_ref().expect("the root has a list").children;

@@ -7,7 +7,6 @@ use woodward_engine::spec::{Child, Exhausted, Kind, Order, Restart, Strategy, Su
 
 use super::style::wrap_indented;
 use super::style::{Style, WIDTH, blanks, width};
-use crate::plan::external::External;
 use crate::plan::failing;
 use crate::plan::outline;
 use crate::plan::patience::{self, Patience};
@@ -451,7 +450,9 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
     let is_task = worker.is_some_and(|worker| worker.task);
     let mut text = match worker.and_then(|worker| worker.ready.as_ref()) {
         None if is_task => "started".to_owned(),
-        None => worker.and_then(|worker| External::of(worker)?.condition()).unwrap_or("executed".to_owned()),
+        None => {
+            worker.and_then(|worker| worker.external.as_ref()?.condition()).unwrap_or("executed".to_owned())
+        }
         // The host is what matters about a service that runs elsewhere.
         Some(Probe::Tcp(address)) if spec.is_external() => format!("tcp {address}"),
         Some(Probe::Log(text)) => format!("log \"{}\"", hide(secrets, text)),

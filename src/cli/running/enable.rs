@@ -94,8 +94,7 @@ fn enable(args: &Args) -> Result<(), Failure> {
     let names: Vec<&str> = environment.keys().map(String::as_str).collect();
     report::print(&format!("kept {} in {}\n", names.join(", "), boot::environment_file(&entry).display()));
 
-    let inherits_directory =
-        plan.workers.iter().any(|it| it.working_directory.is_none() && !it.command.is_empty());
+    let inherits_directory = plan.workers.iter().any(|it| it.working_directory.is_none() && !it.task);
     let working_directory = working_directory.filter(|_| inherits_directory);
     if let Some(link) = working_directory.as_ref().filter(|it| input::resolved(it) != **it) {
         print_stderr(format_args!(

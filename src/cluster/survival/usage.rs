@@ -293,8 +293,8 @@ mod tests {
             usage.check_directory(&worker, &share, &host("rw")).unwrap().contains("but 7 on the active node")
         );
 
-        worker.command =
-            external::External { provider: Some("p/db".into()), ..Default::default() }.to_command();
+        worker.external =
+            Some(Box::new(external::External { provider: Some("p/db".into()), ..Default::default() }));
         assert!(usage.check_network(&worker, &host("rw")).unwrap().contains("p/db runs on the active node"));
         assert_eq!(usage.check_network(&worker, &Host::read(HashMap::from([("p".into(), false)]))), None);
     }

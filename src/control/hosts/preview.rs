@@ -8,7 +8,6 @@ use super::install::{Destination, Installation, running_plan};
 use super::protocol::{Preview, Query, Survey};
 use super::revert;
 use crate::plan::Plan;
-use crate::plan::external::External;
 use crate::tree::named_files::Hashing;
 use crate::tree::{self, Options};
 
@@ -23,7 +22,7 @@ pub(crate) fn describe(query: &Query, first_trees: Option<&Path>, survey: &mut S
     for plan in all {
         survey.versions.insert(plan.tree.id.to_string(), plan.version);
         survey.planned.extend(plan.supervisors.iter().map(|supervisor| json!({"path": supervisor.path})));
-        survey.planned.extend(plan.workers.iter().map(|worker| match External::of(worker) {
+        survey.planned.extend(plan.workers.iter().map(|worker| match &worker.external {
             Some(external) => json!({"path": worker.path, "external": true, "provider": external.provider}),
             None => json!({"path": worker.path}),
         }));

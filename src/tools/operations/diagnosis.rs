@@ -16,7 +16,6 @@ use crate::control::places::Places;
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::plan::ChildPath;
-use crate::plan::external::External;
 use crate::plan::{Plan, Probe, WorkerPlan};
 use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, parent, printable};
@@ -226,7 +225,7 @@ impl Diagnosis {
     /// Returns those of the services that should listen at the address of their probe.
     fn probed<'r>(&self, rows: impl Iterator<Item = &'r Row>) -> Vec<Probed> {
         let workers = self.plans.iter().flat_map(|plan| &plan.workers);
-        let own = workers.filter(|worker| External::of(worker).is_none());
+        let own = workers.filter(|worker| worker.external.is_none());
         let addresses: HashMap<&str, _> =
             own.filter_map(|it| Some((&*it.path, Probed::address_of(it)?))).collect();
 

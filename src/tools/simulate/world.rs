@@ -20,7 +20,6 @@ use woodward_engine::{
 };
 
 use super::fault::{Fault, FaultKind};
-use crate::plan::external::External;
 use crate::plan::{Plan, WorkerPlan};
 use crate::record::external;
 use crate::record::fact::{Extras, FactContext, FactLine};
@@ -298,7 +297,7 @@ impl<'p> World<'p> {
         };
         let scene = FactContext { at: self.now.0, now: self.now, path: &|path| self.engine.path(path) };
         let mut line = FactLine::of(fact, &scene, &extras);
-        if worker.and_then(External::of).is_some() {
+        if worker.is_some_and(|worker| worker.external.is_some()) {
             external::reword(&mut line, fact.what, None);
         }
         self.facts.push(line);

@@ -179,7 +179,7 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
     let plan = WorkerPlan {
         path: whole.path,
         description: whole.description,
-        command: external.to_command(),
+        external: Some(Box::new(external)),
         output: Output::Null,
         ready: whole.ready,
         health,

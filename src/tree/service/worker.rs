@@ -331,6 +331,7 @@ fn build_plan(
         apply_first: settings.boolean("apply_first"),
         schedule: None,
         task: false,
+        external: None,
         command: match &unit {
             Some(unit) => super::unit::command(unit),
             None => settings.strings("command").unwrap_or_default(),

@@ -8,16 +8,14 @@
 use std::borrow::Cow;
 
 use super::supervisor::PLACEHOLDER;
-use crate::plan::external::External;
-use crate::plan::{Plan, Probe, WorkerPlan};
+use crate::plan::{Plan, Probe, WorkerPlan, external};
 use crate::units::readiness::DEVICE;
 use crate::units::{Error, Options};
 
 /// Fails if the tree follows a provider through etcd. In `auto` mode, a daemon then runs that child's
 /// supervisor.
 pub fn refuse_providers(plan: &Plan) -> Result<(), Error> {
-    let has_provider = |worker: &&WorkerPlan| External::of(worker).is_some_and(|it| it.provider.is_some());
-    plan.workers.iter().find(has_provider).map_or(Ok(()), |worker| {
+    plan.workers.iter().find(|worker| external::provider(worker).is_some()).map_or(Ok(()), |worker| {
         let text = "it has `ready.service`, and only a daemon can follow a service through etcd; \
                     use a probe such as `tcp`, or the mode auto or supervised";
         Err(Error::Impossible { path: worker.path.clone(), text: text.to_owned() })
@@ -26,8 +24,8 @@ pub fn refuse_providers(plan: &Plan) -> Result<(), Error> {
 
 /// Returns the plan with the command of its unit if it is that of an external child.
 pub fn with_command<'p>(plan: &'p WorkerPlan, options: &Options) -> Cow<'p, WorkerPlan> {
-    let Some(external) = External::of(plan) else { return Cow::Borrowed(plan) };
-    let (command, ready) = match external.device {
+    let Some(external) = &plan.external else { return Cow::Borrowed(plan) };
+    let (command, ready) = match &external.device {
         Some(path) => (
             vec![options.program.display().to_string(), "ready".to_owned(), format!("{DEVICE}{path}")],
             Some(Probe::Notify),

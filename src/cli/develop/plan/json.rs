@@ -5,7 +5,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use woodward_engine::spec::{Child, Kind, Strategy, Supervisor};
 
-use crate::plan::external::External;
 use crate::plan::{Plan, outline};
 use crate::record::format::rfc3339;
 use crate::tree::{Reading, WrittenKey};
@@ -124,10 +123,10 @@ fn describe(plan: &Plan, child: &Child) -> Value {
         "console": planned.is_some_and(|planned| planned.console.is_some()),
     });
 
-    if let Some(external) = planned.and_then(External::of) {
+    if let Some(external) = planned.and_then(|planned| planned.external.as_ref()) {
         entry["external"] = json!(true);
-        external.provider.into_iter().for_each(|path| entry["provider"] = json!(path));
-        external.device.into_iter().for_each(|path| entry["device"] = json!(path));
+        external.provider.iter().for_each(|path| entry["provider"] = json!(path));
+        external.device.iter().for_each(|path| entry["device"] = json!(path));
     }
     if let Some(schedule) = planned.and_then(|planned| planned.schedule.as_ref()) {
         let runs = next_runs(schedule).map(|due| rfc3339(due.unsigned_abs().saturating_mul(1000)));
