@@ -8,6 +8,7 @@ mod changes;
 mod failsafe;
 mod live;
 mod offered;
+mod plans;
 mod python;
 mod register;
 mod saved;

@@ -1,5 +1,5 @@
-//! Checks the interfaces of each release: commands and flags, settings, tree file keys and their meaning, API
-//! endpoints and their response fields, and exit codes.
+//! Checks the interfaces of each release: commands and flags, settings, tree file keys, API endpoints and their
+//! response fields, and exit codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -9,7 +9,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use woodward::record::kinds;
-use woodward::tree::{self, Options};
+use woodward::tree;
 
 use super::{assert_lines_kept, assert_none_broken, name, read, recording, releases, write};
 use crate::support::bed::{Bed, kill, program, repository};
@@ -211,97 +211,6 @@ fn collect_keys(
             collect_keys(&schema[key], root, &format!("{at}{below}"), within, words);
         }
     }
-}
-
-// The meaning of tree files.
-
-/// Moves the CORBA operations of the probes to the end of a plan, in their order. They are private fields,
-/// whose names and places differ between releases.
-fn operations_last(plan: &str) -> String {
-    let mut rest = Vec::new();
-    let mut operations = Vec::new();
-
-    let mut lines = plan.lines();
-    while let Some(line) = lines.next() {
-        match line.split_once(": ") {
-            Some(("operation" | "ready_operation" | "health_operation", value)) => {
-                operations.extend(if value == "None," { Some(value) } else { lines.next() });
-            }
-            _ => rest.push(line),
-        }
-    }
-
-    [rest, operations].concat().join("\n")
-}
-
-#[test]
-fn released_tree_files_still_produce_the_same_plan() {
-    let options = || Options {
-        environment: [("PATH", "/usr/bin:/bin"), ("HOME", "/home/ana")]
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .into(),
-        host: "gas01".to_owned(),
-        ..Options::default()
-    };
-    if let Some(release) = recording() {
-        for from in ["supervisors", "tests/config/valid"] {
-            for (name, file) in super::files(&repository(from)) {
-                if name.extension().is_some_and(|end| end != "expected" && end != "md" && end != "json") {
-                    write(&release.join("trees").join(name), &read(&file));
-                }
-            }
-        }
-    }
-    let mut broken = Vec::new();
-    for release in recording().map_or_else(releases, |release| vec![release]) {
-        let folder = release.join("trees");
-        let trees = super::files(&folder).into_values().filter(|file| {
-            file.parent() == Some(&folder) && file.extension().is_some_and(|end| end == "toml")
-        });
-        for file in trees {
-            let plan = match tree::load(&file, &options()) {
-                Ok((plan, _)) => {
-                    normalize_plan(&format!("{plan:#?}").replace(env!("CARGO_MANIFEST_DIR"), "<here>"))
-                }
-                Err(output) => {
-                    format!(
-                        "refused: {}\n",
-                        output.iter().map(|output| format!("{output}\n")).collect::<String>()
-                    )
-                }
-            };
-            let meant = file.with_extension("plan");
-            if recording().is_some() {
-                assert!(!plan.starts_with("refused"), "{}: {plan}", file.display());
-                write(&meant, &plan);
-            } else if let Some(lost) =
-                first_missing_line(&operations_last(&read(&meant)), &operations_last(&plan))
-            {
-                broken.push(format!("{}: {lost}", file.display()));
-            }
-        }
-    }
-    assert_none_broken(&broken);
-}
-
-/// Strips indentation and lines with only brackets from a plan's `Debug` text.
-fn normalize_plan(plan: &str) -> String {
-    let lines = plan.lines().map(str::trim).filter(|line| line.contains(|c: char| c.is_alphanumeric()));
-    lines.map(|line| format!("{line}\n")).collect()
-}
-
-/// Describes the first line of `kept` that is missing from `today`. The order must be the same, but `today`
-/// may have additional lines.
-fn first_missing_line(kept: &str, today: &str) -> Option<String> {
-    let mut lines = today.lines();
-    let mut before = "";
-    for line in kept.lines() {
-        if !lines.any(|today| today == line) {
-            return Some(format!("{:?} is lost or elsewhere, after {:?}", line.trim(), before.trim()));
-        }
-        before = line;
-    }
-    None
 }
 
 // The API and the commands with JSON output.
