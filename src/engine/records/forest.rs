@@ -95,6 +95,7 @@ impl Engine {
             }
             Some(child_index) if self.child[child_index].state == ChildStatus::Parked => {
                 self.cancel_timer(child_index);
+                self.paths.stick(self.child[child_index].path, |sticky| sticky.parked = None);
                 self.set_state(child_index, ChildStatus::Down);
                 self.clear_tree_end(child_index);
                 self.set_tree_end(child_index, TreeEnd::Stopped);

@@ -1337,3 +1337,17 @@ fn a_parked_tree_can_be_stopped_for_good() {
          t: stop_tree => reply Noproc",
     );
 }
+
+#[test]
+fn a_tree_that_was_stopped_while_parked_is_not_parked_by_its_next_stop() {
+    check(
+        "supervisor t intensity=0 exhausted=park
+         worker t/a",
+        "boot => open t, start a, ready t, reply ok
+         a exit 1 => limit a, close t, parked t
+         t: stop_tree => ended Stopped, reply ok
+         t: start => open t, start a, ready t, reply ok
+         t: stop_tree => ask a 5000
+         a exit 0 => close t, reply ok, ended Stopped",
+    );
+}
