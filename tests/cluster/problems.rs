@@ -161,12 +161,15 @@ fn a_lost_run_a_failover_and_a_group_without_a_node_are_announced_once() {
 #[test]
 fn a_group_that_dies_with_etcd_is_critical_until_it_is_back() {
     let mut etcd = Etcd::with_members(1);
-    let bed = node(&etcd, "n0");
+    let [bed, standby] = pair(&etcd);
+    standby.wait("a heartbeat of the owner", |bed| status(bed)["nodes"][0]["state"] == "alive");
 
     etcd.kill(0);
     let outage = message(&bed, "g is not known to run on any node");
     assert_eq!(outage["severity"], "critical");
     assert!(outage["text"].to_string().contains("lost its lease"), "{outage}");
+    assert_eq!(list(&standby)["problems"][0]["kind"], "store_away");
+    assert_eq!(standby.read("messages"), "");
 
     etcd.start(0);
     for recovery in ["n0 can reach etcd again", "g is up again"] {

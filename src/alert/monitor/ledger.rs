@@ -24,6 +24,8 @@ const GATHER_FOR: u64 = 3_000;
 const GATHER_RECOVERIES_FOR: u64 = 60_000;
 /// The longest time for which an event waits for the critical problem that its incident may become.
 const EVENT_WAITS_FOR: u64 = 15_000;
+/// The longest time for which a lost lease waits for the first alert about its groups.
+const LOST_LEASE_WAITS_FOR: u64 = 4_000;
 /// The interval at which a receiver that lets alerts expire gets the open problems again.
 const RENEW_EVERY: u64 = 60_000;
 /// How long such a receiver also gets the alerts that have ended.
@@ -291,11 +293,17 @@ impl Ledger {
                 let is_known = tracker.related(event).any(|(key, it)| {
                     it.fault.cluster.is_some() && it.is_open() && self.accepted(key).is_some()
                 });
-                is_known && now < event.opened + EVENT_WAITS_FOR || self.joins_events && waited < GATHER_FOR
+                let is_first_sign = event.fault.kind == ProblemKind::TermOver && tracker.expects_problem();
+
+                is_known && now < event.opened + EVENT_WAITS_FOR
+                    || is_first_sign && waited < LOST_LEASE_WAITS_FOR
+                    || self.joins_events && waited < GATHER_FOR
             }
             Some(problem) if !problem.is_open() => {
                 is_recovering && waited < GATHER_RECOVERIES_FOR || self.awaits_incident(item, tracker)
             }
+            // The lost lease has waited for this problem, and would overtake it.
+            Some(problem) if problem.fault.kind == ProblemKind::GroupBroken => false,
             _ => waited < GATHER_FOR && tracker.expects_problem(),
         }
     }

@@ -801,6 +801,24 @@ fn an_outage_of_etcd_is_announced_again_only_when_a_group_is_down() {
 }
 
 #[test]
+fn an_outage_of_etcd_that_kills_a_group_at_once_is_one_alert_and_one_recovery() {
+    for (lasts, expected) in [(HOUR, &["critical", "info"][..]), (2 * SECOND, &["warning"])] {
+        let away = of_cluster(degraded("", ProblemKind::StoreAway));
+        let mut night =
+            Night { cluster: vec![Finding { opens_after: Some(5 * SECOND), ..away }], ..Night::default() };
+        night.pass(SECOND, &[]);
+
+        night.state.add_event(night.now, of_cluster(degraded("", ProblemKind::TermOver)));
+        night.cluster.push(of_cluster(Fault { kind: ProblemKind::GroupBroken, ..parked("g") }));
+        night.pass(lasts, &[]);
+        night.cluster.clear();
+        night.pass(2 * MINUTE, &[]);
+
+        assert_eq!(night.severities(), expected);
+    }
+}
+
+#[test]
 fn problems_that_open_within_seconds_travel_together_and_so_do_their_recoveries() {
     let mut night = Night::default();
     let faults: Vec<Fault> = (0..10).map(|n| parked(&format!("t/{n}"))).collect();

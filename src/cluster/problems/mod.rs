@@ -35,7 +35,7 @@ const REJOIN: u64 = 10_000;
 const CONTACT: u64 = 30_000;
 /// The time for anything else to resolve itself, such as a takeover or a boot in which etcd starts last.
 const GENERAL: u64 = 60_000;
-/// How long a node that cannot reach the other hosts assumes that one of them runs its groups.
+/// How long a node without etcd assumes that another node runs a group, or has announced its loss.
 const ISOLATION: u64 = 300_000;
 
 /// What this node knows about the problems of its cluster.
@@ -101,6 +101,14 @@ fn sight(view: &View, node: &Name) -> Sight {
 
 fn is_alive(view: &View, node: &Name) -> bool {
     if *node == view.me { view.term.is_some() } else { matches!(sight(view, node), Sight::Fresh { .. }) }
+}
+
+fn owner_of<'a>(view: &'a View, group: &Name) -> Option<&'a Name> {
+    view.register.owner(group)?.1.node.as_ref()
+}
+
+fn is_elsewhere(view: &View, group: &Name) -> bool {
+    owner_of(view, group).is_some_and(|node| *node != view.me)
 }
 
 /// Returns whether an operator has drained a node or shut it down, or has never started it.
@@ -206,6 +214,13 @@ impl ClusterProblems {
         self.is_isolated() && self.backed.contains(group)
     }
 
+    /// Returns whether etcd fails for every node, so that the node which had a group announces its loss.
+    fn is_announced_by_owner(&self, view: &View, group: &Name) -> bool {
+        let is_standby = self.has_had_lease && self.backed.contains(group) && is_elsewhere(view, group);
+
+        is_standby && self.is_cut_off() && self.etcd.contact.is_down
+    }
+
     pub(super) fn leave(&mut self) {
         self.is_leaving = true;
     }
@@ -245,7 +260,13 @@ impl ClusterProblems {
             let wait = if self.is_store_away || self.has_had_lease { ELECTION } else { GENERAL };
             let mut finding = after(wait, texts::store_away(&self.me, is_failsafe, &self.etcd.contact));
             if let Some(details) = &mut finding.cluster {
-                details.is_delegated = self.is_loss_announced && self.is_isolated();
+                let is_left_to_owners = |view: &View| {
+                    let groups = || view.groups.iter().map(|group| &group.name);
+                    groups().any(|group| self.is_announced_by_owner(view, group))
+                        && groups().all(|group| owner_of(view, group) != Some(&self.me))
+                };
+                details.is_delegated = self.is_loss_announced && self.is_isolated()
+                    || self.view.as_deref().is_some_and(is_left_to_owners);
             }
             survey.faults.push(finding);
         }
@@ -282,8 +303,7 @@ impl ClusterProblems {
 
         release::survey(view, group, self.sources.iter().find(|source| source.id == **name), survey);
 
-        let is_here =
-            view.register.owner(name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(&self.me));
+        let is_here = owner_of(view, name) == Some(&self.me);
         if let Some(Status::Unavailable(why)) = self.failsafe_status(name).filter(|_| is_here) {
             let mut standbys = group.nodes.iter().filter(|node| **node != self.me);
             if view.term.is_none()
@@ -337,7 +357,8 @@ impl ClusterProblems {
             }
             let was_killed = is_here && self.has_had_lease;
             let wait = match () {
-                () if self.may_run_elsewhere(name) => ISOLATION,
+                () if self.may_run_elsewhere(name) || self.is_announced_by_owner(view, name) => ISOLATION,
+                () if was_killed && self.is_cut_off() && self.etcd.contact.is_down => CERTAIN,
                 // A node that has etcd has given its lease up, and the takeover takes `wait` and the fencing.
                 () if was_killed && self.is_cut_off() => REJOIN,
                 () => GENERAL,

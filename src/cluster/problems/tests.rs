@@ -114,6 +114,26 @@ fn a_group_without_a_node_is_a_fault_unless_operators_have_decided_it() {
 }
 
 #[test]
+fn the_owner_alone_announces_an_outage_unless_a_host_may_have_died_with_etcd() {
+    for (owner, is_down, expected, is_delegated) in [
+        ("a", true, "group_broken 3, store_away 5", false),
+        ("b", true, "group_broken 300, store_away 5", true),
+        ("b", false, "group_broken 60, store_away 5", false),
+    ] {
+        let mut problems = ClusterProblems { has_had_lease: true, ..ClusterProblems::new("a".into()) };
+        problems.backed.insert("g".into());
+        problems.etcd.contact.is_down = is_down;
+        problems.set_view(Arc::new(without_etcd(view(Some(owner), Why::First, ALIVE))), Arc::default());
+
+        assert_eq!(describe(&problems), expected);
+        assert_eq!(
+            problems.survey().faults[1].cluster.as_ref().map(|it| it.is_delegated),
+            Some(is_delegated)
+        );
+    }
+}
+
+#[test]
 fn failsafe_mode_is_a_fault_only_if_it_should_work_and_does_not() {
     let blocked = || Some(Status::Unavailable(String::new()));
 

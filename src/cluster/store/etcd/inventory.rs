@@ -63,6 +63,9 @@ pub(crate) struct Contact {
     pub failing: BTreeSet<u64>,
     /// Whether the hosts of too many members are silent. etcd may then work for the other nodes.
     pub is_isolated: bool,
+    /// Whether every member fails although its host answers. etcd then fails for the other nodes too, and no
+    /// host is known to have died with it.
+    pub is_down: bool,
 }
 
 /// What one member has reported.
@@ -84,7 +87,13 @@ impl Etcd {
         };
         let silent = members.iter().filter(|member| member.is_host_silent()).count();
 
-        Contact { working: ids(true), failing: ids(false), is_isolated: silent * 2 >= members.len(), seats }
+        Contact {
+            working: ids(true),
+            failing: ids(false),
+            is_isolated: silent * 2 >= members.len(),
+            is_down: silent == 0 && seats.iter().all(|seat| seat.fault.is_some()),
+            seats,
+        }
     }
 
     /// Queries all members. Returns `None` if none responds.
