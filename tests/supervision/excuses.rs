@@ -262,6 +262,43 @@ fn clients_wait_for_a_server_that_fails_its_check_even_if_they_notice_first() {
 }
 
 #[test]
+fn a_run_that_fails_before_the_check_of_its_dependency_belongs_to_that_problem() {
+    let server = checked("server", "report", "").replace("200ms", "1h").replace("misses = 2", "misses = 1");
+    let job = "[[child]]\nid = 'job'\nkind = 'oneshot'\nafter = ['server']\nschedule = '0 3 29 2 *'\n\
+               command = ['sh', '-c', 'touch ${dir}/server.hangs; exit 1']\n";
+    let bed = start("", &format!("id = 't'\norder = 'dependencies'\n{server}{job}"));
+    bed.wait_until_up();
+
+    assert!(!bed.client(&["start", "job"]).status.success());
+    bed.wait("the failed check", |bed| bed.row("t/server")["condition"] == "degraded");
+    bed.wait("the job to leave the list", |bed| !list(bed).to_string().contains("job_failed"));
+    assert_eq!(bed.row("t/job")["condition"], "failed");
+
+    // No run is due soon, so the failed one needs an operator once the server is back.
+    repair(&bed, "server");
+    bed.client_ok(&["restart", "--only", "server"]);
+    assert_eq!(message(&bed, "t/job")["kind"], "job_failed");
+    bed.stop();
+}
+
+#[test]
+fn clients_wait_for_an_external_dependency_that_fails_its_check() {
+    let server = "[[child]]\nid = 'server'\nkind = 'external'\nready.exec = 'test ! -e ${dir}/server.hangs'\n\
+                  health = { every = '1h', timeout = '1m', misses = 3 }\n";
+    let bed = Bed::up(&format!("id = 't'\norder = 'dependencies'\n{server}{}", client("a")));
+
+    bed.write("server.hangs", "");
+    bed.wait("the client to wait", |bed| bed.row("t/a")["waits_for"] == "t/server");
+    assert_eq!(bed.row("t/a")["root_cause"]["path"], "t/server");
+    assert!(!list(&bed).to_string().contains("parked"));
+
+    repair(&bed, "server");
+    bed.client_ok(&["restart", "--only", "server"]);
+    bed.wait_until_up();
+    bed.stop();
+}
+
+#[test]
 fn an_unhealthy_server_with_three_clients_is_one_alert_and_one_recovery() {
     let server =
         checked("server", "restart", "backoff = false\nlimit = { intensity = 100000, period = '1s' }");

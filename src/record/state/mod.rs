@@ -108,9 +108,12 @@ pub(crate) struct JobState {
     pub skipped: Option<String>,
     /// Whether a stop or a hold by an operator has caused the miss.
     pub miss_planned: bool,
-    /// The dependency that was down at the miss. Only its own daemon knows this.
+    /// The dependency that was down at the miss or the failure. Only its own daemon knows this.
     #[serde(skip)]
-    pub missed_for: Option<String>,
+    pub blamed_dependency: Option<String>,
+    /// Whether its dependencies are being checked after a failure. Only its own daemon knows this.
+    #[serde(skip)]
+    pub awaits_check: bool,
 }
 
 /// How the last run of a job ended.

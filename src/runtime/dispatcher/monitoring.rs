@@ -60,6 +60,10 @@ impl Dispatcher {
             let outcomes = monitor.handle_due(engine, &live.worker, watched, late);
             self.apply_health_outcomes(generation, outcomes);
         }
+
+        for job in self.jobs.assign_blame(&self.engine, &self.monitor) {
+            self.publisher.touch(Some(job));
+        }
     }
 
     /// Checks at once the dependencies of the children that have just failed. Otherwise a client would be

@@ -225,6 +225,16 @@ impl HealthMonitor {
         }
     }
 
+    /// Returns a dependency of `path` that has failed its last health check.
+    pub(super) fn failing_dependency(&self, engine: &Engine, path: PathId) -> Option<PathId> {
+        dependencies_among(engine, path, &mut self.failing.keys().copied()).iter().map(|&(id, _)| id).min()
+    }
+
+    /// Returns whether a dependency of `path` is being checked because one of its dependents has failed.
+    pub(super) fn is_checking_dependency(&self, engine: &Engine, path: PathId) -> bool {
+        !dependencies_among(engine, path, &mut self.checking.iter().copied()).is_empty()
+    }
+
     /// Returns the outage of a service's dependencies, and the dependency that best explains a failed check.
     fn outage(&self, engine: &Engine, watched: &Watched, now: Time) -> Option<(DependencyOutage, PathId)> {
         let mut down = dependencies_among(engine, watched.path, &mut self.down.keys().copied());
@@ -409,11 +419,10 @@ impl HealthMonitor {
     ) -> Vec<Outcome> {
         let now = clock::now();
         let (outage, down) = self.outage(engine, watched, now).unzip();
-        let checking = dependencies_among(engine, watched.path, &mut self.checking.iter().copied());
         let moment = StepContext {
             now,
             dependency_down: outage,
-            dependency_failing: !checking.is_empty(),
+            dependency_failing: self.is_checking_dependency(engine, watched.path),
             late,
             pressure: &|| worker.pressure(),
         };

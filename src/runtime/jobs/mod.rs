@@ -79,6 +79,8 @@ pub(super) struct Jobs {
     quiet: std::ops::Range<u64>,
     /// Whether a job waits for something other than the clock, so that every turn has to look at it.
     is_waiting: bool,
+    /// The jobs whose failure a dependency may yet turn out to have caused.
+    unexplained: Vec<String>,
 }
 
 struct Job {
@@ -93,6 +95,8 @@ struct Job {
     is_blocked_on_purpose: bool,
     /// The dependency that kept the job from running at that time.
     blocked_by: Option<String>,
+    /// Whether the health check of a dependency that its failure has prompted is under way.
+    awaits_check: bool,
     /// Whether the current run is being stopped for the next one.
     is_replaced: bool,
     /// Whether the stop signal of the current run is being held back, so that the run can still finish.
@@ -112,7 +116,15 @@ impl Jobs {
     ) -> Jobs {
         let by_path = BTreeMap::new();
         let files = JobFiles::new(durable, run, history);
-        Jobs { by_path, files, plans: Weak::new(), is_successor, quiet: 0..0, is_waiting: false }
+        Jobs {
+            by_path,
+            files,
+            plans: Weak::new(),
+            is_successor,
+            quiet: 0..0,
+            is_waiting: false,
+            unexplained: Vec::new(),
+        }
     }
 
     pub(super) fn contains(&self, path: &str) -> bool {
@@ -306,7 +318,8 @@ impl Jobs {
                 last_success: saved.last_success.map(rfc3339),
                 skipped: saved.skip.clone().filter(|_| !has_failed && missed.is_none()),
                 miss_planned: saved.is_miss_planned && missed.is_some(),
-                missed_for: missed.as_ref().and(saved.missed_for.clone()),
+                blamed_dependency: saved.failed_for.clone().or(missed.as_ref().and(saved.missed_for.clone())),
+                awaits_check: job.awaits_check,
                 missed,
             });
 
@@ -360,6 +373,7 @@ impl Job {
             absence: DAEMON_WAS_DOWN,
             is_blocked_on_purpose: false,
             blocked_by: None,
+            awaits_check: false,
             is_replaced: false,
             is_spared: false,
             lost_run: None,

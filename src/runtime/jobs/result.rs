@@ -1,7 +1,7 @@
 //! Decides how a run has ended. A run that woodward has stopped has failed, unless an operator has acted on
 //! that job itself.
 
-use woodward_engine::{Exit, Reason, What};
+use woodward_engine::{Engine, Exit, PathId, Reason, What};
 
 use super::{Job, Jobs};
 use crate::record::fact::FactLine;
@@ -9,6 +9,7 @@ use crate::record::format::parent;
 use crate::record::kinds::EventKind;
 use crate::record::state::{Cause, LastRun};
 use crate::record::typed::Event;
+use crate::runtime::health::HealthMonitor;
 
 /// What the dispatcher knows about a job when one of its events is recorded.
 pub(in crate::runtime) struct Situation<'a> {
@@ -81,6 +82,8 @@ impl Job {
 
     fn set_result(&mut self, result: LastRun) {
         self.saved.miss = None;
+        self.saved.failed_for = None;
+        self.awaits_check = false;
         if !std::mem::take(&mut self.saved.is_overrunning) {
             self.saved.skip = None;
         }
@@ -161,7 +164,41 @@ impl Jobs {
         job.set_result(result);
         self.quiet = 0..0;
 
+        self.unexplained.retain(|path| *path != line.path);
+        if failure.is_some() && cut.is_none() {
+            self.unexplained.push(line.path.clone());
+        }
         failure
+    }
+
+    /// Charges each run that has just failed to a dependency that fails its health check, once the checks that
+    /// the failure has prompted are over. Returns the jobs whose rows have changed.
+    pub(in crate::runtime) fn assign_blame(
+        &mut self,
+        engine: &Engine,
+        health: &HealthMonitor,
+    ) -> Vec<PathId> {
+        let mut changed = Vec::new();
+
+        for path in std::mem::take(&mut self.unexplained) {
+            let Some((job, id)) = self.by_path.get_mut(&*path).zip(engine.find(&path)) else { continue };
+            let dependency = health.failing_dependency(engine, id);
+            let awaits_check = dependency.is_none() && health.is_checking_dependency(engine, id);
+
+            if dependency.is_some() || awaits_check != job.awaits_check {
+                changed.push(id);
+            }
+            if let Some(dependency) = dependency {
+                job.saved.failed_for = Some(engine.path(dependency));
+                job.is_unsaved = true;
+                self.quiet = 0..0;
+            }
+
+            job.awaits_check = awaits_check;
+            self.unexplained.extend(awaits_check.then_some(path));
+        }
+
+        changed
     }
 }
 

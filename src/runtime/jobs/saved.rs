@@ -37,6 +37,9 @@ pub(super) struct SavedJob {
     /// The dependency for which it waited at the latest miss.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) missed_for: Option<String>,
+    /// The dependency that failed its health check when the last run failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) failed_for: Option<String>,
     /// The latest skip, as `status` shows it. It stays until a run has finished without causing another one.
     pub(super) skip: Option<String>,
     /// Whether the current run has caused a skip.

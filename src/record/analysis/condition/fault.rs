@@ -162,9 +162,9 @@ impl Forest<'_> {
 
         let mut roots = Vec::new();
         for at in (0..self.nodes.len()).filter(|&at| self.roots[at] == at) {
-            match self.root_of_miss(at) {
+            match self.root_of_lost_run(at) {
                 Some(root) => followers.entry(root).or_default().push(&self.nodes[at].row),
-                None if self.catches_up_soon(at) => {}
+                None if self.awaits_check(at) || self.catches_up_soon(at) => {}
                 None => roots.push(at),
             }
         }
@@ -189,18 +189,29 @@ impl Forest<'_> {
         faults
     }
 
-    /// Returns the unplanned root cause because of which a job has missed a run, while that lasts.
-    fn root_of_miss(&self, at: usize) -> Option<usize> {
-        let dependency = *self.by_path.get(self.nodes[at].row.job.as_ref()?.missed_for.as_ref()?)?;
+    /// Returns the root cause because of which a job has missed or failed a run, while that lasts.
+    fn root_of_lost_run(&self, at: usize) -> Option<usize> {
+        let row = &self.nodes[at].row;
+        let dependency = *self.by_path.get(row.job.as_ref()?.blamed_dependency.as_ref()?)?;
         let root = self.roots[dependency];
 
-        (self.verdicts[dependency].condition != Healthy && !self.root_cause(root).planned).then_some(root)
+        // A miss knows itself whether it was planned. A hold also excuses a failure, but a stop does not.
+        let is_excused = row.job_failure().is_some() && self.nodes[dependency].row.state == State::Up;
+        let counts = is_excused || !self.root_cause(root).planned;
+
+        (self.verdicts[dependency].condition != Healthy && counts).then_some(root)
     }
 
-    /// Returns whether a job has missed a run for a dependency that is back, and is about to run again.
+    /// Returns whether the run of a job has just failed, and a dependency may turn out to be the cause.
+    fn awaits_check(&self, at: usize) -> bool {
+        let row = &self.nodes[at].row;
+        row.job.as_ref().is_some_and(|job| job.awaits_check) && row.age(self.now) < PROBLEM_AFTER
+    }
+
+    /// Returns whether a job has lost a run to a dependency that is back, and is about to run again.
     fn catches_up_soon(&self, at: usize) -> bool {
         let row = &self.nodes[at].row;
-        let Some(dependency) = row.job.as_ref().and_then(|job| job.missed_for.as_ref()) else { return false };
+        let Some(dependency) = row.job.as_ref().and_then(|job| job.blamed_dependency.as_ref()) else { return false };
         let wait = row.next.as_deref().and_then(from_rfc3339).map(|due| due.saturating_sub(self.now.wall));
 
         self.by_path.get(dependency).is_none_or(|&other| !self.verdicts[other].condition.stays_down())

@@ -7,7 +7,7 @@ use woodward_engine::Time;
 use super::fault::{Rule, SPECIFIC_RULES};
 use super::rules::Forest;
 use super::{Condition, Conditions, Fault, Report};
-use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, Proof, RootCause, Wanted};
+use crate::record::state::{Cause, ChildState, Delayed, JobState, LastRun, Moment, Proof, RootCause, Wanted};
 use crate::record::view::State::{self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting};
 use crate::record::view::{HealthRecord, Held, Kind, Row, blank};
 use crate::record::waits::Protection;
@@ -349,8 +349,8 @@ fn a_stop_does_not_excuse_an_exit_that_it_does_not_explain() {
 #[test]
 fn a_run_that_is_missed_for_a_dependency_is_part_of_its_problem() {
     let mut job = child("t/job", Done);
-    let (missed, missed_for) = (Some("missed a run".to_owned()), Some("t/db".to_owned()));
-    job.set_job(JobState { missed, missed_for, ..JobState::default() });
+    let (missed, blamed_dependency) = (Some("missed a run".to_owned()), Some("t/db".to_owned()));
+    job.set_job(JobState { missed, blamed_dependency, ..JobState::default() });
     let faults = |db, due_in: u64| {
         let mut job = job.clone();
         job.next = Some(crate::record::format::rfc3339(at(0).wall + due_in * 1000));
@@ -361,4 +361,23 @@ fn a_run_that_is_missed_for_a_dependency_is_part_of_its_problem() {
     assert_eq!(fault.affected, ["t/job"]);
     assert_eq!(faults(child("t/db", Up), 60), []);
     assert_eq!(faults(child("t/db", Up), DAY)[0].kind.name(), "job_missed");
+}
+
+#[test]
+fn a_failed_run_is_a_problem_unless_a_dependency_is_or_may_be_its_cause() {
+    let paths = |db: ChildState, is_blamed: bool, awaits_check: bool, second| -> Vec<String> {
+        let last_run = Some(LastRun::Failed { cause: CRASH });
+        let blamed_dependency = is_blamed.then(|| "t/db".to_owned());
+        let mut job = child("t/job", Done);
+        job.set_job(JobState { last_run, blamed_dependency, awaits_check, ..JobState::default() });
+
+        faults(&[child("t/", Up), db, job], second).into_iter().map(|fault| fault.path).collect()
+    };
+
+    assert_eq!(paths(child("t/db", Up), false, true, 5), [""; 0]);
+    assert_eq!(paths(child("t/db", Up), false, true, 60), ["t/job"]);
+    assert_eq!(paths(because("t/db", Parked, CRASH), true, false, 5), ["t/db"]);
+    assert_eq!(paths(because("t/db", Parked, CRASH), false, false, 5), ["t/db", "t/job"]);
+    assert_eq!(paths(stopped("t/db", Stopped), true, false, 5), ["t/job"]);
+    assert_eq!(paths(child("t/db", Up), true, false, 5), ["t/job"]);
 }
