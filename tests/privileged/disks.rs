@@ -207,7 +207,7 @@ fn what_was_changed_on_a_full_disk_is_stored_later_even_by_the_next_daemon() {
 
     filler.set_len(0).and_then(|()| filler.sync_all()).unwrap();
     drop(filler);
-    bed.wait("the warnings to go", |bed| !status(bed).contains("warning:"));
+    bed.wait("the warnings to go", |bed| !status(bed).contains("cannot "));
     disk.cut_power();
     disk.power_off(&mut bed, "rw");
     disk.boot(&mut bed);
@@ -215,6 +215,23 @@ fn what_was_changed_on_a_full_disk_is_stored_later_even_by_the_next_daemon() {
     assert!(status(&bed).contains("silenced"), "{}", status(&bed));
     bed.client_ok(&["rollback", "t", "--to", "2"]);
     assert!(bed.client_ok(&["status", "web"]).contains("sleep 1002"));
+    bed.stop();
+}
+
+#[test]
+fn status_shows_a_full_disk_once() {
+    let disk = Disk::new();
+    let _filler = disk.fill();
+    let mut bed = Bed::new();
+    disk.boot(&mut bed);
+
+    bed.wait("two problems", |bed| {
+        ["history_lost", "not_kept"].iter().all(|kind| has_event(bed, "problem_opened", kind))
+    });
+    bed.wait("one entry without a warning", |bed| {
+        let text = status(bed);
+        text.contains("1 problem:\n  Several kinds of data cannot be written") && !text.contains("warning:")
+    });
     bed.stop();
 }
 
@@ -401,6 +418,6 @@ fn a_daemon_does_not_trust_copies_that_its_predecessor_could_not_update() {
     bed.wait("the saved stop", |bed| bed.client_ok(&["status", "motor"]).contains("(saved)"));
 
     disk.must(&format!("umount {run}/jobs && rmdir {run}/saved.new"));
-    bed.wait("the warnings to go", |bed| !status(bed).contains("warning:"));
+    bed.wait("the warnings to go", |bed| !status(bed).contains("cannot "));
     bed.stop();
 }

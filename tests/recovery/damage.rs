@@ -102,7 +102,7 @@ fn a_loss_stays_a_problem_when_the_daemon_crashes() {
         kill_the_daemon(&bed);
         let problems = || bed.row("t")["problems"].to_string();
         bed.wait("the problem", |_| problems().contains("a rollback to them is impossible"));
-        assert!(status(&bed).contains("warning: cannot read the revisions"), "{}", status(&bed));
+        assert!(status(&bed).contains("cause: cannot read the revisions"), "{}", status(&bed));
         assert!(!events(&bed).contains("problem_closed"));
     }
     bed.stop();

@@ -164,3 +164,10 @@ fn last_lines(runtime: &Handle, path: &str) -> Vec<String> {
     let lines = runtime.record().lines(&[path.to_owned()], QUOTED_LINES);
     lines.iter().map(|line| printable(&hide(secrets, &line.text)).into_owned()).collect()
 }
+
+/// Returns whether the lines that a message would quote for `path` have the system's text for a full disk.
+pub(super) fn reports_full_disk(runtime: &Handle, path: &str) -> bool {
+    let lines = runtime.record().lines(&[path.to_owned()], QUOTED_LINES);
+
+    lines.iter().any(|line| line.text.to_lowercase().contains("no space left on device"))
+}

@@ -8,21 +8,23 @@ use std::ops::Bound;
 use super::tracker::{FLAP_WINDOW, Problem, Tracker};
 use crate::plan::ChildPath;
 use crate::record::condition::ProblemKind::{
-    self, BusyExpired, BusyOverdue, GroupBroken, HistoryLost, JobFailed, JournalLost, NotKept, OutputLost,
-    StoreAway, TermOver, TreeEnded,
+    BusyExpired, BusyOverdue, GroupBroken, JobFailed, StoreAway, TermOver, TreeEnded,
 };
 use crate::record::format::{is_within, range_within};
 
-/// What a full disk causes.
-const STORAGE: [ProblemKind; 4] = [HistoryLost, JournalLost, OutputLost, NotKept];
 /// The keys of events, of the host and of the cluster sort before this, and paths after it.
 const FIRST_PATH: &str = ",";
+
+/// Returns whether a full disk can have caused a problem.
+fn is_about_space(problem: &Problem) -> bool {
+    problem.fault.kind.is_about_storage() || problem.fault.lacks_space
+}
 
 /// Returns whether `later` can be a consequence of `earlier`, or of its cause.
 fn follows(earlier: &Problem, later: &Problem) -> bool {
     match (&earlier.fault.kind, &later.fault.kind) {
         (TreeEnded, _) | (_, TreeEnded) => false,
-        (one, other) if STORAGE.contains(one) => STORAGE.contains(other),
+        _ if is_about_space(earlier) && is_about_space(later) => true,
         (StoreAway | TermOver, other) => matches!(other, StoreAway | TermOver | GroupBroken),
         (_, GroupBroken) => earlier.has_group_given_up && is_within(&earlier.fault.path, &later.fault.path),
         // A run that was announced as lost is the job's last run when its supervisor is back.
@@ -48,8 +50,10 @@ impl Tracker {
     ) -> impl Iterator<Item = (&'a String, &'a Problem)> {
         let pathless = self.problems.range::<str, _>((Bound::Unbounded, Bound::Excluded(FIRST_PATH)));
         let above = ChildPath::new(&problem.fault.culprit).with_ancestors();
-        let below =
-            (problem.fault.kind == GroupBroken).then(|| range_within(&self.problems, &problem.fault.path));
+        let below = match problem.fault.kind {
+            GroupBroken => Some(range_within(&self.problems, &problem.fault.path)),
+            _ => is_about_space(problem).then(|| range_within(&self.problems, "")),
+        };
 
         let candidates = pathless
             .chain(above.filter_map(|path| self.problems.get_key_value(path)))

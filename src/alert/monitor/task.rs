@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{broadcast, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::courier::{Attempt, Courier};
+use super::courier::{Attempt, Courier, reports_full_disk};
 use super::events::EventReader;
 use super::finding::{Finding, Survey};
 use super::ledger::Ledger;
@@ -243,6 +243,11 @@ impl Task {
         }
         self.events.check_rollbacks(|tree| runtime.revisions().can_roll_back(tree));
         self.events.complete(&mut survey, is_last);
+        if survey.faults.iter().any(|fault| fault.kind.is_about_storage()) {
+            for finding in survey.faults.iter_mut().filter(|finding| !finding.culprit.is_empty()) {
+                finding.fault.lacks_space = reports_full_disk(runtime, &finding.culprit);
+            }
+        }
         self.events.retain(|path| survey.conditions.contains_key(path) || tracker.follows(path));
 
         // The cluster moves a failover group that gave up, and reports the move or that no node is left.

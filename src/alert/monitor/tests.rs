@@ -766,6 +766,24 @@ fn a_full_disk_is_one_alert_and_one_recovery() {
     assert_eq!(night.sent[1].fields["events"], 3);
 }
 
+#[test]
+fn services_that_crash_on_a_full_disk_share_its_alert_and_its_recovery() {
+    for (lacks_space, expected) in [(true, 2), (false, 5)] {
+        let faults = [
+            degraded("", ProblemKind::OutputLost),
+            Fault { lacks_space, ..parked("t/a") },
+            Fault { lacks_space, ..parked("t/b") },
+        ];
+        let mut night = Night::default();
+        for open in [&faults[..2], &faults[..], &faults[1..], &faults[2..], &[]] {
+            night.pass(2 * MINUTE, open);
+        }
+
+        assert_eq!(night.sent.len(), expected, "{:?}", night.subjects());
+        assert_eq!(night.sent[0].severity, Severity::Critical);
+    }
+}
+
 fn of_cluster(fault: Fault) -> Finding {
     let details = ClusterDetails { recovery_kind: "group_active".to_owned(), ..ClusterDetails::default() };
     Finding { cluster: Some(details), opens_after: Some(3 * SECOND), ..fault.into() }

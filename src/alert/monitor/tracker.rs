@@ -224,7 +224,10 @@ impl Problem {
         // A fault that only events report does not know the uptime.
         let uptime_needed =
             if fault.uptime_needed == 0 { self.fault.uptime_needed } else { fault.uptime_needed };
+        // The line about the full disk may have scrolled away, or the disk has room again.
+        let lacks_space = self.fault.lacks_space || fault.lacks_space;
         self.fault.clone_from(fault);
+        self.fault.fault.lacks_space = lacks_space;
         self.fault.fault.uptime_needed = uptime_needed;
     }
 

@@ -211,7 +211,7 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
         if args.json {
             everything.extend(with_problems(client, endpoint, "", report));
         } else {
-            let list = client.problems_beside(endpoint, "", &report);
+            let list = client.problems_beside(endpoint, "", &report).with_storage_joined();
             let away = cluster::remote_group_lines(client, endpoint);
             if away.is_empty() || !report.rows.is_empty() {
                 let page = draw(args, endpoint, &report, &list, client.endpoints().len() > 1);
@@ -222,11 +222,11 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
                 pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
             }
 
-            lists.push(list);
             pages.extend(report.waits().into_iter().map(|wait| waits::describe(wait, "")));
             pages.extend(changed_code(client, endpoint, ""));
             pages.extend(runbooks(&report));
-            pages.extend(storage_warnings(client, endpoint));
+            pages.extend(storage_warnings(client, endpoint, &list));
+            lists.push(list);
         }
     }
 
@@ -328,7 +328,7 @@ fn details(
         columns: columns(),
         style: Style::for_stdout(),
     };
-    let list = client.problems_beside(endpoint, path, report);
+    let list = client.problems_beside(endpoint, path, report).with_storage_joined();
     let subtree = match report.rows.len() {
         0 | 1 => String::new(),
         _ => draw(args, endpoint, report, &list, client.endpoints().len() > 1),
@@ -340,7 +340,7 @@ fn details(
     let sections = waits_around(client, endpoint, report)
         .into_iter()
         .chain(changed_code(client, endpoint, path))
-        .chain(storage_warnings(client, endpoint))
+        .chain(storage_warnings(client, endpoint, &list))
         .chain(problems);
     let warnings = sections.fold(String::new(), |text, section| text + "\n" + &section);
 
@@ -386,12 +386,14 @@ fn runbooks(report: &Report) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// Returns a line for everything that a daemon cannot read, keep or deliver. The lines are not wrapped,
-/// because they may contain a command.
-fn storage_warnings(client: &Client, endpoint: &Endpoint) -> Option<String> {
-    let line = |text: &String| format!("warning: {}\n", printable(text));
-    Some(client.storage_warnings(endpoint).iter().map(line).collect::<String>())
-        .filter(|text| !text.is_empty())
+/// Returns a line for everything that a daemon cannot read, keep or deliver, unless it is on the `list`. The
+/// lines are not wrapped, because they may contain a command.
+fn storage_warnings(client: &Client, endpoint: &Endpoint, list: &ProblemList) -> Option<String> {
+    let warnings = client.storage_warnings(endpoint);
+    let unlisted = warnings.iter().filter(|text| !list.explains(text));
+    let text: String = unlisted.map(|text| format!("warning: {}\n", printable(text))).collect();
+
+    Some(text).filter(|text| !text.is_empty())
 }
 
 /// Wraps `text` to the page width, and indents all lines except the first.

@@ -70,6 +70,36 @@ impl ProblemList {
         self
     }
 
+    /// Makes one entry of everything that a daemon cannot write. Programs get separate entries, because they
+    /// look for the kinds.
+    pub(crate) fn with_storage_joined(mut self) -> ProblemList {
+        let mut joined: Vec<OpenProblem> = Vec::new();
+
+        for problem in self.problems {
+            let is_alike = |other: &&mut OpenProblem| {
+                other.kind.is_about_storage() && other.recovering == problem.recovering
+            };
+            let first = problem.kind.is_about_storage().then(|| joined.iter_mut().find(is_alike)).flatten();
+            let Some(first) = first else {
+                joined.push(problem);
+                continue;
+            };
+
+            let prefix = if first.recovering { "Recovering from: " } else { "" };
+            first.summary = format!("{prefix}Several kinds of data cannot be written");
+            first.cause = format!("{}. Also: {}", first.cause, problem.cause);
+            first.since = first.since.min(problem.since);
+        }
+
+        self.problems = joined;
+        self
+    }
+
+    /// Returns whether a problem that is not over has `warning` in its cause.
+    pub(crate) fn explains(&self, warning: &str) -> bool {
+        self.problems.iter().any(|problem| !problem.recovering && problem.cause.contains(warning))
+    }
+
     /// Returns whether a problem or a silence has exactly this path, which need not have a row.
     pub(crate) fn mentions(&self, path: &str) -> bool {
         let paths = self.problems.iter().map(|problem| &problem.path);

@@ -109,7 +109,8 @@ function renderFrame() {
   // A silence acknowledges a problem, so it no longer colours the icon.
   const count = (/** @type {string} */ severity) => status.problems.filter((problem) => problem.severity === severity && !problem.silence).length;
   const critical = count("critical");
-  const warningCount = count("warning") + status.warnings.length;
+  const unlisted = status.warnings.filter(({ text }) => !status.problems.some(({ cause }) => cause.includes(text)));
+  const warningCount = count("warning") + unlisted.length;
   const silenced = status.problems.filter((problem) => problem.silence).length;
   const urgent = isStale() ? ["no answer"]
     : [critical && `${critical} critical`, warningCount && plural(warningCount, "warning"), outage && "not running", silent && "incomplete"].filter(Boolean);
@@ -132,7 +133,7 @@ function renderFrame() {
   bannerText = title + text;
   byId("banner").hidden = title === "";
 
-  const warnings = status.warnings.map((warning) => (daemons.length > 1 ? `${warning.trees.join(", ")}: ` : "") + warning.text);
+  const warnings = unlisted.map((warning) => (daemons.length > 1 ? `${warning.trees.join(", ")}: ` : "") + warning.text);
   if (warningsText !== warnings.join()) put(byId("warnings"), warnings.map((warning) => el("p", {}, el("strong", {}, "Warning: "), warning)));
   warningsText = warnings.join();
   setText(byId("zone"), `Times in ${zoneName()}`);

@@ -51,6 +51,9 @@ pub(crate) struct Fault {
     pub lasted: u64,
     /// How many milliseconds a run of the culprit must last to have outlived the runs that failed.
     pub uptime_needed: u64,
+    /// Whether the culprit has reported a full disk while woodward could not write either.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_space: bool,
     #[serde(skip)]
     pub certainty: Certainty,
 }
@@ -211,7 +214,9 @@ impl Forest<'_> {
     /// Returns whether a job has lost a run to a dependency that is back, and is about to run again.
     fn catches_up_soon(&self, at: usize) -> bool {
         let row = &self.nodes[at].row;
-        let Some(dependency) = row.job.as_ref().and_then(|job| job.blamed_dependency.as_ref()) else { return false };
+        let Some(dependency) = row.job.as_ref().and_then(|job| job.blamed_dependency.as_ref()) else {
+            return false;
+        };
         let wait = row.next.as_deref().and_then(from_rfc3339).map(|due| due.saturating_sub(self.now.wall));
 
         self.by_path.get(dependency).is_none_or(|&other| !self.verdicts[other].condition.stays_down())
@@ -304,6 +309,7 @@ impl Forest<'_> {
             next_step: next_step(child, verdict.condition, &root.path),
             lasted: down.as_millis().try_into().unwrap_or(u64::MAX),
             uptime_needed: proof.map_or(0, |proof| proof.uptime.as_millis() as u64),
+            lacks_space: false,
             certainty,
             needs_rollback: false,
             culprit: root.path,

@@ -95,6 +95,13 @@ impl ProblemKind {
         kinds::find(self.name())
     }
 
+    /// Returns whether something cannot be written. A full disk causes several such problems at once.
+    pub(crate) fn is_about_storage(&self) -> bool {
+        use ProblemKind::{HistoryLost, JournalLost, NotKept, OutputLost};
+
+        matches!(self, HistoryLost | JournalLost | OutputLost | NotKept)
+    }
+
     /// Returns the kind of event that ends a problem of the host.
     pub(crate) fn host_recovery(&self) -> EventKind {
         match self {
