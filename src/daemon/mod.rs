@@ -431,6 +431,7 @@ async fn finish(end: DaemonExit, handle: &runtime::Handle, os: &Os) -> u8 {
             handle.record().close().await;
             background::flush();
             handle.record().save_line_times();
+            handle.record().note_upgrade();
             if successor.is_first_release {
                 os.move_to_legacy_layout();
             }

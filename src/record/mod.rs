@@ -304,7 +304,8 @@ impl Record {
         let text =
             format!("daemon started, woodward {}, pid {}", crate::util::version::own(), std::process::id());
         let boot = clock::boot();
-        let started = Event::DaemonStarted { follows, boot: boot.as_deref() };
+        let planned = recent::take_upgrade_marker(&inner.places.run) && follows;
+        let started = Event::DaemonStarted { follows, planned, boot: boot.as_deref() };
         inner.record_event(FactLine::new(clock::wall(), 0, "", 0, started, text));
         inner.flush_events();
 
@@ -572,6 +573,11 @@ impl Record {
         let mut times = LineTimes::default();
         self.0.streams.locked().by_path.iter().for_each(|(pipe, source)| times.add(pipe, source));
         times.save(&self.0.places.run);
+    }
+
+    /// Lets the next daemon know that this one has not crashed.
+    pub(crate) fn note_upgrade(&self) {
+        recent::leave_upgrade_marker(&self.0.places.run);
     }
 
     /// Like [`Record::close`], but for a daemon that may record more afterwards.

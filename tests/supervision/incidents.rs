@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use serde_json::{Value, json};
 
 use crate::support::bed::{Bed, kill};
+use crate::support::daemon::kill_the_daemon;
 
 const TREE: &str = r#"
 id        = "t"
@@ -145,5 +146,22 @@ fn the_impact_of_a_restart_is_what_the_restart_does() {
     let second = bed.pid(pair[1]);
     bed.client_ok(&["restart", "first"]);
     assert_eq!(bed.pid(pair[1]), second);
+    bed.stop();
+}
+
+#[test]
+fn an_upgrade_is_planned_and_a_crash_of_the_daemon_is_not() {
+    let bed = Bed::up("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n");
+    let planned = |bed: &Bed| -> Vec<bool> {
+        let found: Value =
+            serde_json::from_slice(&bed.client(&["incidents", "--json"]).stdout).unwrap_or_default();
+        let all = found["incidents"].as_array().into_iter().flatten();
+        all.filter(|it| it["kind"] == "host").map(|it| it["planned"] == true).collect()
+    };
+
+    bed.client_ok(&["upgrade"]);
+    bed.wait("the upgrade", |bed| planned(bed) == [true]);
+    kill_the_daemon(&bed);
+    bed.wait("the crash", |bed| planned(bed) == [true, false]);
     bed.stop();
 }

@@ -17,6 +17,19 @@ use crate::os::clock;
 use crate::record::files::rotate::RotatingFile;
 use crate::record::losses::OpenLosses;
 
+/// The file in the run state that exists from the exit of a daemon for an upgrade until the next one starts.
+const UPGRADE_MARKER: &str = "upgrading";
+
+pub(in crate::record) fn leave_upgrade_marker(run: &Path) {
+    // Without the marker, the upgrade is merely listed like a crash.
+    let _ = std::fs::write(run.join(UPGRADE_MARKER), "");
+}
+
+/// Returns whether the previous daemon has exited for an upgrade.
+pub(in crate::record) fn take_upgrade_marker(run: &Path) -> bool {
+    std::fs::remove_file(run.join(UPGRADE_MARKER)).is_ok()
+}
+
 /// The file of recent events in the run state.
 #[derive(Debug)]
 pub(in crate::record) struct RecentEvents {

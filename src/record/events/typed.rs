@@ -25,8 +25,9 @@ use crate::record::problems::Severity;
 use crate::record::state::{Cause, Wanted};
 
 events! {
-    /// `follows` means that event and incident numbers continue from an earlier daemon.
-    DaemonStarted { follows: bool, boot: Option<&'a str> }
+    /// `follows` means that event and incident numbers continue from an earlier daemon, and `planned` that this
+    /// has exited for an upgrade.
+    DaemonStarted { follows: bool, planned: bool, boot: Option<&'a str> }
     /// `by_ms` is negative if the clock was set back.
     ClockSet { by_ms: Option<i64> }
 

@@ -29,13 +29,17 @@ impl Builder {
         }
         self.host.clear();
 
-        let cause = if follows {
+        let is_upgrade = matches!(fact.event(), Event::DaemonStarted { planned: true, .. });
+        let cause = if is_upgrade {
+            "woodward was upgraded"
+        } else if follows {
             "a new daemon took over, after an upgrade or a crash of woodward"
         } else {
             "woodward started again without having been shut down, as after a power loss"
         };
         if self.is_running {
-            self.begin(fact, Kind::Host, cause.to_owned());
+            let number = self.begin(fact, Kind::Host, cause.to_owned());
+            self.drafts[number].incident.planned = is_upgrade;
         }
 
         // The problems of services are stored, so they stay open even after a reboot.
