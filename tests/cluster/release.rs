@@ -44,6 +44,7 @@ fn an_outdated_node_is_a_problem_and_gets_the_group_only_if_no_other_can_run_it(
 
     other.client_ok(&["cluster", "undrain", "n0"]);
     wait_for_text(&other, "events", "n0 has a different release of g");
+    wait_for_text(&other, "status", "n0 has a different release of g");
     wait_for_text(&other, "status", "woodward apply g.toml --var release=2 -H n0");
     assert_eq!(other.pid("g/a"), pid);
 

@@ -108,6 +108,8 @@ pub(crate) struct Survey {
     pub conditions: HashMap<String, Condition>,
     /// The failover groups whose trees this node has.
     pub groups: BTreeSet<String>,
+    /// The failover groups that another node has.
+    pub elsewhere: Vec<String>,
     /// The failover groups that have given up on this node.
     pub given_up: Vec<String>,
     /// The running services that do no work under a hold.

@@ -243,6 +243,14 @@ impl Ledger {
     /// problem still gets its reminders and its recovery.
     fn skip_what_is_known(&mut self, tracker: &Tracker, silences: &Silences) {
         for (key, problem) in &tracker.problems {
+            // Lost work does not come back, so the end of its problem is no news.
+            if problem.fault.kind == ProblemKind::BusyExpired
+                && !problem.is_open()
+                && self.accepted(key).is_some()
+            {
+                self.announced.remove(key);
+            }
+
             let severity = problem.label.severity;
             let is_announced = |(key, other): (&String, &Problem), severity: Severity| {
                 other.is_open() && self.accepted(key).is_some_and(|label| label.severity >= severity)

@@ -10,6 +10,7 @@ use crate::record::condition::{Condition, ProblemKind};
 use crate::record::format::rfc3339;
 use crate::record::kinds::EventKind;
 use crate::record::problems::Severity;
+use crate::record::state::Cause;
 
 /// The number of problems that a message lists. With the limits below, it keeps a message small enough for a
 /// pipe.
@@ -50,12 +51,17 @@ fn headline(item: &Item) -> (String, String) {
             ("has left this node, because its group gave up", EventKind::StoppedByHand)
         }
         _ if problem.is_held => ("was put on hold", EventKind::Held),
+        (Some(Condition::Stopped), None) if problem.is_elsewhere => {
+            let was_invalid = matches!(fault.root_cause, Some(Cause::InvalidConfiguration { .. }));
+            let what = if was_invalid { "can be loaded again" } else { "has moved to another node" };
+            (what, EventKind::StoppedByHand)
+        }
         (Some(Condition::Stopped), _) => ("was stopped", EventKind::StoppedByHand),
         (Some(_), Some(details)) => return (details.recovery.clone(), details.recovery_kind.clone()),
         _ if fault.path.is_empty() => {
             return (format!("Resolved: {}", fault.summary()), kind.host_recovery().name().to_owned());
         }
-        _ if *kind == ProblemKind::BusyExpired => ("has lost no more work", EventKind::Ready),
+        _ if *kind == ProblemKind::BusyExpired => ("had been interrupted while busy", EventKind::Ready),
         (None, _) => ("was removed", EventKind::StoppedByApply),
         _ if *kind == ProblemKind::JobFailed => ("has succeeded again", EventKind::Done),
         _ if matches!(kind, ProblemKind::JobMissed | ProblemKind::JobSkipped) => {
@@ -207,8 +213,6 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
         let news: Vec<String> = news.collect();
         rows.extend((news.len() > 1).then(|| ("News", news.join("\n"))));
 
-        rows.push(("What", headline(item).0));
-        rows.extend(more);
         let advice = if !is_resolved(item) {
             advice(&item.problem.fault)
         } else if item.problem.has_group_given_up {
@@ -218,6 +222,11 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
         } else {
             "No action is needed.".to_owned()
         };
+
+        rows.push(("What", headline(item).0));
+        rows.extend(
+            more.into_iter().filter(|(name, text)| *name != "See" || !advice.contains(text.as_str())),
+        );
         rows.push(("Do", advice));
     }
 

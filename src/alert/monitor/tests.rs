@@ -15,6 +15,7 @@ use crate::alert::notification::{Alert, Course, Notification};
 use crate::record::condition::{Certainty, Condition, Fault, ProblemKind};
 use crate::record::fact::FactLine;
 use crate::record::problems::{OpenProblem, Severity, Silence};
+use crate::record::state::Cause;
 
 const CHANNEL: &str = "alert_command";
 const SECOND: u64 = 1000;
@@ -41,6 +42,7 @@ struct Night {
     /// The paths that are up, but have not shown yet that they work.
     unproven: Vec<&'static str>,
     given_up: Vec<String>,
+    elsewhere: Vec<String>,
     /// The faults of the cluster.
     cluster: Vec<Finding>,
     is_down: bool,
@@ -66,6 +68,7 @@ impl Night {
             .extend(self.state.tracker.problems.keys().map(|path| (path.clone(), Condition::Healthy)));
         survey.conditions.extend(self.stopped.iter().map(|path| (path.to_string(), Condition::Stopped)));
         survey.given_up.clone_from(&self.given_up);
+        survey.elsewhere.clone_from(&self.elsewhere);
         survey.unproven = self.unproven.iter().map(|path| path.to_string()).collect();
         survey.faults.extend(self.cluster.iter().cloned());
         if self.seq > 0 {
@@ -888,4 +891,51 @@ fn a_reboot_does_not_shorten_the_run_that_ends_a_crash_loop() {
     assert_eq!(night.severities(), ["critical"]);
     night.pass(10 * SECOND, &[]);
     assert_eq!(night.severities(), ["critical", "info"]);
+}
+
+#[test]
+fn a_message_names_the_next_command_once() {
+    let mut night = Night::default();
+    night.pass(2 * MINUTE, &[degraded("t/a", ProblemKind::Sick)]);
+
+    assert_eq!(night.sent[0].text().matches("woodward why t/a").count(), 1);
+    assert_eq!(night.sent[0].to_json()["do"], "Run: woodward why t/a");
+}
+
+#[test]
+fn lost_work_is_one_message() {
+    let mut night = Night::default();
+    night.event("t/a", "busy_expired", json!({}));
+    night.pass(2 * HOUR, &[]);
+
+    assert_eq!(night.subjects(), ["t/a was interrupted while busy"]);
+    assert!(night.ledger().is_idle());
+}
+
+#[test]
+fn a_standby_does_not_call_a_group_stopped_that_runs_elsewhere() {
+    let root_cause = Some(Cause::InvalidConfiguration { detail: String::new() });
+
+    for (fault, elsewhere, expected) in [
+        (Fault { root_cause, ..parked("g") }, "g", "g can be loaded again"),
+        (parked("g"), "g", "g has moved to another node"),
+        (parked("g"), "other", "g was stopped"),
+    ] {
+        let mut night = Night { elsewhere: vec![elsewhere.to_owned()], ..Night::default() };
+        night.pass(MINUTE, &[fault]);
+        night.stopped.push("g");
+        night.pass(MINUTE, &[]);
+
+        assert_eq!(night.subjects()[1..], [expected]);
+    }
+}
+
+#[test]
+fn a_service_that_is_parked_during_a_silence_is_announced_once_at_its_end() {
+    let mut night = Night::default();
+    night.silence("t", 10 * MINUTE);
+    night.pass(2 * MINUTE, &[degraded("t/a", ProblemKind::CrashLoop)]);
+    night.pass(HOUR, &[parked("t/a")]);
+
+    assert_eq!(night.severities(), ["critical"]);
 }

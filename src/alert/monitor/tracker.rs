@@ -111,6 +111,9 @@ pub(super) struct Problem {
     /// Whether the fault is gone only because the service's failover group gave up on this node.
     #[serde(default)]
     pub has_group_given_up: bool,
+    /// Whether another node has the service's failover group, so that it does not run here.
+    #[serde(default)]
+    pub is_elsewhere: bool,
     /// Whether the fault is gone only because the service is held.
     #[serde(default)]
     pub is_held: bool,
@@ -140,6 +143,7 @@ impl Problem {
             is_event: false,
             condition: None,
             has_group_given_up: false,
+            is_elsewhere: false,
             is_held: false,
             was_announced_elsewhere: false,
         }
@@ -162,7 +166,7 @@ impl Problem {
             Phase::Recovering => match self.condition {
                 _ if self.is_held => format!("{} is held", self.fault.path),
                 Some(Condition::Starting) => format!("{} is not up yet", self.fault.path),
-                Some(Condition::Stopped) => format!("{} is stopped", self.fault.path),
+                Some(Condition::Stopped) if !self.is_elsewhere => format!("{} is stopped", self.fault.path),
                 _ => format!("{} is recovering", self.fault.path),
             },
             _ => self.name(),
@@ -504,6 +508,7 @@ impl Tracker {
                 let is_covered = affected.contains(key)
                     || problem.label.kind == ProblemKind::CrashLoop && explained.contains(key);
                 problem.has_group_given_up = survey.given_up.iter().any(|group| is_within(key, group));
+                problem.is_elsewhere = survey.elsewhere.iter().any(|group| is_within(key, group));
                 problem.is_held = survey.held.contains(key);
                 let is_looping = problem.fault.kind == ProblemKind::CrashLoop
                     || problem.label.kind == ProblemKind::CrashLoop;

@@ -290,6 +290,8 @@ impl ClusterProblems {
 
     fn survey_group(&self, view: &View, group: &Group, survey: &mut Survey) {
         let name = &group.name;
+        survey.elsewhere.extend(is_elsewhere(view, name).then(|| name.to_string()));
+
         let condition = match self.standing(view, group) {
             Standing::NoFault(condition) => condition,
             Standing::Down(finding) => {

@@ -309,15 +309,12 @@ pub(super) fn how_to_update(command: &str) -> String {
 }
 
 pub(super) fn outdated_standbys(group: &str, standbys: &str, owner: &str, command: String) -> Finding {
-    let cause = format!(
-        "The files or variables on {standbys} differ from those on {owner}. A failover would change the \
-         release, and the group does not fail back there."
-    );
+    let cause = format!("A failover would replace the release on {owner}, and the group does not fail back.");
     outdated(group, standbys, cause, command)
 }
 
 pub(super) fn outdated_owner(group: &str, owner: &str, newer: &str, command: String) -> Finding {
-    outdated(group, owner, format!("Its node {owner} has an older release than {newer}."), command)
+    outdated(group, owner, format!("The group runs there, and the release on {newer} is newer."), command)
 }
 
 /// Describes an obstacle if it is a release that has failed.
@@ -332,7 +329,9 @@ pub(super) fn failed_release(obstacle: &Obstacle) -> Option<Finding> {
 
 fn outdated(group: &str, nodes: &str, cause: String, command: String) -> Finding {
     let advice = Advice { text: how_to_update(&command), command };
-    different_releases(group, format!("{group} is outdated on {nodes}"), cause, advice)
+    let verb = if nodes.contains(',') { "have" } else { "has" };
+
+    different_releases(group, format!("{nodes} {verb} a different release of {group}"), cause, advice)
 }
 
 fn different_releases(group: &str, headline: String, cause: String, advice: Advice) -> Finding {

@@ -118,10 +118,10 @@ impl Obstacle {
             Obstacle::Left(node) => format!("{node} is not in the cluster"),
             Obstacle::Dead(node) => format!("{node} is dead"),
             Obstacle::Ineligible { node, group, why, .. } => format!("{node} cannot take {group} ({why})"),
-            Obstacle::OtherRelease { standby, .. } => format!("{standby} has another release"),
+            Obstacle::OtherRelease { standby, .. } => format!("{standby} has a different release"),
             Obstacle::Deploying(node) => format!("the releases differ while a deploy is under way on {node}"),
             Obstacle::FailedRelease { node, other, .. } => {
-                format!("the release on {node} has failed, and {other} has another release")
+                format!("the release on {node} has failed, and {other} has a different release")
             }
             Obstacle::Lacks { node, group, what } => format!("{node} cannot start {group}: {what}"),
             Obstacle::NoData { node, group, what } => {
