@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::style::{Style, WIDTH, wrap};
 use crate::plan::ChildPath;
-use crate::record::availability::{Availability, Figures, Goal, Share};
+use crate::record::availability::{Availability, Figures, Share};
 use crate::record::format::{about, clock as time_of_day, day, is_within, leaf};
 use crate::util::sort::StableSort;
 use crate::util::values::durations::compact;
@@ -40,7 +40,6 @@ fn page(found: &Availability, rows: &[Figures], zone: i32, style: Style) -> Stri
     {
         out.push_str(&format_instances(alike, &top.path, style));
     }
-    out.push_str(&format_goals(&top.goals, style));
     out.push_str(&format_downtime_shares("down because of", &top.causes, style));
     out.push_str(&format_downtime_shares("planned", &top.planned, style));
     out
@@ -108,34 +107,6 @@ fn percent(ratio: Option<f64>) -> String {
     }
 }
 
-fn format_goals(goals: &[Goal], style: Style) -> String {
-    let mut out =
-        format!("\n{:<12}{:>9}{:>7}{:>7}{:>8}{:>9}\n", "goal met", "up", "99%", "99.9%", "99.99%", "99.999%");
-    let (yes, no) = if style.unicode { ("✓", "·") } else { ("yes", "no") };
-    for goal in goals {
-        let met = |wanted: u32| match goal.ratio {
-            None => "-",
-            Some(_) if goal.met.is_some_and(|met| met >= wanted) => yes,
-            Some(_) => no,
-        };
-        let short = if goal.recorded_ms < goal.of_ms {
-            format!("  of which {} are recorded", compact(goal.recorded_ms))
-        } else {
-            String::new()
-        };
-        out.push_str(&format!(
-            "last {:<7}{:>9}{:>7}{:>7}{:>8}{:>9}{short}\n",
-            goal.window,
-            percent(goal.ratio),
-            met(99_000),
-            met(99_900),
-            met(99_990),
-            met(99_999),
-        ));
-    }
-    out
-}
-
 fn format_downtime_shares(title: &str, shares: &[Share], style: Style) -> String {
     if shares.is_empty() {
         return String::new();
@@ -164,7 +135,7 @@ mod tests {
     use crate::record::fact::FactLine;
 
     #[test]
-    fn the_page_fits_the_width_and_shows_the_goals_met() {
+    fn the_page_fits_the_width_and_shows_the_causes() {
         let fact =
             |at: u64, path: &str, kind: &str| FactLine::note(at * 1000, at + 1, path, 1, kind, String::new());
         let long = "t/a_rather_long_name_for_a_child_of_a_tree";
@@ -185,11 +156,6 @@ t: 99.988% up since records begin, 1970-01-01 00:00:00, 1d ago
                                     up  times   repair  between  planned
 t                              99.988%      1      10s  23h 59m       1s
   a_rather_long_name_for_a_…   99.988%      1      10s  23h 59m       1s
-
-goal met           up    99%  99.9%  99.99%  99.999%
-last day      99.988%      ✓      ✓       ·        ·
-last week     99.988%      ✓      ✓       ·        ·  of which 1d are recorded
-last month    99.988%      ✓      ✓       ·        ·  of which 1d are recorded
 
 times together  down because of
     1      10s  t/a_rather_long_name_for_a_child_of_a_tree: killed by SIGKILL

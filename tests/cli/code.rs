@@ -456,9 +456,10 @@ fn a_removed_tree_was_last_seen_at_its_removal() {
 
     bed.run(&["shop.toml"]);
     bed.wait_until_up();
-    check(&bed, &["status", "--state", "state"], 0, &["wiki: not running, last seen 10m"]);
+    assert!(!check(&bed, &["status", "--state", "state"], 0, &[]).contains("wiki"));
+    check(&bed, &["status", "--all", "--state", "state"], 0, &["wiki: not running, last seen 10m"]);
     check(&bed, &["apply", "wiki.toml"], 0, &[]);
     check(&bed, &["apply", "--remove", "wiki"], 0, &[]);
-    let status = check(&bed, &["status", "--state", "state"], 0, &["wiki: not running"]);
+    let status = check(&bed, &["status", "--all", "--state", "state"], 0, &["wiki: not running"]);
     assert!(!status.contains("last seen 10m"), "{status}");
 }

@@ -118,6 +118,8 @@ fn a_changed_command_restarts_the_service_and_its_restart_group() {
     let along = foretold["paths"].as_array().expect("paths").iter().find(|row| row["path"] == "t/c");
     assert_eq!(along.expect("t/c")["with"], "t/b");
     assert!(bed.client_ok(&["why", "t/b"]).contains("restarted by apply: command changed"));
+    assert!(bed.client_ok(&["status", "t/b"]).contains("restarted by apply: command changed"));
+    assert!(!bed.client_ok(&["status"]).contains("restarted by apply"));
     let text = bed.client_ok(&["apply", "tree.toml", "--dry-run"]);
     assert!(text.starts_with("stay 3\nto apply exactly this, add --expect "), "{text}");
     bed.stop();

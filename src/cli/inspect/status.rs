@@ -35,7 +35,7 @@ pub struct Args {
     /// all]
     #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
     pub(in crate::cli) paths: Vec<String>,
-    /// List every service, even in large groups
+    /// List every service, even in large groups, and the trees that have stopped
     #[cfg_attr(feature = "full", arg(long))]
     pub(in crate::cli) all: bool,
     /// Refresh every second until Ctrl-C
@@ -169,7 +169,7 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
             let text = if args.json {
                 json(&merged(absent.iter().map(last_known_json)))?
             } else {
-                absent.iter().filter_map(|last| absent_tree_note(last, true)).collect()
+                absent.iter().filter_map(|last| absent_tree_note(args, last, true)).collect()
             };
             return Ok(StatusOutput { text, failure: Some(failure) });
         }
@@ -239,7 +239,7 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
         return json(&everything);
     }
     absent.iter_mut().for_each(|last| add_time_in_running_daemon(client, last));
-    pages.extend(absent.iter().filter_map(|last| absent_tree_note(last, silent)));
+    pages.extend(absent.iter().filter_map(|last| absent_tree_note(args, last, silent)));
 
     lists.extend(absent.iter().map(LastKnown::problems));
     pages.extend(draw_problems(args, &ProblemList::merge(lists)));
@@ -287,14 +287,19 @@ fn merged(reports: impl Iterator<Item = Report>) -> Report {
     all
 }
 
+/// Returns whether a tree has not stopped in an orderly way.
+fn needs_attention(last: &LastKnown) -> bool {
+    last.report().condition() != Condition::Stopped || LastKnown::count_live_processes(&last.rows) > 0
+}
+
 /// Returns a short note about a tree that ran lately and that no daemon reports now.
-fn absent_tree_note(last: &LastKnown, silent: bool) -> Option<String> {
+fn absent_tree_note(args: &Args, last: &LastKnown, silent: bool) -> Option<String> {
     let report = last.report();
     let root = report.iter().next()?;
     let path = &root.row.path;
     let ago = clock::wall().saturating_sub(last.last_seen);
     let what = match root.verdict.condition {
-        _ if ago > MAX_TREE_AGE => return None,
+        _ if ago > MAX_TREE_AGE || !args.all && !needs_attention(last) => return None,
         Condition::Failed => format!("failed, not running: {}", clause(&root.verdict.reason)),
         Condition::Unknown if silent => "unknown: its daemon does not answer".to_owned(),
         _ => "not running".to_owned(),
@@ -488,8 +493,8 @@ fn show_last_known(
 /// Formats the trees that are not running.
 ///
 /// * The most recently seen tree, and trees that still have processes, are shown in full.
-/// * Other trees that ran recently get one line each.
-/// * Older trees are only counted.
+/// * Other trees that have failed recently get one line each.
+/// * The rest are only counted.
 fn summarize_last_known(args: &Args, known: &[LastKnown], now: u64) -> String {
     let latest = known.iter().map(|last| last.last_seen).max().unwrap_or(0);
     let whole = |last: &&LastKnown| {
@@ -501,8 +506,8 @@ fn summarize_last_known(args: &Args, known: &[LastKnown], now: u64) -> String {
         .map(|last| draw_last_known(args, last, &last.report(), known.len() > 1))
         .collect();
     let others = || known.iter().filter(|last| !whole(last));
-    let lines: Vec<String> = others().filter_map(|last| absent_tree_note(last, false)).collect();
-    let old = others().filter(|last| now.saturating_sub(last.last_seen) > MAX_TREE_AGE).count();
+    let lines: Vec<String> = others().filter_map(|last| absent_tree_note(args, last, false)).collect();
+    let old = others().count() - lines.len();
     if !lines.is_empty() {
         pages.push(lines.concat());
     }

@@ -467,6 +467,13 @@ impl Page<'_> {
         let name = leaf(&row.path).to_owned();
         let status = self.status(row);
         let mut reason = explain(status, self.now, self.zone);
+        // After a deploy, this would be on most rows. The details of a service still show it.
+        let is_applied = matches!(row.cause(), Some(Cause::Applied { .. })) && !row.is_outdated;
+        if is_applied && matches!(row.state, State::Up | State::Done) {
+            let mut plain = row.clone();
+            plain.set_cause(None);
+            reason = explain(Status { row: &plain, ..status }, self.now, self.zone);
+        }
         let mut strategy = row.strategy.clone().filter(|_| supervisor);
         let begin = STRATEGY_START.max(2 * depth + 3 + width(&name));
         if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end()) {

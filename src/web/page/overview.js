@@ -266,6 +266,7 @@ export function overviewView(signal, parameters) {
       const number = name === "problems" ? problems.length : services.filter((row) => hasCondition(row, name)).length;
       setText(count, String(number));
       setText(label, (name || "services").replace(/s$/, number === 1 ? "" : "s"));
+      total.hidden = number === 0 && name !== "" && name !== filter;
       total.classList.toggle("zero", number === 0);
       total.setAttribute("aria-pressed", String(filter === name));
     }

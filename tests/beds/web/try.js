@@ -110,6 +110,8 @@ const scenarios = {
     await page.locator("[data-effect]").first().waitFor();
     assert.deepEqual(await listedPaths(page, "[data-effect=restarts]"), ["t/chain/c"]);
 
+    assert.equal(await page.locator(".total.zero:visible").count(), 0, "a tile counts nothing");
+
     const positions = () => page.locator("tr[data-path]").evaluateAll((rows) => rows.map((one) => one.getBoundingClientRect().top + scrollY));
     const before = await positions();
     woodward("signal", "t/fragile", "KILL");

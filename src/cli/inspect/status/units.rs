@@ -72,7 +72,7 @@ fn show_daemons(args: &Args, division: &Division) -> Result<StatusOutput, Failur
             let text = if args.json {
                 json(&super::merged(absent.iter().filter(|last| last.is_lost()).map(|last| last.report())))?
             } else {
-                absent.iter().filter_map(|last| absent_tree_note(last, false)).collect()
+                absent.iter().filter_map(|last| absent_tree_note(args, last, false)).collect()
             };
             Ok(StatusOutput { text, failure: None })
         }
