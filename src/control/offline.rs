@@ -432,16 +432,28 @@ impl LastKnown {
 
     /// Returns the problem of a tree that gave up, or whose woodward has died.
     pub(crate) fn problems(&self) -> ProblemList {
+        self.problems_in_boot(clock::boot().as_deref(), clock::lasting().0)
+    }
+
+    /// Like [`LastKnown::problems`], on a host that has been up for `uptime` milliseconds.
+    fn problems_in_boot(&self, boot: Option<&str>, uptime: u64) -> ProblemList {
         if !self.is_lost() {
             return ProblemList::default();
         }
 
         // The usual next step is `status`, which would only show this problem again.
         let mut list = ProblemList::derive(&self.report(), self.last_seen);
-        for problem in
-            list.problems.iter_mut().filter(|problem| problem.kind == condition::ProblemKind::Unsupervised)
-        {
+        let last_boot = self.all_events.iter().rev().find_map(FactLine::boot);
+        let has_rebooted = last_boot.zip(boot).is_some_and(|(last, now)| last != now);
+        let is_booting = has_rebooted && u128::from(uptime) < condition::PROBLEM_AFTER.as_millis();
+
+        let is_unsupervised = |kind: &condition::ProblemKind| *kind == condition::ProblemKind::Unsupervised;
+        list.problems.retain(|problem| !is_booting || !is_unsupervised(&problem.kind));
+        for problem in list.problems.iter_mut().filter(|problem| is_unsupervised(&problem.kind)) {
             "woodward run FILE".clone_into(&mut problem.next_step);
+            if has_rebooted {
+                "It has not been started since the host went down.".clone_into(&mut problem.cause);
+            }
         }
 
         list
@@ -798,6 +810,21 @@ mod tests {
         let last = replay(facts);
         let seen: Vec<_> = last.rows.iter().map(|row| (row.state, row.next.as_deref())).collect();
         assert_eq!(seen, [(State::Stopped, None), (State::Stopped, None), (State::Parked, None)]);
+    }
+
+    #[test]
+    fn a_tree_that_went_down_with_its_host_gets_a_minute_to_start() {
+        let started = Event::DaemonStarted { follows: false, planned: false, boot: Some("one") };
+        let last = replay(vec![
+            FactLine::new(1, 0, "", 0, started, String::new()),
+            FactLine::note(2, 1, "t", 1, "starting", String::new()),
+        ]);
+        let cause =
+            |boot, uptime| last.problems_in_boot(Some(boot), uptime).problems.pop().map(|it| it.cause);
+
+        assert!(cause("one", 5_000).is_some_and(|cause| cause.contains("has died")));
+        assert_eq!(cause("two", 5_000), None);
+        assert!(cause("two", 60_000).is_some_and(|cause| cause.contains("the host went down")));
     }
 
     #[test]

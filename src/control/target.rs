@@ -55,6 +55,19 @@ impl Target {
         self.socket().is_some()
     }
 
+    /// Returns whether the default histories may be those of another daemon than the selected one. A session
+    /// keeps `WOODWARD_SOCKET` after its daemon has exited, so that rules them out only while a woodward runs.
+    pub(crate) fn is_elsewhere(&self) -> bool {
+        let is_any_running = || {
+            host()
+                .kept(None)
+                .into_values()
+                .any(|kept| kept.run.as_deref().is_some_and(super::container::has_keeper))
+        };
+
+        self.has_explicit_socket() && (self.socket.is_some() || is_any_running())
+    }
+
     /// Returns the socket given by `--socket` or `WOODWARD_SOCKET`.
     pub fn socket(&self) -> Option<PathBuf> {
         if REDIRECTION.get().is_some() {

@@ -177,3 +177,18 @@ fn the_last_known_state_outlives_the_daemon() {
     check(&bed, &["events", "--state", &state, "web"], 69, &["t/web", "started", "not running"]);
     check(&bed, &["why", "--state", &state, "web"], 69, &["not running", "t/web"]);
 }
+
+#[test]
+fn the_history_answers_without_a_hint_although_the_socket_is_in_the_environment() {
+    let mut bed = Bed::new();
+    let (run, state) = (bed.path().join("run"), bed.path().join("kept"));
+    bed.settings(&format!("runtime_directory = {run:?}\nstate_directory = {state:?}\n"));
+    bed.write("t.toml", "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n");
+    bed.client_ok(&["run", "-d", "t.toml"]);
+    bed.client_ok(&["shutdown"]);
+
+    for (command, answer) in [(&["why", "a"][..], "t/a was stopped"), (&["incidents"], "1 incident")] {
+        let output = check(&bed, command, 69, &[answer]);
+        assert!(!output.contains("hint:"), "{output}");
+    }
+}

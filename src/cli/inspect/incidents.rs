@@ -91,11 +91,11 @@ fn list(args: &Args) -> Result<Code, Failure> {
 }
 
 /// Prints the incidents of the histories on disk. Returns `failure` either way, because no daemon was
-/// reached.
+/// reached. Below an answer, it has no hint.
 fn list_stored(args: &Args, query: &Query, failure: Failure) -> Result<Code, Failure> {
     let state = args.state.as_deref();
     let has_socket = args.target.has_explicit_socket();
-    if has_socket && state.is_none() {
+    if state.is_none() && args.target.is_elsewhere() {
         return Err(offline::with_history_hint(failure, state, has_socket));
     }
     let mut found = Vec::new();
@@ -107,8 +107,12 @@ fn list_stored(args: &Args, query: &Query, failure: Failure) -> Result<Code, Fai
             }
         }
     }
+    if found.is_empty() {
+        return Err(offline::with_history_hint(failure, state, has_socket));
+    }
+
     print(args, found)?;
-    Err(failure)
+    Err(Failure { hint: None, ..failure })
 }
 
 fn print(args: &Args, found: Vec<Incidents>) -> Result<(), Failure> {

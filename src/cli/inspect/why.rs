@@ -252,7 +252,7 @@ fn explain_unknown_path(
 }
 
 /// Prints the explanation from the history, if there is one. Returns `failure` either way, because no daemon
-/// was reached.
+/// was reached. Below an answer, it has no hint.
 fn explain_from_history(
     args: &Args,
     asked: Option<&str>,
@@ -260,17 +260,18 @@ fn explain_from_history(
     failure: Failure,
     output: Output<'_>,
 ) -> Result<Code, Failure> {
-    let known = offline::last_runs(args.state.as_deref(), args.target.has_explicit_socket());
-    let Some(seen) = known.iter().map(|last| last.last_seen).max() else {
-        return Err(offline::with_history_hint(
-            failure,
-            args.state.as_deref(),
-            args.target.has_explicit_socket(),
-        ));
-    };
+    let state = args.state.as_deref();
+    let has_socket = args.target.has_explicit_socket();
+    let known = offline::last_runs(state, args.target.is_elsewhere());
+    let unanswered = || offline::with_history_hint(failure.clone(), state, has_socket);
+    let Some(seen) = known.iter().map(|last| last.last_seen).max() else { return Err(unanswered()) };
 
     let now = clock::wall();
     let (last, path) = match asked {
+        // The daemon of that socket may have kept its history in another directory.
+        Some(asked) if has_socket && state.is_none() => {
+            offline::locate(&known, asked).map_err(|_| unanswered())?
+        }
         Some(asked) => offline::locate(&known, asked)?,
         // Choose among the trees that ran most recently.
         None => {
@@ -301,7 +302,7 @@ fn explain_from_history(
         why.answer = explain(&Known { rows: &rows, ..known }).answer;
     }
     output(&why)?;
-    Err(failure)
+    Err(Failure { hint: None, ..failure })
 }
 
 /// Returns the rows at and above `path`, if a hold has kept that child down.
