@@ -10,19 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use super::finding::{Finding, Survey};
 use crate::plan::ChildPath;
-use crate::record::condition::{Certainty, Condition, Fault, ProblemKind};
+use crate::record::condition::{CRITICAL_AFTER, Certainty, Condition, Fault, PROBLEM_AFTER, ProblemKind};
 use crate::record::format::{is_within, range_within};
 use crate::record::problems::{OpenProblem, Severity};
+use crate::record::state::STEADY_AFTER;
 use crate::util::sort::CollectMap;
 
 /// How long a failure must last. Most incidents are over by then.
 pub(super) const FAILED_FOR: u64 = 3_000;
 /// How long a service must be degraded without interruption.
-pub(super) const DEGRADED_FOR: u64 = 60_000;
+pub(super) const DEGRADED_FOR: u64 = PROBLEM_AFTER.as_millis() as u64;
 /// How long a service must be degraded in total, if it keeps recovering in between.
-const DEGRADED_IN_TOTAL: u64 = 300_000;
+const DEGRADED_IN_TOTAL: u64 = CRITICAL_AFTER.as_millis() as u64;
 /// How long a fault must stay away before its problem is resolved.
-const CALM_FOR: u64 = 10_000;
+const CALM_FOR: u64 = STEADY_AFTER.as_millis() as u64;
 /// Faults that are closer together than this belong together.
 pub(super) const FLAP_WINDOW: u64 = 600_000;
 /// A problem that comes back within this time after it was resolved is flapping.
