@@ -146,6 +146,7 @@ fn a_service_is_resumed_when_an_apply_removes_the_dependency() {
     let bed = by_dependencies(&[mount.to_owned(), logging_service("camera", after)]);
     bed.client_ok(&["stop", "mount"]);
     wait_for_status(&bed, "it stays drained because t/mount is stopped");
+    assert!(bed.client_ok(&["why", "camera"]).contains("drained"));
 
     bed.write("tree.toml", &bed.read("tree.toml").replace(after, ""));
     bed.client_ok(&["apply"]);

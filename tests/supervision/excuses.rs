@@ -430,3 +430,22 @@ fn the_exit_of_a_client_belongs_to_the_incident_of_its_unhealthy_server() {
     assert!(bed.client_ok(&["why", "a"]).contains("while t/server failed its health check"));
     bed.stop();
 }
+
+#[test]
+fn the_runs_that_a_job_misses_during_one_stop_are_one_incident() {
+    let job =
+        "[[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'true'\nschedule.every = '1s'\nafter = ['db']\n";
+    let bed = Bed::up(&format!(
+        "id = 't'\norder = 'dependencies'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n{job}"
+    ));
+    let misses = |bed: &Bed| bed.client_ok(&["events", "--json"]).matches("\"job_missed\"").count();
+
+    bed.client_ok(&["stop", "db"]);
+    let before = misses(&bed);
+    bed.wait("three missed runs", |bed| misses(bed) >= before + 3);
+
+    let found: Value = serde_json::from_str(&bed.client_ok(&["incidents", "--json"])).expect("it is JSON");
+    let all = found["incidents"].as_array().expect("it is a list");
+    assert_eq!(all.iter().filter(|it| it["kind"] == "operator").count(), 1, "{found}");
+    bed.stop();
+}

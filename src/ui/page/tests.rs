@@ -1,5 +1,5 @@
 use super::*;
-use crate::record::condition::Report;
+use crate::record::condition::{Fault, Report};
 use crate::record::state::older;
 use crate::runtime::view::{Limit, Row};
 
@@ -263,6 +263,32 @@ fn the_heading_shows_the_condition_of_the_tree() {
     check(State::Stopping, State::Stopping, "stopped");
     check(State::Stopped, State::Stopped, "stopped");
     check(State::Parked, State::Stopped, "failed");
+}
+
+#[test]
+fn the_heading_does_not_count_a_running_service_that_a_problem_lists_as_down() {
+    let rows = [
+        supervisor("t", "one_for_one", DAYS),
+        service("t/a", State::Up, 1, 60),
+        service("t/b", State::Up, 2, 60),
+    ];
+    let fault = Fault::new("t/a", ProblemKind::Down, true, String::new());
+    let text = page(&Page {
+        problems: &[OpenProblem::of(&fault, 0)],
+        rows: &typed(&rows),
+        conditions: &conditions(&rows),
+        host: "",
+        daemon: "",
+        leftover_processes: None,
+        columns: WIDTH,
+        now: NOW,
+        zone: 0,
+        show_all: false,
+        has_other_trees: false,
+        style: Style::plain(true),
+    });
+
+    assert!(text.starts_with("t: running, 1 of 2 up (1 problem)"), "{text}");
 }
 
 #[test]
