@@ -211,7 +211,9 @@ fn the_history_of_a_tree_that_gave_up_is_found_by_following_the_hints() {
     let mut bed = Bed::up("id = \"t\"\nintensity = 0\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
     kill(bed.pid("t/a"), libc::SIGKILL);
     bed.wait_for_exit();
-    bed.settings(&format!("state_directory = {:?}\n", bed.path().join("other")));
+    let (run, other) = (bed.path().join("run"), bed.path().join("other"));
+    bed.settings(&format!("runtime_directory = {run:?}\nstate_directory = {other:?}\n"));
+
     for command in ["why", "events", "logs"] {
         check(&bed, &[command], 69, &["add --state DIR"]);
     }

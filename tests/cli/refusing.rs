@@ -17,7 +17,10 @@ fn an_ambiguous_path_lists_the_matches_and_changes_nothing() {
 
 #[test]
 fn every_command_reports_a_missing_daemon() {
-    let bed = Bed::new();
+    let mut bed = Bed::new();
+    let (run, state) = (bed.path().join("run"), bed.path().join("state"));
+    bed.settings(&format!("runtime_directory = {run:?}\nstate_directory = {state:?}\n"));
+
     for verb in ["status", "is-up", "logs", "events"] {
         check(&bed, &[verb], 69, &["cannot reach a daemon at ", "no such socket", "woodward run FILE"]);
     }
