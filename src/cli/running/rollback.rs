@@ -25,7 +25,7 @@ pub struct Args {
     /// The tree [default: the only running tree]
     #[cfg_attr(feature = "full", arg(value_name = "TREE"))]
     pub(in crate::cli) tree: Option<String>,
-    /// The revision [default: the last one that served and was not rolled back]
+    /// The revision [default: the last one that worked and was not rolled back]
     #[cfg_attr(feature = "full", arg(long, value_name = "NUMBER"))]
     pub(in crate::cli) to: Option<String>,
     /// Use the `stored` or the `current` values of environment files and secret
