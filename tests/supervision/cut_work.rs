@@ -53,6 +53,9 @@ fn a_run_that_a_crash_cuts_short_has_failed() {
     wait_for_alert(&bed, "it was cut short because t/names was restarted");
     let row = bed.row("t/backup");
     assert_eq!([&row["condition"], &row["job"]["last_run"]["cause"]["kind"]], ["failed", "cut_short"]);
+    bed.wait("the outage", |bed| {
+        bed.client_ok(&["availability", "backup"]).contains("its run was cut short")
+    });
 
     bed.write("go", "");
     bed.client_ok(&["start", "backup"]);
