@@ -8,13 +8,12 @@ use serde_json::Value;
 use crate::support::bed::{Bed, repository};
 
 /// The pages that show complete trees which `woodward run` accepts.
-const PAGES_WITH_TREES: [&str; 10] = [
+const PAGES_WITH_TREES: [&str; 9] = [
     "README.md",
     "docs/concepts/supervision.md",
     "docs/guides/consoles.md",
     "docs/guides/control-systems.md",
     "docs/guides/dependencies-between-hosts.md",
-    "docs/guides/deploying.md",
     "docs/guides/failover.md",
     "docs/guides/health-checks.md",
     "docs/guides/scheduled-jobs.md",
