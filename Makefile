@@ -248,7 +248,7 @@ failover-proof:
 	FAILOVER_SEED=$(SEED) FAILOVER_FOR=$(FOR) FAILSAFE_FOR=$(FOR) $(if $(ONLY),FAILOVER_ONLY=$(ONLY)) \
 		cargo test --package woodward --test main -- cluster::proof::random cluster::failsafe::long::random --nocapture
 
-# The sites of docs/reference/example-sites.md at full size. The run prints the figures of that page.
+# The sites of examples/README.md at full size. The run prints the figures of that page.
 sites: dist
 	examples/integral/install
 	examples/grid/install

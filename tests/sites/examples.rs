@@ -3,7 +3,7 @@
 //!
 //! The tests need what `examples/integral/install`, `examples/grid/install` and `examples/mini-acs/install`
 //! install. Without it they fail instead of being skipped. `make sites` runs them at full size, and prints
-//! the figures for `docs/reference/example-sites.md`.
+//! the figures for `examples/README.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
