@@ -136,7 +136,9 @@ fn a_copy_leaves_unchanged_files_alone_and_a_rollback_leaves_new_data() {
     write(&host, "app/cache.json", "{}");
     write(&host, "app/name", "rewritten by the service");
     write(&operator.bed, "app/plugin", "of the second release");
-    apply("two").shows("from 0600 to 0644");
+    write_release(&operator, "two");
+    operator.run(0, &["apply", "t.toml", "-H", "a", "--dry-run"]).shows("from 0600 to 0644");
+    apply("two");
     assert_eq!(key(), before);
 
     write(&host, "app/media/upload", "picture");

@@ -1,4 +1,4 @@
-//! `woodward apply`: shows how a tree file differs from the running tree, then applies the changes.
+//! `woodward apply`: makes a running tree match its file, or shows how they differ.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
