@@ -287,6 +287,9 @@ class Comparison:
         if self.random.random() < 0.5:
             self.begin("cascade", child)
             self.signal([child], signal.SIGUSR2)
+            # These dependents can run without the service. If woodward saw them exit first, they would outlive its parking.
+            if "limit" in child.keys:
+                self.settle(is_exact=False)
             self.signal(dependents(child), signal.SIGUSR2)
             self.settle(is_exact=False)
             return True
@@ -427,7 +430,8 @@ class Comparison:
             return f"ended by {name}", ""
         except Different as difference:
             journal = run("journalctl", "--output=short-monotonic", "--lines=60", f"--unit={self.root.id}[.-]*").stdout
-            return "wrong", "\n".join([f"==== {self.root.text()}", *self.transcript, str(difference), journal])
+            events = run("woodward", "events", "--socket", SOCKET, self.root.id).stdout.splitlines()[-60:]
+            return "wrong", "\n".join([f"==== {self.root.text()}", *self.transcript, str(difference), journal, *events])
         finally:
             for side in self.sides:
                 side.command("stop", self.root)
