@@ -90,6 +90,20 @@ fn a_stopped_service_has_no_retry_and_no_socket() {
 }
 
 #[test]
+fn a_stop_while_the_service_is_being_parked_cancels_its_retry() {
+    let keys = "after = ['db']\nlimit = { intensity = 0, retry_after = '1h' }\nshutdown = '5m'";
+    let tree = ["order = 'dependencies'\n", &service("child", "db", ""), &service("child", "web", keys)];
+    let mut bed = Bed::with_tree("", &tree.concat(), "");
+
+    // The admission waits a second for an exit of the dependency before it parks the service.
+    bed.sh("systemctl start t.target; systemctl kill -s KILL t-web");
+    bed.wait("[ $(systemctl show -P SubState t-web) = condition ] || systemctl -q is-failed t-web");
+    bed.sh("systemctl stop t-web");
+    bed.wait("[ -z \"$(systemctl list-units --no-legend 'woodward-retry-*.timer')\" ]");
+    bed.wait("woodward status | grep -q 'web .*stopped by an operator'");
+}
+
+#[test]
 fn a_start_ends_a_backoff() {
     let backoff = "backoff = { immediate = 0, first = '1h', max = '1h' }";
     let mut bed = Bed::with_tree("", &service("child", "a", backoff), "");

@@ -250,7 +250,12 @@ pub fn close(args: &Args) -> ExitCode {
         let retry = args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
         let retry = retry.and_then(|time| time.parse().ok()).map(Duration::from_millis);
         if let Some(after) = retry {
-            supervisor.parent().as_ref().unwrap_or(&supervisor).schedule_retry(&supervisor.unit, after);
+            let parent = supervisor.parent();
+            parent.as_ref().unwrap_or(&supervisor).schedule_retry(&supervisor.unit, after);
+            // A root always has a stop job by now, which comes from its target.
+            if let Some(parent) = parent {
+                parent.pass_on_earlier_stop(&supervisor.unit);
+            }
         }
         if says("reboot") {
             supervisor.systemctl::<String>(&["reboot", "--no-block"], &[]);

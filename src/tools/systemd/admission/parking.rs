@@ -32,6 +32,7 @@ impl Supervisor {
         if let Some(after) = retry_after {
             self.schedule_retry(unit, after);
         }
+        self.pass_on_earlier_stop(unit);
         self.alert(unit, why);
         self.stop_tree_if_essential(unit);
     }

@@ -45,6 +45,16 @@ impl Supervisor {
         }
     }
 
+    /// Passes on a stop that was requested before the watch and the retry timer of a child existed.
+    pub(super) fn pass_on_earlier_stop(&self, unit: &str) {
+        // A follower that waits is being stopped by its helper.
+        if self.job_kind(unit).as_deref() == Some("stop") && !self.is_waiting(unit) {
+            let watcher = is_watched(&self.state_dir, unit).then(|| watcher(unit));
+            self.systemctl(&["stop", "--no-block"], watcher.as_slice());
+            self.cancel_retry(unit);
+        }
+    }
+
     pub(super) fn was_stopped(&self, unit: &str) -> bool {
         was_stopped(&self.state_dir, unit)
     }
