@@ -145,3 +145,17 @@ fn a_failed_oneshot_holds_back_the_units_listed_after_it() {
     bed.sh("touch /run/fixed; systemctl start t-step");
     bed.wait("systemctl -q is-active t-a && systemctl -q is-active t-b");
 }
+
+#[test]
+fn a_service_in_backoff_neither_fails_nor_runs_its_hooks_when_the_tree_gives_up() {
+    let slow = "backoff = { immediate = 0, first = '1h', max = '1h' }\nshutdown = '5m'\n\
+                after_stop = ['sh', '-c', 'echo ran >>/run/hooks']";
+    let tree = format!("intensity = 1\nperiod = '1h'\n{}{}", service("a", ""), service("slow", slow));
+    let mut bed = Bed::with_tree("", &tree, "");
+
+    bed.sh("systemctl start t.target; systemctl kill -s KILL t-slow");
+    bed.wait("systemctl show -P StatusText t-slow | grep -q '^restart '");
+    bed.sh("systemctl kill -s KILL t-a");
+    bed.wait("systemctl -q is-failed t");
+    assert_eq!(bed.sh("systemctl is-active t-slow; cat /run/hooks"), "inactive\nran");
+}

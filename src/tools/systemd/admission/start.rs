@@ -286,7 +286,9 @@ impl Start<'_> {
 
         if job.is_cancelled || !self.settings.waits.is_empty() {
             let Some(mut book) = self.supervisor.lock_budget().filter(|book| !book.account.over) else {
-                return self.skipped();
+                // During a stop, systemd takes any other status for a failed run, and runs `after_stop` again.
+                let is_stopped = self.supervisor.property_of(self.unit, "ActiveState") == "deactivating";
+                return if is_stopped { ExitCode::SUCCESS } else { self.skipped() };
             };
             book.account.note_start(self.unit, clock::now());
             book.save();
