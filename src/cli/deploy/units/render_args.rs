@@ -168,7 +168,13 @@ impl RenderArgs {
 
         let rendering = modes
             .render(&plan, &options, units::proof::missing(&plan, &keys, &self.accept))
-            .map_err(|error| Failure::new(Code::Config, error.to_string()))?;
+            .map_err(|error| {
+                let failure = Failure::new(Code::Config, error.to_string());
+                if options.mode != Mode::Native {
+                    return failure;
+                }
+                failure.hint("nothing was written; use --mode auto or --mode supervised, which restarts running services")
+            })?;
         modes.check_kept(&rendering).map_err(|error| {
             Failure::new(Code::Config, error).hint(
                 "nothing was written; use --mode auto to change the mode, which restarts the services, or keep native units with --accept or --mode native",
