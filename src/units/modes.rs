@@ -3,11 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use super::{Error, Mode, Options, Rendering};
 use crate::plan::Plan;
 
 /// The supervisors of a tree's existing units. The default describes a tree that has none.
-#[derive(Default)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Modes {
     native: BTreeSet<String>,
     /// The path of each supervised unit, with its reason.

@@ -146,3 +146,23 @@ fn a_tree_on_a_disk_that_is_mounted_later_starts() {
     bed.wait("pgrep -fx '/bin/sleep 1001'");
     bed.sh("systemctl show -P After t | grep -q srv-late.mount && ! systemctl is-failed woodward-late-t");
 }
+
+#[test]
+fn a_tree_keeps_its_mode_across_boots() {
+    let bed = with_generator(&tree("t", 1001));
+    let boot_after = |edit: &str| {
+        bed.sh(&format!("cd /etc/woodward/trees; systemctl stop t.service s.service; {edit}"));
+        bed.sh("rm /run/systemd/woodward-generator.json; systemctl daemon-reload");
+    };
+    // `auto` gives a new tree with this key a supervised unit.
+    let key = "echo 'stdin = \"open\"'";
+    bed.sh(&format!("cd /etc/woodward/trees; (sed '1s/t/s/' t.toml; {key}) >s.toml; systemctl daemon-reload"));
+    bed.sh("systemctl start t.service s.service");
+    bed.wait("test -s /etc/woodward/trees/.t.mode -a -s /etc/woodward/trees/.s.mode");
+
+    boot_after(&format!("{key} >>t.toml; sed -i /stdin/d s.toml"));
+    assert!(bed.succeeds("systemctl cat t-x.service") && !bed.succeeds("systemctl cat s-x.service"));
+
+    boot_after("echo 'limit.min_uptime = \"1s\"' >>t.toml");
+    assert!(bed.succeeds("systemctl cat s.service") && !bed.succeeds("systemctl cat t.service"));
+}

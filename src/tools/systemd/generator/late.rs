@@ -32,7 +32,8 @@ pub(crate) fn run(Args { file }: &Args) -> Result<Code, Failure> {
         let message = format!("cannot start {}: the generator has no units for it", file.display());
         let file = shell_quote(&[file.display().to_string()]);
         return Err(
-            Failure::new(Code::Config, message).hint(format!("find the cause with woodward check {file}"))
+            Failure::new(Code::Config, message)
+                .hint(format!("find the cause with woodward check {file}, or in the kernel log"))
         );
     };
 

@@ -9,8 +9,10 @@
 //!   last valid version since the boot, because systemd does not restart a service whose unit is gone.
 //! * A tree that already runs under `woodward.service` is skipped.
 //! * A reload never takes its units away from a running tree ([`retired`]).
+//! * A tree keeps its mode, even across boots ([`kept_modes`]).
 //! * A tree that cannot be read at boot gets a second chance when the file systems are mounted ([`late`]).
 
+mod kept_modes;
 pub(crate) mod late;
 mod retired;
 
@@ -32,7 +34,6 @@ use crate::settings;
 use crate::tree::{self};
 use crate::units::forecast::Model;
 use crate::units::manifest;
-use crate::units::modes::Modes;
 use crate::units::{self, Mode, Options, Scope, Section};
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::diagnostic::Severity;
@@ -123,6 +124,7 @@ pub fn run(args: &Args) -> ExitCode {
         if let Some(unit) = late::unit(&file, units.is_empty()) {
             output.write(&file, &[unit]);
         }
+        output.write(&file, &kept_modes::recorder(&file, &units, &args.normal));
         output.add(&file, units);
     }
 
@@ -193,7 +195,7 @@ fn generate_tree(
             .join("; ")
     })?;
 
-    let modes = Modes::of(last.iter().map(|unit| unit.text.as_str()));
+    let modes = kept_modes::find(tree, last);
     let unproved = units::proof::missing(&plan, &keys, &[]);
     let rendering = modes.render(&plan, options, unproved).map_err(|error| error.to_string())?;
     modes

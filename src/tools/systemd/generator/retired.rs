@@ -31,7 +31,7 @@ impl GeneratedUnit {
         self.text.lines().rev().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
     }
 
-    fn is_supervised(&self) -> bool {
+    pub(super) fn is_supervised(&self) -> bool {
         self.value("Mode") == Some(Mode::Supervised.name())
     }
 }
