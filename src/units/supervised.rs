@@ -35,6 +35,13 @@ const FD_STORE_SIZE: &str = "4096";
 /// The key in `[X-Woodward]` that marks a unit with a migration.
 const MIGRATION_KEY: &str = "ApplyFirst";
 
+/// Makes the unit of a tree's root start after the network, and stop before it.
+pub(super) fn order_after_network(unit: &mut Unit) {
+    let rule = "a tree does not say which of its services need the network or its file systems";
+    unit.set(Section::Unit, "Wants", "network-online.target", "", rule);
+    unit.set(Section::Unit, "After", "network.target network-online.target remote-fs.target", "", rule);
+}
+
 /// Renders a whole tree as one supervised unit.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     Ok(render_whole_tree(plan, options, "requested with --mode supervised"))
@@ -46,8 +53,7 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
     let mut unit = Unit::new(format!("{}.service", names::stem(&options.prefix, &path)), path.clone());
     add_description(&mut unit, plan, options);
     if options.scope == Scope::System {
-        let rule = "the services may need the network and its file systems";
-        unit.set(Section::Unit, "After", "network.target remote-fs.target", "", rule);
+        order_after_network(&mut unit);
     }
 
     let rule = "a killed keeper is always restarted, and its services keep running in the meantime";

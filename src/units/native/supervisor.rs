@@ -8,7 +8,7 @@ use woodward_engine::spec::{Restart, Supervisor};
 
 use super::layout::{Layout, NodeIndex};
 use super::{common, gate, worker};
-use crate::units::{Options, Scope, Section, Unit, slices};
+use crate::units::{Options, Scope, Section, Unit, slices, supervised};
 
 /// The command of a unit that has nothing to run.
 pub const PLACEHOLDER: &str = "/usr/bin/sleep infinity";
@@ -42,8 +42,7 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
         unit.set(Section::Unit, "Wants", targets, "", rule);
     }
     if place.parent.is_none() && options.scope == Scope::System {
-        let rule = "its services may need the network and its file systems until they have stopped";
-        unit.set(Section::Unit, "After", "network.target remote-fs.target", "", rule);
+        supervised::order_after_network(&mut unit);
     }
 
     unit.set(Section::Service, "Type", "exec", "", "active as soon as its process exists");

@@ -158,4 +158,5 @@ fn a_service_in_backoff_neither_fails_nor_runs_its_hooks_when_the_tree_gives_up(
     bed.sh("systemctl kill -s KILL t-a");
     bed.wait("systemctl -q is-failed t");
     assert_eq!(bed.sh("systemctl is-active t-slow; cat /run/hooks"), "inactive\nran");
+    assert_eq!(bed.sh("systemctl is-active network-online.target"), "active", "the tree has started it");
 }

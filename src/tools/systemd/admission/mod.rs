@@ -230,9 +230,7 @@ pub fn close(args: &Args) -> ExitCode {
         print_stderr(format_args!("{} gives up: {why}", supervisor.unit));
     }
 
-    let wanted = supervisor.property_of(&supervisor.unit, "Wants");
-    let below: BTreeSet<String> =
-        started.into_iter().chain(wanted.split_whitespace().map(str::to_owned)).collect();
+    let below: BTreeSet<String> = started.into_iter().chain(supervisor.wanted_parts()).collect();
     let is_restarted = supervisor.is_always_restarted();
     if !is_restarted {
         supervisor.close_sockets_below();
@@ -298,6 +296,16 @@ impl Supervisor {
     fn of_anchor(&self, unit: &str) -> Supervisor {
         let stem = unit.strip_suffix(".service").unwrap_or(unit);
         Supervisor::from_state_dir(&self.state_dir.with_file_name(stem.replace('\\', "+")))
+    }
+
+    /// Returns the units of the tree that the anchor starts. It also wants others, such as the network.
+    fn wanted_parts(&self) -> Vec<String> {
+        let shown = UnitProperties(self.show(&[&self.unit], &["Wants", "ConsistsOf"]));
+        let parts: BTreeSet<&str> = shown.get("ConsistsOf").split_whitespace().collect();
+
+        // A socket is a part of only the root.
+        let is_own = |name: &&str| parts.contains(name) || name.ends_with(".socket");
+        shown.get("Wants").split_whitespace().filter(is_own).map(str::to_owned).collect()
     }
 
     /// Returns whether systemd restarts the anchor after any exit.

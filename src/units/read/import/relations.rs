@@ -65,6 +65,11 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
             "Upholds" => "set `restart = \"permanent\"` on the other service",
             _ if edge.to.is_some_and(|to| is_inside(graph, to, members)) => continue,
             "Before" if TRIGGER_TARGETS.contains(&&*edge.name) => continue,
+            "After" | "Wants" | "Requires" if edge.name == "network-online.target" => {
+                let text = "the tree's generated units wait for it too; for woodward.service, add the line to a drop-in";
+                ledger.notes.push(format!("{}={}: {text}", edge.key, edge.name));
+                continue;
+            }
             "After" | "Before" | "Wants" | "Requires" if BOOT_TARGETS.contains(&&*edge.name) => {
                 let text = "this applies to the whole tree; add the line to the unit that runs woodward, or to a drop-in of the tree's generated unit";
                 ledger.notes.push(format!("{}={}: {text}", edge.key, edge.name));
