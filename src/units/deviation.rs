@@ -195,7 +195,7 @@ impl Deviation {
                 "Manually stopping a service also stops the services that would restart with it."
             }
             Deviation::StopDoesNotLast => {
-                "A manually stopped child starts again when a supervisor above it restarts or the host boots, even after `systemctl disable`."
+                "A manually stopped child starts again when a supervisor above it restarts or the host boots, unless it is disabled in an installed tree."
             }
             Deviation::StartReachesBelow => {
                 "Manually starting a running supervisor also starts its stopped children, but may leave parked services further below it down."

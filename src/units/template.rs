@@ -238,6 +238,8 @@ fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> 
     let convert = |unit: &Unit| {
         let mut new = unit.clone();
         new.name = instance_name(&unit.name, value);
+        // The children of an instance are not installed one by one, so they cannot be disabled.
+        new.lines.retain(|line| line.key != "WantedBy" || !names.contains_key(&line.value));
         for line in &mut new.lines {
             let names = (!is_user_text(line)).then_some(&names);
             line.value = add_instance_to_names(&line.value, value, names);

@@ -156,7 +156,9 @@ fn a_tree_keeps_its_mode_across_boots() {
     };
     // `auto` gives a new tree with this key a supervised unit.
     let key = "echo 'stdin = \"open\"'";
-    bed.sh(&format!("cd /etc/woodward/trees; (sed '1s/t/s/' t.toml; {key}) >s.toml; systemctl daemon-reload"));
+    bed.sh(&format!(
+        "cd /etc/woodward/trees; (sed '1s/t/s/' t.toml; {key}) >s.toml; systemctl daemon-reload"
+    ));
     bed.sh("systemctl start t.service s.service");
     bed.wait("test -s /etc/woodward/trees/.t.mode -a -s /etc/woodward/trees/.s.mode");
 

@@ -9,6 +9,7 @@ pub(crate) mod boot_unit;
 pub(crate) mod claim;
 pub(crate) mod credentials;
 pub mod directories;
+pub(crate) mod enablement;
 pub(crate) mod environment;
 pub mod exec;
 pub mod generator;

@@ -102,9 +102,9 @@ impl UnitDir {
         may.map_err(|error| file_error("write to", &self.dir, &error.into()))
     }
 
-    /// Returns whether the unit file has an `[Install]` section, so that it can be enabled.
-    pub fn has_install_section(&self, name: &str) -> bool {
-        self.read_text(name).contains("\n[Install]\n")
+    /// Returns whether enabling this unit starts a tree at boot.
+    pub fn is_entry(&self, name: &str) -> bool {
+        super::enablement::is_entry(&self.read_text(name))
     }
 
     /// Returns the name of any unit that was generated from `tree`. This detects a lost manifest.

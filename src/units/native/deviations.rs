@@ -39,7 +39,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
     match layout.supervisor_of(at) {
         // These apply to the whole tree, so report them once, at the root.
         None => {
-            let text = "a child that was stopped or disabled with systemctl starts again with its supervisor; to keep it down, set `autostart = false`";
+            let text = "a child that was stopped with systemctl starts again with its supervisor, unless it is disabled in an installed tree";
             says(Deviation::StopDoesNotLast, text.to_owned());
             let text =
                 "systemctl start of a supervisor starts its stopped children, even if it is already running";

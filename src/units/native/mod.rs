@@ -86,6 +86,7 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
         let first = rendering.units.len();
         render_node(plan, options, &layout, at, &mut rendering);
         rendering.units[first..].iter_mut().for_each(|unit| guards::add(&layout, at, unit));
+        supervisor::add_install_sections(&layout, at, &mut rendering.units[first..]);
     }
     retry::add(&layout, options, &mut rendering.units);
     rendering.units.iter_mut().for_each(common::sort_lines);

@@ -15,6 +15,21 @@ pub const PLACEHOLDER: &str = "/usr/bin/sleep infinity";
 /// The system calls that `sleep` needs.
 const SLEEP_SYSCALLS: &str = "@default @basic-io @file-system @signal @io-event madvise mprotect mremap";
 
+/// Lets `systemctl disable` apply to those of a child's `units` that its supervisor starts.
+pub(super) fn add_install_sections(layout: &Layout<'_>, at: NodeIndex, units: &mut [Unit]) {
+    let node = &layout.nodes[at];
+    let Some(parent) = node.parent.filter(|_| !layout.is_template(at) && !node.is_manual()) else { return };
+
+    for unit in units {
+        let is_wanted =
+            if node.lazy { unit.name.ends_with(".socket") } else { unit.name == node.wanted_unit() };
+        if is_wanted {
+            let rule = "in an installed tree, the supervisor does not start a disabled unit";
+            unit.set(Section::Install, "WantedBy", layout.nodes[parent].unit.clone(), "", rule);
+        }
+    }
+}
+
 /// Builds a supervisor's anchor. Other modules add the order, strategy and admission lines that come from its
 /// parent.
 pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, options: &Options) -> Unit {

@@ -52,7 +52,7 @@ pub struct Loaded {
     /// The assignments, in the order in which systemd reads them.
     pub assignments: Vec<Assignment>,
     /// The links in `.wants`, `.requires` and `.upholds`, each as the equivalent key and the other unit's
-    /// name.
+    /// name. A link that repeats a line of the unit is left out.
     pub links: Vec<(&'static str, String)>,
     /// Whether the unit file is empty or a link to `/dev/null`.
     pub masked: bool,
@@ -180,6 +180,7 @@ impl SearchPath {
         let names: Vec<String> =
             names.flat_map(|name| [Some(name.clone()), Name::of(name).template()]).flatten().collect();
         for (ending, key) in [("wants", "Wants"), ("requires", "Requires"), ("upholds", "Upholds")] {
+            seen.extend(unit.units(key).into_iter().map(|(other, ..)| (key, other)));
             for name in &names {
                 let below = format!("{name}.{ending}/");
                 for directory in &self.directories {
@@ -187,7 +188,7 @@ impl SearchPath {
                     for (path, entry) in files.take_while(|(path, _)| path.starts_with(&below)) {
                         let masked = *entry == Entry::Link("/dev/null".to_owned());
                         let other = instance_of(&path[below.len()..], &unit.name);
-                        if !masked && seen.insert((key, other.clone())) {
+                        if !masked && !other.starts_with('.') && seen.insert((key, other.clone())) {
                             found.push((key, other));
                         }
                     }

@@ -104,6 +104,36 @@ fn a_stop_while_the_service_is_being_parked_cancels_its_retry() {
 }
 
 #[test]
+fn a_disabled_child_stays_down_until_it_is_enabled() {
+    let tree = [
+        &service("child", "a", "listen = [{ unix = '/run/a' }]"),
+        &service("child", "job", "kind = 'oneshot'\nschedule.at = '03:00'"),
+        "[[child]]\nid = 's'\n",
+        &service("child.child", "inner", ""),
+        &service("child.child", "other", ""),
+    ];
+    let mut bed = Bed::with_tree("", &tree.concat(), "--now");
+    let states_after = |bed: &mut Bed, command: &str| {
+        assert_eq!(bed.sh(&format!("({command}) >/run/output 2>&1 || cat /run/output")), "");
+        wait_for_rest(bed);
+        bed.sh("systemctl is-active t-a t-a.socket t-job.timer t-s-inner t-s-other | xargs")
+    };
+    let boot = "systemctl stop t && systemctl start t.target";
+    let disabled = "inactive inactive inactive inactive active";
+    assert_eq!(bed.sh("woodward units import t.service 2>&1 | grep left:"), "");
+
+    assert_eq!(states_after(&mut bed, "systemctl disable --now t-a t-job.timer t-s-inner"), disabled);
+    assert_eq!(states_after(&mut bed, boot), disabled);
+    assert_eq!(
+        states_after(&mut bed, "systemctl stop t; woodward units apply /proof/t.toml --now"),
+        disabled
+    );
+
+    let swap = format!("systemctl enable t-a t-job.timer t-s-inner && systemctl disable t-s && {boot}");
+    assert_eq!(states_after(&mut bed, &swap), "active active active inactive inactive");
+}
+
+#[test]
 fn a_start_ends_a_backoff() {
     let backoff = "backoff = { immediate = 0, first = '1h', max = '1h' }";
     let mut bed = Bed::with_tree("", &service("child", "a", backoff), "");

@@ -95,6 +95,9 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         change.begin(&wait)?;
         manager.disable(renamed.iter().copied())
     })?;
+    if args.output.is_none() {
+        update.link_children(&manager);
+    }
     if was_enabled && !update.root().contains("@.") {
         manager.systemctl(&["enable"], [update.root()])?;
     }

@@ -10,12 +10,11 @@ use super::render_args::strict_failure;
 use super::summary::Report;
 use super::update::Update;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::tools::systemd::Rendered;
 use crate::tools::systemd::search_path::shadowed_units;
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
+use crate::tools::systemd::{Rendered, enablement};
 use crate::units::manifest::{Step, What};
-use crate::units::{Section, Unit};
 use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 
 /// Install a tree's units in systemd's unit directory
@@ -64,12 +63,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         return Err(refused);
     }
 
-    let entries = rendered
-        .rendering
-        .units
-        .iter()
-        .filter(|unit| has_install_section(unit))
-        .map(|unit| unit.name.as_str());
+    let entries = files.iter().filter(|file| enablement::is_entry(&file.text)).map(|file| file.name.as_str());
     let (templates, entries): (Vec<&str>, Vec<&str>) = entries.partition(|name| name.contains("@."));
     let tree = &rendered.plan.tree.id;
     check_name_conflicts(rendered, args.root.as_deref(), &dir, steps)?;
@@ -93,6 +87,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         manager.disable(ends.iter().copied())
     })?;
     report.mark_written();
+    update.link_children(&manager);
     preset(&manager, &[], &fresh)?;
     // A unit that an operator has enabled since the interrupted install stays enabled.
     preset(&manager, &["--preset-mode=enable-only"], &unset.iter().map(String::as_str).collect::<Vec<_>>())?;
@@ -149,11 +144,10 @@ pub fn check_name_conflicts(
     Err(Failure::new(Code::Failed, lines.join("\n")).hint(hint))
 }
 
-/// Returns the removed units that have an `[Install]` section. They must be disabled, or their links would
-/// remain.
+/// Returns the removed units that start a tree at boot. They must be disabled, or their links would remain.
 pub fn units_to_disable<'s>(place: &UnitDir, steps: &'s [Step]) -> Vec<&'s str> {
     let going = steps.iter().filter(|step| step.what == What::Removed).map(|step| step.name.as_str());
-    going.filter(|name| place.has_install_section(name)).collect()
+    going.filter(|name| place.is_entry(name)).collect()
 }
 
 /// Applies the host's presets to these units. `how` holds extra flags for `systemctl preset`.
@@ -161,11 +155,6 @@ fn preset(manager: &Manager, how: &[&str], units: &[&str]) -> Result<(), Failure
     let no_reload: &[&str] = if manager.is_running() { &["--no-reload"] } else { &[] };
     let words = [&["preset"], how, no_reload].concat();
     if units.is_empty() { Ok(()) } else { manager.systemctl(&words, units.iter().copied()).map(drop) }
-}
-
-/// Returns whether the unit can be enabled to start at boot. Such a unit starts all the others.
-fn has_install_section(unit: &Unit) -> bool {
-    unit.lines.iter().any(|line| line.section == Section::Install)
 }
 
 fn is_new(steps: &[Step], name: &str) -> bool {

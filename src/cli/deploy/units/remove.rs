@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use super::change::Progress;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::tools::systemd::claim;
 use crate::tools::systemd::installed::forget_units;
 use crate::tools::systemd::systemctl::slices_of;
 use crate::tools::systemd::systemctl::{Manager, unit_patterns};
 use crate::tools::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
+use crate::tools::systemd::{claim, enablement};
 use crate::tree::{self, head};
 use crate::units::{Scope, manifest};
 use crate::util::report::{self, Code, Failure};
@@ -67,7 +67,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         // A unit whose file is missing may still be running. If it is not, the stop fails, which is harmless.
         unit_patterns(&gone).iter().for_each(|name| drop(manager.systemctl(&["stop"], [name.as_str()])));
     }
-    manager.disable(names.iter().copied().filter(|name| place.has_install_section(name)))?;
+    manager.disable(names.iter().copied().filter(|name| place.is_entry(name)))?;
+    enablement::update(&manager, &place.texts(&id), &Default::default(), &dir);
 
     let texts: Vec<_> = names.iter().map(|name| place.read_text(name)).collect();
     let slices = slices_of(texts.iter().map(|text| &**text));

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::apply::print_plan;
 use super::change::{Change, Extent, Request};
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
+use crate::tools::systemd::enablement;
 use crate::tools::systemd::installed::{Installed, UnitTexts};
 use crate::tools::systemd::unit_dir::{UnitDir, file_error};
 use crate::tree::Files;
@@ -51,6 +52,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let old = if previous.is_empty() { new.clone() } else { read_units(&args.before, &previous)? };
     let packaged = Installed::new(Scope::System, &new, &Default::default());
     check_not_overridden(&packaged)?;
+    enablement::update(&packaged.manager(), &old, &new, Path::new(UNIT_DIRECTORY));
 
     let mut change = Change::predict(Request {
         old,

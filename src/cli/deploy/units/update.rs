@@ -6,11 +6,11 @@ use super::change::{Extent, Request};
 use super::options::Dropped;
 use super::render_args::RenderArgs;
 use crate::daemon::trees::literal_tree_id;
-use crate::tools::systemd::Rendered;
 use crate::tools::systemd::installed::{Installed, UnitTexts, instances};
 use crate::tools::systemd::search_path::overridden_units;
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::unit_dir::UnitDir;
+use crate::tools::systemd::{Rendered, enablement};
 use crate::units::forecast::pools;
 use crate::units::manifest::{self, File, Step, What};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -112,6 +112,14 @@ impl Update {
                 directory.display()
             ));
         }
+    }
+
+    /// Enables the new children, and removes the links of those that are gone.
+    pub(super) fn link_children(&self, manager: &Manager) {
+        let new: UnitTexts =
+            self.files.iter().map(|file| (file.name.clone(), file.text.clone())).collect_map();
+
+        enablement::update(manager, &self.old, &new, Path::new(".."));
     }
 
     /// Returns the name of the unit that starts the tree.

@@ -1,5 +1,6 @@
 //! Keeps children down when their supervisor restarts as a [follower](super::following). The anchor would
-//! otherwise start those that had exited normally, or that an operator had stopped.
+//! otherwise start those that had exited normally, or that an operator had stopped. Children that are
+//! [disabled](enablement) stay down at every start of their supervisor.
 //!
 //! A supervisor's state directory does not outlast its run, so its parent keeps the notes in between.
 //!
@@ -16,7 +17,8 @@ use std::path::{Path, PathBuf};
 use woodward_engine::Time;
 
 use super::Supervisor;
-use crate::tools::systemd::systemctl::UnitProperties;
+use crate::tools::systemd::enablement;
+use crate::tools::systemd::systemctl::{Manager, UnitProperties};
 use crate::units::native::followers::link_name;
 use crate::util::report::print_stderr;
 
@@ -88,6 +90,32 @@ impl Supervisor {
             }
         }
         Ok(())
+    }
+
+    /// Withdraws the starts of the disabled children, which systemd has queued behind that of this anchor.
+    pub(super) fn stop_disabled_children(&self) {
+        let mut units = enablement::disabled(&Manager::new(self.scope(), None), &self.unit);
+        if units.is_empty() {
+            return;
+        }
+
+        // A timer may have triggered its job already, and a supervisor has queued the starts below it.
+        let mut next = 0;
+        while let Some(unit) = units.get(next).cloned() {
+            let shown = UnitProperties(self.show(&[&unit], &["Triggers"]));
+            let triggered = shown.get("Triggers").split_whitespace().map(str::to_owned);
+            let mut more: Vec<String> = triggered.collect();
+            if unit.ends_with(".service") {
+                more.extend(self.of_anchor(&unit).wanted_parts());
+            }
+
+            more.retain(|name| !units.contains(name));
+            units.extend(more);
+            next += 1;
+        }
+
+        self.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &units);
+        self.close_sockets(&units.iter().map(String::as_str).collect::<Vec<_>>());
     }
 
     /// Returns whether this start of `unit` must be skipped. The next one is an operator's.

@@ -12,7 +12,10 @@ pub(crate) fn claim(args: &Args) -> ExitCode {
     root.cancel_retry(unit);
     root.take_restart_of_tree();
 
-    let Err(refusal) = take_for_unit(root.scope(), tree, unit, false) else { return ExitCode::SUCCESS };
+    let Err(refusal) = take_for_unit(root.scope(), tree, unit, false) else {
+        root.stop_disabled_children();
+        return ExitCode::SUCCESS;
+    };
     refusal.report();
 
     // The stop also cancels the starts of the children, and keeps systemd from restarting the failed unit.

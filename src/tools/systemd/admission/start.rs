@@ -38,6 +38,7 @@ pub fn admit(args: &Args) -> ExitCode {
     let was_waiting = supervisor.is_waiting(unit);
     let status = Start { supervisor, unit, settings, signals, was_waiting, is_manual: false }.decide();
     if status == ExitCode::SUCCESS {
+        supervisor.of_anchor(unit).stop_disabled_children();
         supervisor.hand_down_notes(unit);
         supervisor.hand_down_trial(unit);
         supervisor.resume_following(unit, words);

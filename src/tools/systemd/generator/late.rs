@@ -31,10 +31,8 @@ pub(crate) fn run(Args { file }: &Args) -> Result<Code, Failure> {
     let Some(root) = saved.get(file).and_then(|units| units.first()) else {
         let message = format!("cannot start {}: the generator has no units for it", file.display());
         let file = shell_quote(&[file.display().to_string()]);
-        return Err(
-            Failure::new(Code::Config, message)
-                .hint(format!("find the cause with woodward check {file}, or in the kernel log"))
-        );
+        return Err(Failure::new(Code::Config, message)
+            .hint(format!("find the cause with woodward check {file}, or in the kernel log")));
     };
 
     manager.systemctl(&["start", "--no-block"], [root.name.as_str()]).map(|_| Code::Done)

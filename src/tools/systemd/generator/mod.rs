@@ -34,7 +34,7 @@ use crate::settings;
 use crate::tree::{self};
 use crate::units::forecast::Model;
 use crate::units::manifest;
-use crate::units::{self, Mode, Options, Scope, Section};
+use crate::units::{self, Mode, Options, Scope};
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::diagnostic::Severity;
 use crate::util::report::{Code, print_stderr};
@@ -215,16 +215,16 @@ fn generate_tree(
         return Err(format!("another tree already has the unit {}", twice.name));
     }
 
-    let units = files.into_iter().zip(&rendering.units).map(|(file, unit)| GeneratedUnit {
+    let units = files.into_iter().map(|file| GeneratedUnit {
         name: file.name,
         text: file.text,
         mode: file.mode,
-        wanted_by: unit.values(Section::Install, "WantedBy").map(str::to_owned).collect(),
         ..GeneratedUnit::default()
     });
 
     let mut units: Vec<GeneratedUnit> = units.collect();
     if let Some(root) = units.first_mut() {
+        root.wanted_by = root.value("WantedBy").map(str::to_owned).into_iter().collect();
         root.drop_in = late::mount_dependency(tree).map(|line| format!("[Unit]\n{line}"));
     }
     Ok(units)

@@ -27,7 +27,7 @@ pub(super) enum Transition {
 }
 
 impl GeneratedUnit {
-    fn value(&self, key: &str) -> Option<&str> {
+    pub(super) fn value(&self, key: &str) -> Option<&str> {
         self.text.lines().rev().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
     }
 

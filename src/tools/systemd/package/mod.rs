@@ -26,6 +26,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use super::Rendered;
+use super::enablement;
 use super::systemctl::slices_of;
 use super::systemctl::unit_patterns;
 use crate::plan::container::OWN;
@@ -276,13 +277,13 @@ fn fill_placeholders(
     units: &[manifest::File],
     timeout: Duration,
 ) -> String {
-    let entries: Vec<&str> = units
-        .iter()
-        .filter(|unit| unit.text.contains("\n[Install]\n"))
-        .map(|unit| unit.name.as_str())
-        .collect();
+    let entries: Vec<&str> =
+        units.iter().filter(|unit| enablement::is_entry(&unit.text)).map(|unit| unit.name.as_str()).collect();
     let all: Vec<&str> = units.iter().map(|unit| unit.name.as_str()).collect();
     let started: Vec<&str> = entries.iter().copied().filter(|unit| !unit.contains("@.")).collect();
+    let link =
+        |unit: &manifest::File| Some(format!("{}.wants/{}", enablement::anchor_of(&unit.text)?, unit.name));
+    let links: Vec<String> = units.iter().filter_map(link).collect();
     let slices = slices_of(units.iter().map(|unit| unit.text.as_str()));
     text.replace("@NAME@", name)
         .replace("@PROGRAM@", &crate::units::escape::shell(&rendered.options.program.display().to_string()))
@@ -291,6 +292,7 @@ fn fill_placeholders(
         .replace("@UNITS@", &all.join(" "))
         .replace("@ENTRIES@", &started.join(" "))
         .replace("@RUNNING@", &unit_patterns(&entries).join(" "))
+        .replace("@LINKS@", &links.join(" "))
         .replace("@SLICES@", &slices.join(" "))
 }
 

@@ -100,6 +100,7 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
             let is_covered = |name: &str| {
                 let other = graph.find(&loaded.name.expand(name).0);
                 other.is_some_and(|other| is_inside(graph, other, members))
+                    || is_generated && name.ends_with(".service")
                     || loaded.name.kind != "service" && TRIGGER_TARGETS.contains(&name)
             };
             let is_at_boot = line.value.split_whitespace().all(|name| BOOT_TARGETS.contains(&name));

@@ -23,11 +23,12 @@ use std::time::Duration;
 
 use woodward_engine::spec::Tree;
 
+use crate::record::format::is_within;
 use crate::record::state::ChildState;
 use crate::record::view::State;
-use crate::tools::systemd::claim;
 use crate::tools::systemd::installed::{Installed, Node, Role, UnitTexts, instances};
 use crate::tools::systemd::systemctl::Manager;
+use crate::tools::systemd::{claim, enablement};
 use crate::units::Scope;
 use crate::units::forecast::{Because, Forecast, What, forecast_with_pending};
 use crate::units::supervised::has_migration;
@@ -152,6 +153,7 @@ impl<'r> Change<'r> {
         self.recovery = self.plan_recovery(&outdated);
         marked.extend(self.recovery.units.iter().cloned());
         self.forecast = self.forecast_with(&marked, &self.recovery.units);
+        self.leave_disabled_down();
         self.rounds = self.plan_rounds();
 
         for fate in self.forecast.fates.iter_mut().filter(|fate| outdated.contains(&fate.unit)) {
@@ -160,6 +162,18 @@ impl<'r> Change<'r> {
             }
         }
         Ok(())
+    }
+
+    /// Drops the starts of the children that an operator has disabled, and of everything below them.
+    fn leave_disabled_down(&mut self) {
+        let path_of = |unit: &str| self.new.model.unit(unit).map(|unit| unit.text("X-Woodward", "Path", ""));
+        let anchors = self.new.nodes.iter().filter(|node| node.role == Role::Anchor);
+        let disabled = anchors.flat_map(|node| enablement::disabled(&self.manager, &node.unit));
+        let paths: Vec<String> = disabled.filter_map(|unit| path_of(&unit)).collect();
+
+        let is_disabled =
+            |unit: &str| path_of(unit).is_some_and(|path| paths.iter().any(|above| is_within(&path, above)));
+        self.forecast.fates.retain(|fate| fate.what != What::Start || !is_disabled(&fate.unit));
     }
 
     fn forecast_with(&self, marked: &Names, wanted: &Names) -> Forecast {
