@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use woodward_engine::spec::{Child, Kind, Restart, Strategy, Supervisor};
 
-use super::native::retry::SUFFIX;
 use super::{Deviation, Options, Rendering};
 use crate::plan::{Plan, WorkerPlan};
 
@@ -34,7 +33,7 @@ struct Planned {
     weight: Weight,
     means: &'static str,
     /// Returns the supervisors whose children have the deviation.
-    paths: fn(&Plan, &Rendering) -> Vec<String>,
+    paths: fn(&Plan) -> Vec<String>,
 }
 
 const PLANNED: &[Planned] = &[
@@ -42,64 +41,66 @@ const PLANNED: &[Planned] = &[
         name: "no-busy",
         weight: Weight::Major,
         means: "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`",
-        paths: |plan, _| with_worker(plan, |worker| worker.busy.is_some()),
+        paths: |plan| with_worker(plan, |worker| worker.busy.is_some()),
     },
     Planned {
         name: DEPENDENTS_COUNT,
         weight: Weight::Notable,
         means: "under `one_for_all`, a child that exits while a dependency is down counts toward the restart limit",
-        paths: |plan, _| counted_dependents(plan),
+        paths: counted_dependents,
     },
     Planned {
         name: TRANSIENT_STAYS_DOWN,
         weight: Weight::Notable,
         means: "a `transient` supervisor that gives up during its start stays down, and its parent does not treat that as a failed start",
-        paths: |plan, _| transient_supervisors(plan),
+        paths: transient_supervisors,
     },
     Planned {
         name: "restart-stops-first",
         weight: Weight::Notable,
         means: "while a dependency is down, systemctl restart stops the service before it fails; woodward would refuse",
-        paths: |plan, _| with_child(plan, |child| !child.after.is_empty()),
+        paths: |plan| with_child(plan, |child| !child.after.is_empty()),
     },
     Planned {
         name: "setup-failure-succeeds",
         weight: Weight::Notable,
         means: "if a service's user, directory or credential is missing, systemctl start exits with 0; check with woodward is-up",
-        paths: |plan, rendering| {
-            let can_fail = rendering.units.iter().any(|unit| unit.name.ends_with(SUFFIX));
-            can_fail.then(|| plan.tree.id.to_string()).into_iter().collect()
+        paths: |plan| {
+            with_worker(plan, |it| {
+                let has_account = it.identity.user.is_some() || it.identity.group.is_some();
+                has_account || it.working_directory.is_some() || !it.credentials.is_empty()
+            })
         },
     },
     Planned {
         name: "fewer-alerts",
         weight: Weight::Notable,
         means: "a health check with `action = \"report\"` shows in woodward status and the metrics, but sends no alert",
-        paths: |plan, _| with_worker(plan, |worker| worker.probing().reports_only),
+        paths: |plan| with_worker(plan, |worker| worker.probing().reports_only),
     },
     Planned {
         name: "fewer-alerts",
         weight: Weight::Common,
         means: "alerts report only parked services, failed jobs and supervisors that stay down after giving up",
-        paths: |plan, _| vec![plan.tree.id.to_string()],
+        paths: |plan| vec![plan.tree.id.to_string()],
     },
     Planned {
         name: "start-does-not-wait",
         weight: Weight::Common,
         means: "systemctl start returns as soon as the unit itself is ready; to wait for more, use woodward is-up --wait",
-        paths: |plan, _| vec![plan.tree.id.to_string()],
+        paths: |plan| vec![plan.tree.id.to_string()],
     },
     Planned {
         name: "leftovers-killed",
         weight: Weight::Common,
         means: "processes that a main process leaves during a stop are killed without the stop signal; behind a launcher such as npm, set `stop.kill = \"group\"`",
-        paths: |plan, _| with_worker(plan, WorkerPlan::signals_leftovers),
+        paths: |plan| with_worker(plan, WorkerPlan::signals_leftovers),
     },
     Planned {
         name: "hook-rules",
         weight: Weight::Common,
         means: "hooks follow systemd's rules for exit statuses and for when `after_stop` runs",
-        paths: |plan, _| {
+        paths: |plan| {
             with_worker(plan, |it| {
                 [&it.before_start, &it.after_ready, &it.after_stop].iter().any(|it| !it.is_empty())
             })
@@ -109,25 +110,25 @@ const PLANNED: &[Planned] = &[
         name: "sockets-while-down",
         weight: Weight::Common,
         means: "while a service waits or has failed its trial, its sockets may be open where woodward closes them, or the reverse",
-        paths: |plan, _| with_worker(plan, |worker| !worker.listen.is_empty()),
+        paths: |plan| with_worker(plan, |worker| !worker.listen.is_empty()),
     },
     Planned {
         name: "late-blame",
         weight: Weight::Common,
         means: "the first crash within 10 minutes after the restart of a dependency is not counted, even if a signal has caused it",
-        paths: |plan, _| with_child(plan, |child| !child.after.is_empty()),
+        paths: |plan| with_child(plan, |child| !child.after.is_empty()),
     },
     Planned {
         name: "follower-rules",
         weight: Weight::Common,
         means: "children with `restart_with` follow their dependency in transactions of their own, so systemctl does not wait for them",
-        paths: |plan, _| with_child(plan, |child| !child.restart_with().is_empty()),
+        paths: |plan| with_child(plan, |child| !child.restart_with().is_empty()),
     },
     Planned {
         name: "apply-restarts-temporary",
         weight: Weight::Common,
         means: "units apply restarts a running `temporary` service that has changed",
-        paths: |plan, _| with_child(plan, |child| child.restart == Restart::Temporary),
+        paths: |plan| with_child(plan, |child| child.restart == Restart::Temporary),
     },
 ];
 
@@ -173,7 +174,7 @@ pub(crate) fn find<'a>(
     }
 
     for &Planned { name, weight, means, paths } in PLANNED {
-        let paths = paths(plan, rendering).into_iter().filter(|path| is_native(path));
+        let paths = paths(plan).into_iter().filter(|path| is_native(path));
         all.extend(paths.map(|path| Occurrence { name, weight, path, text: means }));
     }
     all
