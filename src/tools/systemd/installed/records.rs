@@ -88,9 +88,8 @@ impl Installed {
             }
 
             if child.state == State::Parked && stops::was_stopped(&directory, &node.unit) {
-                (child.row.state, child.row.manual) = (State::Stopped, true);
-                child.wanted = Wanted::Down;
-                child.set_cause(Some(Cause::Manual));
+                (child.row.state, child.wanted) = (State::Stopped, Wanted::Down);
+                child.set_cause(Some(Cause::Stopped { operator: None, saved: false }));
             }
 
             let above = parent(&node.path).filter(|_| child.state == State::Stopped);
