@@ -87,6 +87,14 @@ pub fn is_shell(program: &str) -> bool {
     matches!(name, "sh" | "bash" | "dash" | "zsh" | "ksh" | "ash" | "busybox" | "fish")
 }
 
+/// Returns the name of each `$NAME` in `text`.
+pub(crate) fn variables(text: &str) -> impl Iterator<Item = &str> {
+    let names = text.split('$').skip(1);
+    names
+        .filter_map(|rest| rest.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).next())
+        .filter(|name| !name.is_empty())
+}
+
 struct Splitter<'c> {
     command: &'c str,
     at: usize,

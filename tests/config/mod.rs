@@ -23,3 +23,4 @@ mod settings;
 mod simulate;
 mod tasks;
 mod trees;
+mod warnings;

@@ -137,8 +137,7 @@ tests/cli/site.toml:2:12: error: unknown strategy \"one_for_on\"
 tests/cli/site.toml:6:1: error: unknown key `comand` in t/a
  6 | comand = \"sleep 1\"
    | ^^^^^^ did you mean `command`?
-tests/cli/site.toml:9:6: warning: t/b would give up 700ms after its first crash
-2 errors, 1 warning; nothing was changed";
+2 errors; nothing was changed";
     check(&["check", "tests/cli/site.toml"], 78, expected);
     check(
         &["check", "nowhere.toml"],

@@ -215,11 +215,11 @@ fn a_process_that_entered_the_container_also_gets_sigterm() {
 }
 
 #[test]
-fn a_root_without_shutdown_causes_a_warning_as_pid_1() {
+fn only_check_warns_about_an_init_without_shutdown() {
     let endless = tree("exit 0").replace("shutdown = \"50s\"\n", "");
     let mut init = run(InitMode::Pid1, &endless);
     assert_eq!(init.exit_code(), 0);
-    assert!(init.read("errors").contains("box has no `shutdown`"), "{}", init.read("errors"));
+    assert!(!init.read("errors").contains("box has no `shutdown`"), "{}", init.read("errors"));
     let file = init.write("endless.toml", &endless);
     let file = file.to_str().expect("a path");
     let says = |args: &[&str]| {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::stat::FileStat;
-use woodward_engine::spec::{self, Exhausted, Kind, Order, Restart, Shutdown, Strategy};
+use woodward_engine::spec::{self, Exhausted, Kind, Order, Shutdown, Strategy};
 
 use crate::plan::accounts;
 use crate::plan::background;
@@ -18,26 +18,16 @@ use crate::safe_path;
 use crate::tree::expansion::expand::{Level, PlannedChild};
 use crate::tree::expansion::variables::Mode;
 use crate::tree::sandbox;
-use crate::tree::service::environment;
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
 use crate::util::input::hang;
+use crate::util::secrets::names_a_secret;
 use crate::util::values::durations;
 
-/// Returns whether every service at or below a child is parked by a limit of its own.
-fn parks_every_failure(child: &spec::Child) -> bool {
-    match &child.kind {
-        Kind::Worker(worker) => {
-            worker.limit.as_ref().is_some_and(|limit| limit.exhausted == spec::Exhausted::Park)
-        }
-        Kind::Supervisor(below) => match &below.children {
-            spec::Children::List(children) => children.iter().all(parks_every_failure),
-            spec::Children::Template(template) => parks_every_failure(template),
-        },
-    }
-}
+/// A restart limit of this size is the usual way to write "retry for ever".
+const ENDLESS_INTENSITY: u32 = 100;
 
 /// Warns if the root's `before_apply` commands have privileges that its `defaults` take from the services.
 pub fn before_apply(report: &mut Report, root: &Table, settings: &DecodedTable) {
@@ -70,29 +60,13 @@ pub fn supervisor(
     let path = &level.path;
     let mut alike: BTreeMap<String, (&PlannedChild, usize)> = BTreeMap::new();
     for made in made.iter().filter(|made| matches!(made.child.kind, Kind::Worker(_))) {
-        if let Some(what) = restart_limit_warning(spec, made, level.otp) {
+        if let Some(what) = restart_limit_warning(spec, made) {
             alike.entry(what).and_modify(|(_, more)| *more += 1).or_insert((made, 0));
         }
     }
     for (what, (made, more)) in alike {
         let subject = if more == 0 { made.path.clone() } else { format!("{} (and {more} more)", made.path) };
         report.warning(made.span, what).about(&subject);
-    }
-
-    let restarted = made.iter().filter(|made| {
-        let own_limit =
-            matches!(&made.child.kind, Kind::Worker(worker) if worker.limit.is_some() || worker.oneshot);
-        made.child.restart != Restart::Temporary && !own_limit && !parks_every_failure(&made.child)
-    });
-    let restarted = restarted.count();
-    if spec.strategy == Strategy::OneForOne && spec.intensity > 0 && restarted > spec.intensity as usize {
-        let span = settings.span("intensity").unwrap_or(written.span);
-        let message = format!(
-            "{path} would give up if all its {restarted} services crashed once within {}: its restart limit (intensity) is {}",
-            durations::show(Duration::from_secs(spec.period.into())),
-            spec.intensity
-        );
-        report.warning(span, message);
     }
 
     if spec.strategy == Strategy::RestForOne
@@ -110,14 +84,15 @@ pub fn supervisor(
         Some(TypedValue::Duration(own)) => Some(*own),
         _ => None,
     };
-    let sum: Duration = made.iter().filter_map(|made| shutdown_timeout(made.child.shutdown)).sum();
+    // Most services stop at once, so the sum of their timeouts says nothing.
+    let timeouts = made.iter().filter_map(|made| Some((shutdown_timeout(made.child.shutdown)?, &made.path)));
     if let (Some(own), Some(span)) = (own, settings.span("shutdown"))
-        && sum > own
+        && let Some((longest, child)) = timeouts.max().filter(|(longest, _)| *longest > own)
         && spec.order == Order::Listed
     {
         let message = format!(
-            "the children of {path} may take {} to stop, but the stop timeout (`shutdown`) of {path} is only {}",
-            durations::show(sum),
+            "{child} may take {} to stop, but the stop timeout (`shutdown`) of {path} is only {}",
+            durations::show(longest),
             durations::show(own)
         );
         report.warning(span, message);
@@ -130,24 +105,24 @@ fn shutdown_timeout(shutdown: Shutdown) -> Option<Duration> {
     if let Shutdown::Time(time) = shutdown { Some(time) } else { None }
 }
 
-/// Returns a warning if the child's restart limit can never be exceeded, or is exceeded almost immediately.
-fn restart_limit_warning(spec: &spec::Supervisor, made: &PlannedChild, otp: bool) -> Option<String> {
+/// Returns a warning if the child's restart limit can never be exceeded.
+fn restart_limit_warning(spec: &spec::Supervisor, made: &PlannedChild) -> Option<String> {
     let patience = patience::of(spec, &made.child)?;
+    if !patience.never() || patience.intensity >= ENDLESS_INTENSITY {
+        return None;
+    }
+
     let parks = match &made.child.kind {
         Kind::Worker(spec::Worker { limit: Some(limit), .. }) => limit.exhausted == Exhausted::Park,
         _ => false,
     };
     let end = if parks { "be parked" } else { "give up" };
+    let crashes = patience.intensity + 1;
     let after = durations::about(patience.gives_up_after);
-    if patience.never() {
-        let crashes = patience.intensity + 1;
-        let period = durations::show(patience.period);
-        return Some(format!(
-            "would never {end}: with backoff, {crashes} crashes take {after}, but the restart limit only counts those within {period}"
-        ));
-    }
-    let hasty = !otp && patience.intensity > 0 && patience.gives_up_after < Duration::from_secs(1);
-    hasty.then(|| format!("would {end} {after} after its first crash"))
+    let period = durations::show(patience.period);
+    Some(format!(
+        "would never {end}: with backoff, {crashes} crashes take {after}, but the restart limit only counts those within {period}"
+    ))
 }
 
 /// Warns about a service.
@@ -166,33 +141,13 @@ pub fn worker(
 
     let span = settings.span("command").unwrap_or(own.span);
     let program = plan.command.first().map_or("", String::as_str);
-    let shell = command_line::is_shell(program);
-    if shell
-        && plan.stop.kill == KillMode::Mixed
-        && plan.command.get(1).is_some_and(|flag| flag.starts_with('-') && flag.ends_with('c'))
-    {
-        let script = plan.command.get(2).map_or("", String::as_str);
-        if !script.split([';', '&', '|', '\n']).any(|command| command.trim_start().starts_with("exec ")) {
-            let message =
-                format!("the shell of {} does not forward signals to the command it runs", plan.path);
-            report
-                .warning(span, message)
-                .hint("put `exec` in front of the last command, or set stop.kill = \"group\"");
-        }
-    }
-
-    let listed = own.get("command").and_then(Value::list).unwrap_or_default();
-    let dollar = |value: &&Value| value.text().is_some_and(has_shell_variable);
-    let written = listed.first().and_then(Value::text).unwrap_or_default();
-    let shell = shell || plan.container.is_some() && command_line::is_shell(written);
-    // An imported command is wrapped in `woodward units exec`, which expands the variables.
-    let is_wrapped = plan.command.get(1..3).is_some_and(|words| words == ["units", "exec"]);
-    if let Some(element) = listed.iter().find(dollar).filter(|_| !shell && !is_wrapped) {
-        let text = element.text().unwrap_or_default();
+    if is_shielded_by_shell(plan) {
+        let message = format!("the shell of {} does not forward signals to the command it runs", plan.path);
         report
-            .warning(element.span, format!("{text} is passed literally: the command does not run in a shell"))
-            .hint("use ${env.NAME} for a variable from woodward's environment");
+            .warning(span, message)
+            .hint("put `exec` in front of the last command, or set stop.kill = \"group\"");
     }
+    warn_about_literal_variables(report, own, plan);
 
     let ends_all = plan.kill_mode() != KillMode::Process;
     if let Some(instead) = background::instead(&plan.command).filter(|_| ends_all && plan.unit.is_none()) {
@@ -211,15 +166,44 @@ pub fn worker(
     warn_about_lasting_drain(report, settings, plan);
 }
 
-/// Returns whether `text` contains a `$NAME` that a shell would expand.
-fn has_shell_variable(text: &str) -> bool {
-    text.match_indices('$')
-        .any(|(at, _)| text[at + 1..].starts_with(|c: char| c.is_ascii_alphabetic() || c == '_'))
+/// Returns whether the stop signal would reach only a shell, which waits for the service's program. A script
+/// with a loop or a trap is the service itself.
+fn is_shielded_by_shell(plan: &WorkerPlan) -> bool {
+    let [program, flag, script, ..] = &plan.command[..] else { return false };
+    let runs_script = command_line::is_shell(program) && flag.starts_with('-') && flag.ends_with('c');
+    let mut words = script.split(|c: char| c.is_whitespace() || ";&|(){}".contains(c));
+
+    runs_script
+        && !plan.oneshot
+        && plan.stop.command.is_none()
+        && plan.kill_mode() == KillMode::Mixed
+        && !words.any(|word| matches!(word, "exec" | "trap" | "do"))
+}
+
+/// Warns about an argument that names a variable of the service's environment, if no shell expands it.
+fn warn_about_literal_variables(report: &mut Report, own: &Table, plan: &WorkerPlan) {
+    let listed = own.get("command").and_then(Value::list).unwrap_or_default();
+    let is_set = |name: &str| plan.environment.iter().any(|(set, _)| set == name);
+    let names_variable =
+        |value: &&Value| value.text().is_some_and(|text| command_line::variables(text).any(is_set));
+    let Some(element) = listed.iter().find(names_variable) else { return };
+
+    let written = listed.iter().filter_map(Value::text);
+    let has_shell = written.chain(plan.command.iter().map(String::as_str)).any(command_line::is_shell);
+    // An imported command is wrapped in `woodward units exec`, which expands the variables.
+    let is_wrapped = plan.command.get(1..3).is_some_and(|words| words == ["units", "exec"]);
+    if !has_shell && !is_wrapped {
+        let text = element.text().unwrap_or_default();
+        report
+            .warning(element.span, format!("{text} is passed literally: the command does not run in a shell"))
+            .hint("use ${env.NAME} for a variable from woodward's environment");
+    }
 }
 
 fn warn_about_inline_secrets(report: &mut Report, table: &Table) {
     let entries = table.get("environment").and_then(Value::table).map(|table| &table.entries);
-    for entry in entries.into_iter().flatten().filter(|entry| environment::is_secret_name(&entry.key)) {
+    let is_elsewhere = |value: &Value| value.text().is_some_and(|text| text.is_empty() || text.contains("${"));
+    for entry in entries.into_iter().flatten().filter(|it| names_a_secret(&it.key) && !is_elsewhere(&it.value)) {
         report
             .warning(entry.key_span, format!("{} is visible to anyone who can read the tree file", entry.key))
             .hint("move it to an environment_file, whose values are never printed");

@@ -9,7 +9,7 @@
 use std::sync::LazyLock;
 
 use crate::plan::WorkerPlan;
-use crate::plan::accounts;
+use crate::plan::{accounts, command_line};
 use crate::tree::expansion::variables::Variables;
 use crate::tree::keys::{self, Container, Kind, ServiceKey};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
@@ -91,13 +91,8 @@ fn warn_unexpanded(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &s
             .warning(span, format!("{text} is used literally: `~` is not expanded to a home directory"))
             .hint(format!("write {home}{}", &text[1..]));
     }
-    let names = text.match_indices('$').filter_map(|(at, _)| {
-        let rest = &text[at + 1..];
-        let end = rest.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(rest.len());
-        Some(&rest[..end]).filter(|name| !name.is_empty())
-    });
     // Passwords may contain `$`, so warn only about variables that are actually set.
-    let known = names.into_iter().find(|name| vars.environment.contains_key(*name)).map(str::to_owned);
+    let known = command_line::variables(text).find(|name| vars.environment.contains_key(*name)).map(str::to_owned);
     if let Some(name) = known.filter(|_| !is_command) {
         vars.report
             .warning(span, format!("${name} is used literally: no shell expands it"))

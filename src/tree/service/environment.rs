@@ -27,6 +27,7 @@ use crate::tree::syntax::decoded::TypedValue;
 use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::source::Span;
+use crate::util::secrets::names_a_secret;
 use crate::util::sort::CollectMap;
 use crate::util::values::encoding;
 
@@ -406,7 +407,7 @@ pub fn is_secret_name(name: &str) -> bool {
     ["secret", "password", "passwd", "credential", "token", "api_key", "private_key"]
         .iter()
         .any(|word| name.contains(word))
-        || crate::util::secrets::names_a_secret(&name)
+        || names_a_secret(&name)
 }
 
 /// Returns whether a variable from an environment file is to be masked. Errors would be unreadable without
@@ -424,7 +425,7 @@ fn warn_if_world_readable(
     pairs: &[(String, String)],
     span: Span,
 ) {
-    let secret = is_secret_name(name) || pairs.iter().any(|(name, _)| is_secret_name(name));
+    let secret = is_secret_name(name) || pairs.iter().any(|(name, value)| names_a_secret(name) && !value.is_empty());
     if secret && vars.files.is_open_to_all(path) {
         vars.report
             .warning(span, format!("{name} contains secrets and is readable by every user on this host"));
@@ -444,7 +445,8 @@ fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec
             Err(wrong) => vec![wrong],
         },
         Ok(text) => {
-            let parsed = environment_file::parse(&text);
+            let mut parsed = environment_file::parse(&text);
+            parsed.keep_likely_mistakes();
             for warning in parsed.warnings(name) {
                 vars.report.warning(span, warning);
             }

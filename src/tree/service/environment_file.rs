@@ -2,8 +2,9 @@
 //! rule that suits most files and records a warning. `docs/reference/tree-files.md` has the table of
 //! differences. No message ever contains a value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
+use crate::plan::command_line;
 use crate::util::input::limits::ERRORS;
 use crate::util::sort::CollectMap;
 
@@ -19,6 +20,11 @@ pub struct Parsed {
 }
 
 impl Parsed {
+    /// Drops the ambiguities that matter only for a file that systemd has read so far.
+    pub(super) fn keep_likely_mistakes(&mut self) {
+        self.ambiguities.retain(|what, _| ![BACKSLASH, ESCAPE, CONTINUATION, INNER_QUOTES].contains(what));
+    }
+
     /// Returns a message for each ambiguity of the file `name`.
     pub(crate) fn warnings(&self, name: &str) -> Vec<String> {
         let describe = |(what, lines): (&&str, &Vec<usize>)| {
@@ -31,7 +37,7 @@ impl Parsed {
 }
 
 const HASH: &str = "` #` is part of the value, as in docker and systemd; in compose it starts a comment. Quote the value to avoid the ambiguity";
-const DOLLAR: &str = "`$` is kept literally, as in docker and systemd; compose substitutes a variable. Use single quotes so that systemd and compose read the same value";
+const DOLLAR: &str = "variables are not substituted. Write the value out, or put it in single quotes if the `$` is literal";
 const BACKSLASH: &str = "backslashes are kept, as in docker and compose; systemd removes them. Use single quotes so that systemd and compose read the same value";
 const ESCAPE: &str = "`\\n` and `\\t` in double quotes become a line break and a tab, as in compose; systemd keeps them unchanged";
 const CONTINUATION: &str =
@@ -49,7 +55,7 @@ pub fn parse(text: &str) -> Parsed {
         text.replace("\r\n", "\n").replace('\r', "\n")
     });
     let text = converted.as_deref().unwrap_or(text);
-    let mut reader = Parser { text, at: 0, parsed, counted: (0, 1) };
+    let mut reader = Parser { text, at: 0, parsed, counted: (0, 1), names: HashSet::from(["HOME", "PATH", "PWD", "USER"]) };
     while reader.at < text.len() {
         if let Err(wrong) = reader.parse_entry() {
             reader.parsed.errors.push(wrong);
@@ -92,6 +98,8 @@ struct Parser<'t> {
     parsed: Parsed,
     /// An offset and the number of the line that starts there, so that each newline is counted only once.
     counted: (usize, usize),
+    /// The variables that a value could be meant to refer to.
+    names: HashSet<&'t str>,
 }
 
 impl<'t> Parser<'t> {
@@ -120,6 +128,7 @@ impl<'t> Parser<'t> {
             return wrong("no variable name before `=`");
         }
 
+        self.names.insert(name);
         let value = value.trim_start();
         let from = value.as_ptr() as usize - self.text.as_ptr() as usize;
         let value = match value.chars().next() {
@@ -148,6 +157,13 @@ impl<'t> Parser<'t> {
         }
     }
 
+    /// Returns whether `text` refers to a variable. Generated passwords contain `$` too, so a name without
+    /// braces must be a known one.
+    fn has_variable(&self, text: &str) -> bool {
+        let text = text.replace("\\$", "");
+        text.contains("${") || command_line::variables(&text).any(|name| self.names.contains(name))
+    }
+
     /// Parses an unquoted value, starting with its `first` line.
     fn parse_unquoted(&mut self, number: usize, first: &str) -> String {
         let mut value = first.to_owned();
@@ -169,7 +185,7 @@ impl<'t> Parser<'t> {
         if value.trim_end_matches('\\').contains('\\') {
             self.note_ambiguity(BACKSLASH, number);
         }
-        if has_variable(&value) {
+        if self.has_variable(&value) {
             self.note_ambiguity(DOLLAR, number);
         }
         value
@@ -211,7 +227,7 @@ impl<'t> Parser<'t> {
         while let Some((at, c)) = chars.next() {
             match c {
                 '"' => {
-                    if has_variable(&self.text[from..from + at]) {
+                    if self.has_variable(&self.text[from..from + at]) {
                         self.note_ambiguity(DOLLAR, number);
                     }
                     return Some((out, from + at + 1));
@@ -257,12 +273,6 @@ fn is_name(name: &str) -> bool {
 pub fn is_plain_name(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
     !name.is_empty() && name.chars().all(fits) && !name.starts_with(|c: char| c.is_ascii_digit())
-}
-
-/// Returns whether `text` contains an unescaped `$NAME` or `${NAME}`.
-fn has_variable(text: &str) -> bool {
-    let begins = |c: char| c.is_ascii_alphabetic() || c == '_' || c == '{';
-    text.match_indices('$').any(|(at, _)| text[at + 1..].starts_with(begins) && !text[..at].ends_with('\\'))
 }
 
 #[cfg(test)]
@@ -313,10 +323,11 @@ mod tests {
     #[test]
     fn syntax_that_other_parsers_read_differently_produces_a_warning() {
         let doubts = |text: &str| parse(text).ambiguities.into_keys().collect::<Vec<_>>();
-        assert_eq!(doubts("A=1\nB='$C #\\'\nC=\"x #\"\nD=a#b\nE=5$\n"), [""; 0]);
+        assert_eq!(doubts("A=1\nB='$C #\\'\nC=\"x #\"\nD=a#b\nE=5$\nF=x$yZ1$2b\nG=\"\\$A\""), [""; 0]);
         for (text, doubt) in [
             ("A=b #c", HASH),
-            ("A=$B", DOLLAR),
+            ("B=1\nA=$B", DOLLAR),
+            ("PATH=$PATH:/opt", DOLLAR),
             ("A=\"${B}\"", DOLLAR),
             ("A=a\\b", BACKSLASH),
             ("A=\"a\\nb\"", ESCAPE),
@@ -327,6 +338,6 @@ mod tests {
         ] {
             assert_eq!(doubts(text), [doubt], "{text}");
         }
-        assert_eq!(parse("A=$B\n\nC=$D").ambiguities[DOLLAR], [1, 3]);
+        assert_eq!(parse("A=$HOME\n\nC=$A").ambiguities[DOLLAR], [1, 3]);
     }
 }

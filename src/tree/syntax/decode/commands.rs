@@ -60,11 +60,17 @@ impl Decoder<'_, '_> {
             Ok(words) => words,
             Err(needs) => {
                 let at = self.vars.subspan(span, text, &needs.range);
-                let message = match &needs.syntax {
-                    Some(what) => format!("{what} needs a shell, but the command does not run in one"),
-                    None => "a quote is never closed".to_owned(),
+                let piece = &text[needs.range.clone()];
+                let (message, hint) = match (&needs.syntax, value_with_wildcard(text, needs.range.start)) {
+                    (Some(what), Some(argument)) => {
+                        (format!("{what} must be quoted"), Some(format!("put quotes around {argument}")))
+                    }
+                    (Some(what), None) => (
+                        format!("{what} needs a shell, but the command does not run in one"),
+                        Some(self.shell_hint(text, piece)),
+                    ),
+                    (None, _) => ("a quote is never closed".to_owned(), None),
                 };
-                let hint = needs.syntax.map(|_| self.shell_hint(text, &text[needs.range]));
                 self.vars.report.error(at, message).maybe_hint(hint);
                 return None;
             }
@@ -120,6 +126,17 @@ impl Decoder<'_, '_> {
         let commands: Vec<Option<Vec<String>>> = list.iter().map(|element| self.command(element)).collect();
         commands.into_iter().collect::<Option<Vec<_>>>().map(TypedValue::Commands)
     }
+}
+
+/// Returns the argument that has a `*` or `?` at the offset `at`, if it is a `NAME=value` or a URL. Such an
+/// argument is not meant to match files.
+fn value_with_wildcard(command: &str, at: usize) -> Option<&str> {
+    let (before, rest) = command.split_at(at);
+    let start = before.rsplit(char::is_whitespace).next()?;
+    let end = rest.split(char::is_whitespace).next()?;
+    let is_value = end.starts_with(['*', '?']) && (start.contains('=') || start.contains("://"));
+
+    is_value.then(|| &command[at - start.len()..at + end.len()])
 }
 
 /// Returns whether a program name looks like a whole command line, such as `"mkdir -p /srv"`. Paths are
