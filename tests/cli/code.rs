@@ -35,7 +35,7 @@ fn switch_link(bed: &Bed, target: &str) {
 fn woodward_says_that_it_cannot_deploy_or_restore_code_without_the_key_files() {
     let mut bed = Bed::new();
     bed.write("app.sh", SLEEP);
-    start(&mut bed, "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sh app.sh ${n}'");
+    start(&mut bed, "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sh app.sh ${n}'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'");
 
     bed.write("app.sh", "exec sleep 2000");
     assert!(!check(&bed, &["status"], 0, &[]).contains("note:"));
@@ -47,6 +47,20 @@ fn woodward_says_that_it_cannot_deploy_or_restore_code_without_the_key_files() {
     for command in [&["rollback", "--dry-run"][..], &["rollback"]] {
         check(&bed, command, 0, &["going back restores no code"]);
     }
+}
+
+#[test]
+fn an_apply_prints_a_warning_only_when_it_is_new() {
+    let mut bed = Bed::new();
+    let tree = "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sleep 100${n}'\n";
+    let warning = "DB_PASSWORD is visible";
+    start(&mut bed, tree);
+
+    bed.write("tree.toml", &format!("{tree}environment.DB_PASSWORD = 'hush'"));
+    check(&bed, &["apply"], 0, &[warning]);
+    assert!(!check(&bed, &["apply"], 0, &[]).contains(warning));
+    bed.write("tree.toml", &format!("{tree}nice = 1\nenvironment.DB_PASSWORD = 'hush'"));
+    assert!(!check(&bed, &["apply", "--var", "n=2"], 0, &[]).contains(warning));
 }
 
 #[test]

@@ -62,36 +62,11 @@ fn a_tree_that_one_crash_loop_would_stop_gets_the_note_of_check() {
 }
 
 #[test]
-fn services_without_a_readiness_check_get_one_note_on_standard_error() {
+fn a_tree_with_the_defaults_starts_with_one_line() {
     let bed = Bed::new();
-    let service = |id, keys| child(id, "echo up; exec sleep 1000", keys);
-    let exempt = [
-        service("probed", "ready.log = 'up'"),
-        service("settled", "ready.settle = '10ms'"),
-        service("manual", "autostart = false"),
-        child("job", "true", "kind = 'oneshot'"),
-    ];
-    let tree = format!("id = 't'\ndefaults.limit.exhausted = 'park'\n{}", exempt.concat());
-
-    for (more, note) in [
-        (String::new(), None),
-        (service("a", ""), Some("t/a has no readiness check, so its start proves")),
-        (
-            service("w${n}", "each.n = 5"),
-            Some("t/w0 and 4 other services have no readiness check, so their starts prove"),
-        ),
-    ] {
-        bed.write("tree.toml", &format!("{tree}{more}"));
-        let output = bed.client(&["run", "-d", "tree.toml", "--state", "state"]);
-        check(&bed, &["shutdown"], 0, &[]);
-
-        let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-        assert!(stdout.starts_with("everything is up") && stdout.lines().count() == 1, "{output:?}");
-        assert!(stdout.contains("see woodward logs"), "{output:?}");
-        assert_eq!(stderr.contains("or ready.log = "), note.is_some(), "{output:?}");
-        let notes: Vec<&str> = stderr.lines().filter(|line| line.contains("readiness check")).collect();
-        assert_eq!(notes, Vec::from_iter(note.map(|note| format!("note: {note} little"))));
-    }
+    let output = run(&bed, &child("w${n}", "exec sleep 1000", "each.n = 6"), 0, &["everything is up"]);
+    check(&bed, &["shutdown"], 0, &[]);
+    assert_eq!(output.lines().count(), 1, "{output}");
 }
 
 #[test]
@@ -105,6 +80,10 @@ fn a_service_that_buffers_its_ready_line_gets_a_hint() {
         1,
         &["t/a failed: not ready within 1s", "PYTHONUNBUFFERED"],
     );
+
+    let keys = format!("intensity = 0\nenvironment.PYTHONUNBUFFERED = '1'\n{buffered}");
+    let output = run(&bed, &keys, 1, &["t/a failed: not ready within 1s"]);
+    assert!(!output.contains("PYTHONUNBUFFERED"), "{output}");
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn root_enables_a_running_tree_and_the_boot_starts_it_as_it_ran() {
     }
     assert_eq!(bed.sh("systemctl is-enabled woodward@shop"), "enabled");
     assert_eq!(bed.pid("shop/web"), pid);
-    assert!(bed.sh("woodward shutdown").contains("woodward disable shop"));
+    assert!(!bed.sh("woodward shutdown").contains("hint:"));
 
     let boot = "rm -f /srv/shop/served; systemctl start multi-user.target";
     bed.sh(boot);

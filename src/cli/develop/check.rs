@@ -82,7 +82,7 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     Ok(if ok { Code::Done } else { Code::Config })
 }
 
-/// Returns the plans of trees that are being started, and the warnings and notes that `check` prints for them.
+/// Returns the plans of trees that are being started, and the warnings that `check` prints for them.
 /// Returns nothing if a file has errors, because the daemon reports those.
 pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<String>) {
     let options = Options { vars: trees.vars.clone(), ..crate::daemon::trees::options(trees) };
@@ -92,7 +92,6 @@ pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<Strin
         let Ok((plan, diagnostics)) = tree::load(file, &options) else { return Default::default() };
         warnings.extend(diagnostics.iter().map(ToString::to_string));
         warnings.extend(container::missing_images(&plan).iter().map(|missing| format!("warning: {missing}")));
-        warnings.extend(escalation_note(&plan, file).map(|note| note.trim_end().to_owned()));
         plans.push(plan);
     }
     warnings.extend(capacity::warning(&plans));

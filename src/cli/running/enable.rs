@@ -7,7 +7,7 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::target::{self, Target};
 use crate::daemon::trees::{absolute, cannot_read_settings, linked_directory, through_links, variable};
 use crate::plan::programs::{self, DEFAULT_PATH};
-use crate::plan::{Passes, Plan};
+use crate::plan::{Output, Passes, Plan};
 use crate::record::format::printable;
 use crate::record::is_journal_unreadable;
 use crate::runtime::saved;
@@ -113,7 +113,7 @@ fn enable(args: &Args) -> Result<(), Failure> {
     }
 
     match unit {
-        Some(unit) => enable_unit(&unit, &entry, &id, working_directory.as_deref(), running.is_some()),
+        Some(unit) => enable_unit(&unit, &entry, &plan, working_directory.as_deref(), running.is_some()),
         None => {
             explain_missing_unit(&entry, &id, working_directory.as_deref());
             Ok(())
@@ -282,7 +282,7 @@ fn needed_environment(plan: &Plan, options: &Options) -> Environment {
 fn enable_unit(
     unit: &BootUnit,
     entry: &Path,
-    id: &str,
+    plan: &Plan,
     working_directory: Option<&Path>,
     is_running: bool,
 ) -> Result<(), Failure> {
@@ -294,7 +294,8 @@ fn enable_unit(
     if unit.is_shared() {
         warn_about_sharing(entry, working_directory);
     }
-    if is_journal_unreadable() {
+    let uses_journal = plan.workers.iter().any(|it| !matches!(it.output, Output::File { .. } | Output::Null));
+    if uses_journal && is_journal_unreadable() {
         print_stderr(
             "warning: the journal of this host is volatile, so you cannot read what the unit writes to it, and woodward logs has only recent lines\n\
              hint: set output = { file = \"...\" } in the tree, or run sudo mkdir /var/log/journal && sudo journalctl --flush",
@@ -309,7 +310,7 @@ fn enable_unit(
     } else {
         format!("to start it now, run {}", unit.command("start"))
     };
-    report::print(&format!("{id} will start at boot; {now}\n"));
+    report::print(&format!("{} will start at boot; {now}\n", plan.tree.id));
     Ok(())
 }
 

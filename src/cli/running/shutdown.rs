@@ -9,12 +9,9 @@ use crate::control::target::Target;
 use crate::record::format::is_within;
 use crate::record::work::CutWork;
 use crate::runtime::own_unit::Unit;
-use crate::settings::boot;
 use crate::tools::operations::shutdown::{Request, shut_down_with_progress};
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::tools::systemd::boot_unit::BootUnit;
 use crate::util::report::{self, Code, Failure};
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Stop all services in order, then stop woodward itself
@@ -97,32 +94,11 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
             let line = WithCutWork { step: &step, cut: (!args.no_wait).then(|| cut.collect()) };
             report::print(&format!("{}\n", serde_json::json!(line)));
         }
-        if ended.is_ok() && !args.json && stops_unit.is_none() {
-            announce_return_at_boot(&endpoint.daemon.trees);
-        }
         outcome = outcome.and(ended);
     }
     // With `--all`, a daemon that did not respond counts as a failure.
     let missed = client.silent().filter(|_| args.all && stops_unit.is_none());
     outcome.and(missed.map_or(Ok(()), |silent| Err(Failure::from(silent.clone()))))
-}
-
-/// Names the trees that the next boot will start again.
-fn announce_return_at_boot(trees: &[String]) {
-    let entries = boot::directory().map(|directory| boot::entries(&directory)).unwrap_or_default();
-    let is_enabled = |entry: &&PathBuf| {
-        BootUnit::of(entry).is_some_and(|unit| {
-            unit.is_enabled() && !(unit.is_shared() && crate::tree::head::is_disabled(entry))
-        })
-    };
-
-    for tree in
-        entries.iter().filter(is_enabled).map(|entry| boot::tree_of(entry)).filter(|it| trees.contains(it))
-    {
-        report::print(&format!(
-            "hint: the next boot starts {tree} again; to prevent that, run woodward disable {tree}\n"
-        ));
-    }
 }
 
 /// Says which of a daemon's trees will stop although the command line names only others.

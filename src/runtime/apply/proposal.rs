@@ -1,5 +1,7 @@
 //! Reads and validates the tree files of a change. The result is one [`Proposal`] for each affected tree.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use crate::runtime::saved::Saved;
 use crate::runtime::set::{self, Set};
 use crate::tree::named_files::Hashing;
 use crate::tree::{self, Files, Options, TreeKeys, head};
-use crate::util::diagnostic::Severity;
+use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::input;
 use crate::util::report::{Code, Failure};
 
@@ -37,7 +39,7 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) purpose: Purpose,
     /// See [`Terms::skips_trials`](crate::runtime::changes::Terms::skips_trials).
     pub(in crate::runtime) skips_trials: bool,
-    /// The warnings about files that were read from disk, one line each.
+    /// The new warnings about files that were read from disk, one line each.
     pub(super) warnings: Vec<String>,
     /// One-shots with `apply_first` that the engine is not to run.
     pub(in crate::runtime) already_run: Vec<String>,
@@ -383,7 +385,12 @@ fn read_proposal(
     }
 
     let source = Source { id, file: file.clone(), vars: options.vars.clone() };
-    let mut warnings: Vec<String> = reading.diagnostics.iter().map(boot::one_line).collect();
+    let mut diagnostics = reading.diagnostics;
+    if let Some(of_tree) = of_tree {
+        let is_same = of_tree.vars == source.vars && running.iter().any(|old| old.version == plan.version);
+        drop_known_warnings(&mut diagnostics, applied, of_tree, is_same);
+    }
+    let mut warnings: Vec<String> = diagnostics.iter().map(boot::one_line).collect();
     if let Some(of_tree) = of_tree.filter(|_| running.iter().all(|old| old.version != plan.version)) {
         warnings.extend(super::hidden_edits::describe(applied, of_tree, &source, &options, vars));
     }
@@ -392,4 +399,15 @@ fn read_proposal(
         warnings,
         ..Proposal::new(applied.with_step_files(plan), source, options, keys, Purpose::Files)
     })
+}
+
+/// Drops the warnings that the `running` configuration has too, because they were printed when it was applied.
+/// If the new one `is_same`, the saved files need not be parsed. What the host lacks is always reported.
+fn drop_known_warnings(diagnostics: &mut Vec<Diagnostic>, applied: &Applied, running: &Source, is_same: bool) {
+    let known = LazyCell::new(|| {
+        let options = Options { vars: running.vars.clone(), ..applied.options_as_seen() };
+        let reading = tree::read_without_keys(&running.file, &options);
+        reading.diagnostics.into_iter().map(|it| it.message).collect::<HashSet<_>>()
+    });
+    diagnostics.retain(|it| it.severity == Severity::Host || !is_same && !known.contains(&it.message));
 }

@@ -31,9 +31,11 @@ impl Proposal {
             return unnamed.any(|worker| !stays(worker)).then(|| text.to_owned());
         }
 
-        // In a tree that deploys code with the key, the other services are usually databases and the like.
-        let deploys_code = workers().any(|worker| !worker.files.is_empty() && !stays(worker));
+        // An apply that changes a service has a purpose of its own. In a tree that uses the key, the other
+        // services are usually databases and the like.
+        let does_nothing = old.len() == workers().len() && workers().all(stays);
+        let uses_key = workers().any(|worker| !worker.files.is_empty());
         let text = "woodward cannot tell whether services without `files` run old code; name their code in that key, or restart them";
-        (self.is_from_disk && !deploys_code && unnamed.any(stays)).then(|| text.to_owned())
+        (self.is_from_disk && does_nothing && !uses_key && unnamed.next().is_some()).then(|| text.to_owned())
     }
 }

@@ -170,7 +170,6 @@ fn wait_and_report(
                 (false, true) => "everything is up",
                 (false, false) => "everything has started",
             };
-            diagnosis.note_missing_probes();
             report::print(&format!("{up}; {runs}"));
             Ok(Code::Done)
         }

@@ -8,7 +8,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use woodward_engine::Time;
-use woodward_engine::spec::{Children, Kind, Supervisor};
 
 use crate::control::client::Client;
 use crate::control::client::routes::{self, Route};
@@ -36,8 +35,6 @@ const MAX_EXPLAINED: usize = 3;
 
 const BUFFER_HINT: &str = "a program that writes to a pipe often buffers its output; for Python, set \
      environment = { PYTHONUNBUFFERED = \"1\" }, and start other programs with stdbuf -oL";
-const READY_HINT: &str =
-    "add one, such as ready.tcp = 8080 or ready.log = \"started\"; see woodward help child.ready";
 const PORT_HINT: &str = TakenPort::HINT;
 
 /// What is known about one start, and what has been reported.
@@ -205,23 +202,6 @@ impl Diagnosis {
         }
     }
 
-    /// Prints one note about the services that count as up merely because they have not exited.
-    pub(super) fn note_missing_probes(&self) {
-        let unprobed: Vec<&str> =
-            self.plans.iter().flat_map(|plan| unprobed(&plan.tree.root, plan)).collect();
-        let (subject, start) = match unprobed[..] {
-            [] => return,
-            [only] => (format!("{only} has"), "its start proves"),
-            [first, second] => (format!("{first} and {second} have"), "their starts prove"),
-            [first, ..] => {
-                (format!("{first} and {} other services have", unprobed.len() - 1), "their starts prove")
-            }
-        };
-        print_stderr(format_args!(
-            "note: {subject} no readiness check, so {start} little\nhint: {READY_HINT}"
-        ));
-    }
-
     /// Returns those of the services that should listen at the address of their probe.
     fn probed<'r>(&self, rows: impl Iterator<Item = &'r Row>) -> Vec<Probed> {
         let workers = self.plans.iter().flat_map(|plan| &plan.workers);
@@ -249,10 +229,17 @@ impl Diagnosis {
         self.plans.iter().flat_map(|plan| &plan.workers).find(|worker| worker.path == template)
     }
 
-    /// Returns the text of a service's `ready.log`.
+    /// Returns the text of a service's `ready.log`, if the service may hold that line back in a buffer.
     fn awaited_line(&self, path: &str) -> Option<&str> {
-        let Some(Probe::Log(text)) = &self.worker(path)?.ready else { return None };
-        Some(text)
+        let worker = self.worker(path)?;
+        let Some(Probe::Log(text)) = &worker.ready else { return None };
+
+        let mut words = worker.command.iter().flat_map(|argument| argument.split_whitespace());
+        let is_unbuffered = worker.console.is_some()
+            || worker.environment.iter().any(|(name, value)| name == "PYTHONUNBUFFERED" && !value.is_empty())
+            || words.clone().any(|word| word.ends_with("stdbuf") || word.starts_with("PYTHONUNBUFFERED="))
+            || words.any(|word| word.contains("python")) && words.next() == Some("-u");
+        (!is_unbuffered).then_some(text)
     }
 
     /// Returns the events since the start began. They are read from files, because the daemon may have
@@ -265,29 +252,6 @@ impl Diagnosis {
         events.retain(|fact| fact.at >= self.began);
         events
     }
-}
-
-/// Returns the paths of the services below `supervisor` that start with it, and whose tree file does not say how
-/// to recognize a successful start.
-fn unprobed<'p>(supervisor: &Supervisor, plan: &'p Plan) -> Vec<&'p str> {
-    let Children::List(children) = &supervisor.children else { return Vec::new() };
-    let mut paths = Vec::new();
-    for child in children.iter().filter(|_| !supervisor.manual) {
-        match &child.kind {
-            Kind::Supervisor(below) => paths.extend(unprobed(below, plan)),
-            Kind::Worker(worker) => {
-                let has_min_uptime = worker.limit.as_ref().is_some_and(|limit| limit.min_uptime.is_some());
-                let has_test = worker.ready.probe || !worker.ready.settle.is_zero() || has_min_uptime;
-                // systemd judges the start of a unit, and a lazy service is ready when its socket is.
-                let service =
-                    plan.workers.get(worker.key.0 as usize).filter(|it| it.unit.is_none() && !it.lazy);
-                if let Some(service) = service.filter(|_| !has_test && !worker.oneshot && !worker.manual) {
-                    paths.push(service.path.as_str());
-                }
-            }
-        }
-    }
-    paths
 }
 
 /// Returns what suggests buffering in the last `lines` of a service that has not printed `awaited` in time. Its
