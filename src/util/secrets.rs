@@ -207,12 +207,43 @@ pub(crate) fn is_path(name: &str, value: &str) -> bool {
         && value.split(':').filter(|path| !["", "."].contains(path)).all(is_one_path)
 }
 
-/// Returns whether the value of a variable is an IP address, or a host name under a name such as `DB_HOST`.
-pub(crate) fn is_host(name: &str, value: &str) -> bool {
-    let names_host = ends_with(name, "host") || ends_with(name, "hostname");
+/// Returns whether the value of a variable is an IP address, a host name under a name such as `DB_HOST`, or a
+/// URL that has no place for a key. The path of a web address can be one, as in a webhook.
+pub(crate) fn is_address(name: &str, value: &str) -> bool {
+    let is_host = |text: &str| {
+        let host = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(text, |it| it.0);
+        host.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
+    };
 
+    if let Some((scheme, rest)) = value.split_once("://") {
+        let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let has_database = ["mongodb", "mysql", "postgres", "postgresql", "redis"].contains(&scheme);
+        let is_name = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let is_web = scheme == "http" || scheme == "https";
+        return is_host(host) && (is_web && path.is_empty() || has_database && is_name(path));
+    }
     value.parse::<std::net::IpAddr>().is_ok()
-        || names_host && value.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
+        || value.parse::<std::net::SocketAddr>().is_ok()
+        || (ends_with(name, "host") || ends_with(name, "hostname")) && is_host(value)
+}
+
+/// Returns whether a variable is an ordinary setting, such as `APP_ENV=production` or `DB_NAME=shop`. The value
+/// of an unknown name may be a weak password, so only these names count.
+pub(crate) fn is_setting(name: &str, value: &str) -> bool {
+    const ENDINGS: &str = "app backend branch bucket database db domain driver engine env environment format \
+        group hosts lang lc_all level locale mode module name port prefix profile queue region release role \
+        schema service stage tag timezone type tz user version";
+    const WORDS: [&str; 6] = ["development", "false", "localhost", "production", "staging", "true"];
+
+    let is_plain = value.chars().all(|c| c.is_alphanumeric() || "._-/, ".contains(c));
+    WORDS.contains(&value) || is_plain && ENDINGS.split(' ').any(|ending| ends_with(name, ending))
+}
+
+/// Returns whether a variable is a count or a duration, such as `MAX_TOKENS=4096` or `TOKEN_TTL=3600`.
+pub(crate) fn is_quantity(name: &str, value: &str) -> bool {
+    const ENDINGS: &str = "count days hours length limit minutes seconds size threads timeout tokens ttl workers";
+
+    value.parse::<u32>().is_ok() && ENDINGS.split(' ').any(|ending| ends_with(name, ending))
 }
 
 /// Compares without regard to case, and takes `-` and `.` for `_`.

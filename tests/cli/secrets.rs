@@ -186,6 +186,32 @@ fn hosts_from_an_environment_file_are_shown() {
 }
 
 #[test]
+fn ordinary_settings_from_an_environment_file_are_not_masked() {
+    let mut bed = Bed::new();
+    let settings = "N=1\nTARGET=production\nDB_NAME=shop_orders\nDJANGO_SETTINGS_MODULE=shop.settings\n\
+        TOKEN_TTL=3600\nCACHE=redis://cache:6379/0\nBIND=127.0.0.1:8000\n";
+    let secrets = "UNLOCK=hushhush\nPASSWORD_DB=hush\nDB=a:hush@db\nPING=https://h/hush\nPIN=hush1\n";
+    bed.write("env", &format!("{settings}{secrets}"));
+    let tree = r#"id = "t"
+        environment_file = "env"
+        [[child]]
+        id = "app"
+        restart = "temporary"
+        essential = true
+        environment.OTHER = "${env.TOKEN_TTL}"
+        command = ["sh", "-c", """
+            echo $N $TARGET $DB_NAME $DJANGO_SETTINGS_MODULE $TOKEN_TTL $CACHE $BIND \
+                $UNLOCK $PASSWORD_DB $DB $PING ${env.PIN}; exit ${env.N}"""]"#;
+    let file = bed.write("tree.toml", tree);
+    bed.run(&[file]);
+    assert_eq!(bed.wait_for_exit().code(), Some(1));
+
+    let history = std::fs::read_to_string(bed.find("history.jsonl")).expect("a history");
+    let shown = "1 production shop_orders shop.settings 3600 redis://cache:6379/0 127.0.0.1:8000";
+    assert!(history.contains(&format!("\"{shown}{}\"", " (not shown)".repeat(5))), "{history}");
+}
+
+#[test]
 fn paths_from_an_environment_file_are_shown_and_secrets_that_look_like_paths_are_not() {
     let mut bed = Bed::new();
     let variables = [

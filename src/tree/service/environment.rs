@@ -27,7 +27,7 @@ use crate::tree::syntax::decoded::TypedValue;
 use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::source::Span;
-use crate::util::secrets::names_a_secret;
+use crate::util::secrets::{is_address, is_path, is_quantity, is_setting, names_a_secret};
 use crate::util::sort::CollectMap;
 use crate::util::values::encoding;
 
@@ -411,11 +411,14 @@ pub fn is_secret_name(name: &str) -> bool {
 }
 
 /// Returns whether a variable from an environment file is to be masked. Errors would be unreadable without
-/// their paths and hosts.
+/// their paths, addresses and ordinary words.
 pub(crate) fn may_be_secret(name: &str, value: &str) -> bool {
-    use crate::util::secrets::{is_host, is_path};
-
-    is_secret_name(name) || !(is_path(name, value) || is_host(name, value))
+    if is_secret_name(name) {
+        return !is_quantity(name, value);
+    }
+    let is_public = [is_path, is_address, is_setting, is_quantity].iter().any(|is_kind| is_kind(name, value));
+    // A shorter value would match almost any text.
+    value.len() >= 4 && !is_public
 }
 
 fn warn_if_world_readable(

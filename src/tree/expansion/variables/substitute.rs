@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::{Context, Datum, Item, Mode, Variables};
 use crate::plan::command_line;
 use crate::tree::expansion::expression::{self, Expression};
-use crate::tree::service::environment::is_secret_name;
+use crate::tree::service::environment::{is_secret_name, may_be_secret};
 use crate::util::diagnostic::source::Span;
 use crate::util::input::limits::{self, Exceeded};
 use crate::util::values::{encoding, nearest};
@@ -173,10 +173,11 @@ impl Variables {
 
     /// Returns an environment variable, and records its use if it is a secret.
     fn env(&mut self, name: &str) -> Option<String> {
-        if self.secrets.contains(name) || is_secret_name(name) {
+        let value = self.environment.get(name)?;
+        if self.secrets.contains(name) || is_secret_name(name) && may_be_secret(name, value) {
             self.used_secrets.insert(name.to_owned());
         }
-        self.environment.get(name).cloned()
+        Some(value.clone())
     }
 
     /// Returns the values of the secret environment variables that the tree refers to.
