@@ -305,6 +305,24 @@ fn a_hold_protects_a_service_from_its_siblings_and_its_supervisor() {
     bed.stop();
 }
 
+#[test]
+fn a_restart_that_a_hold_has_deferred_survives_the_daemon() {
+    let bed = Bed::up(
+        "id = 't'\nstrategy = 'rest_for_one'\n[[child]]\nid = 'names'\ncommand = 'sleep 1000'\n\
+         [[child]]\nid = 's'\n[[child.child]]\nid = 'camera'\ncommand = 'sleep 1000'",
+    );
+    let generation = bed.generation("t/s/camera");
+    bed.client_ok(&["hold", "camera"]);
+    bed.client_ok(&["restart", "names"]);
+    crate::support::daemon::kill_the_daemon(&bed);
+    bed.client_ok(&["upgrade"]);
+    assert_eq!(bed.generation("t/s/camera"), generation);
+
+    bed.client_ok(&["release", "camera"]);
+    wait_for_restart(&bed, "t/s/camera", generation);
+    bed.stop();
+}
+
 #[tokio::test]
 async fn the_library_waits_for_a_busy_child() {
     let is_busy = Arc::new(AtomicBool::new(true));

@@ -388,6 +388,7 @@ impl Engine {
             if other != child_index && self.sits_out(other) {
                 if self.shelters_held(other) {
                     self.child[other].extensions().passed_over = self.child[other].generation;
+                    self.mark_dirty(other);
                 }
                 continue;
             }

@@ -99,6 +99,8 @@ pub struct SavedPath {
     pub trial_by_operator: bool,
     /// The latest generation has lost a dependency that the child names in `restart_with`.
     pub is_outdated: bool,
+    /// A group restart has passed over this supervisor because of a hold below it, and is still due.
+    pub is_passed_over: bool,
     /// The child had exited for good, and stays down when a supervisor above it returns with a dependency.
     pub stays_finished: bool,
     /// Since when the child has failed its health checks.
@@ -226,6 +228,7 @@ impl Engine {
             instances: place.instances,
             trial_by_operator: saved_path.trial_by_operator,
             is_outdated: saved_path.is_outdated,
+            is_passed_over: place.child.is_some_and(|child_index| self.was_passed_over(child_index)),
             stays_finished: saved_path.stays_finished,
             failing_since: self.failing_since(id),
             // A restart of the previous second may have been taken back.

@@ -89,7 +89,11 @@ impl Engine {
             (Some(sup), _) => {
                 let was_open = child.as_ref().is_some_and(|child| child.supervisor.is_some());
                 if was_open || memory.has_found_below(&self.paths, path) {
+                    let is_passed_over = saved_path.as_ref().is_some_and(|it| it.is_passed_over);
                     self.reopen_supervisor(child_index, &sup, saved_path, memory);
+                    if is_passed_over {
+                        self.child[child_index].extensions().passed_over = self.child[child_index].generation;
+                    }
                 } else {
                     let state = child.map(|child| match child.state {
                         ChildStatus::Starting | ChildStatus::Up { .. } => ChildStatus::Waiting,
@@ -432,7 +436,9 @@ impl Engine {
             self.child[child_index].state == ChildStatus::Down
                 && self.child[child_index].desired == DesiredState::Up
         };
-        if children.iter().filter(waits).any(|&child_index| !self.is_held(child_index)) {
+        if children.iter().filter(waits).any(|&child_index| !self.is_held(child_index))
+            || children.iter().any(|&it| self.was_passed_over(it) && !self.sits_out(it))
+        {
             // A hold was released, but the previous engine had not handled the release yet.
             self.post(node_index, Msg::Release);
         }

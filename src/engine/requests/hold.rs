@@ -205,7 +205,7 @@ impl Engine {
             && self.children(node_index).any(|it| runs(it) && (is_held(it) || self.shelters_held(it)))
     }
 
-    fn was_passed_over(&self, child_index: ChildIndex) -> bool {
+    pub(crate) fn was_passed_over(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         matches!(child.state, ChildStatus::Up { .. })
             && child.extensions.as_ref().is_some_and(|it| it.passed_over == child.generation)
@@ -216,6 +216,7 @@ impl Engine {
         let is_due = |&it: &ChildIndex| self.was_passed_over(it) && !self.sits_out(it);
         for child_index in self.children(node_index).filter(is_due).collect::<Vec<_>>() {
             self.child[child_index].extensions().passed_over = Gen(0);
+            self.mark_dirty(child_index);
             self.restart_group(node_index, child_index, true);
         }
     }

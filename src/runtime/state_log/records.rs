@@ -303,6 +303,8 @@ pub(in crate::runtime) struct SavedPath {
     #[serde(skip_serializing_if = "is_default")]
     is_outdated: bool,
     #[serde(skip_serializing_if = "is_default")]
+    is_passed_over: bool,
+    #[serde(skip_serializing_if = "is_default")]
     stays_finished: bool,
     /// Since when its health checks have failed, on the monotonic clock.
     #[serde(skip_serializing_if = "is_default")]
@@ -478,6 +480,7 @@ impl SavedPath {
             trial: None,
             trial_by_operator: saved.trial_by_operator,
             is_outdated: saved.is_outdated,
+            is_passed_over: saved.is_passed_over,
             stays_finished: saved.stays_finished,
             failing_since: saved.failing_since.map(|since| since.0),
         }
@@ -516,6 +519,7 @@ impl SavedPath {
             instances: self.instances,
             trial_by_operator: self.trial_by_operator,
             is_outdated: self.is_outdated,
+            is_passed_over: self.is_passed_over,
             stays_finished: self.stays_finished,
             failing_since: self.failing_since.map(Time),
             window: window(self.window),
@@ -721,6 +725,7 @@ mod tests {
             instances: 2,
             trial_by_operator: true,
             is_outdated: true,
+            is_passed_over: true,
             stays_finished: true,
             failing_since: Some(Time(9)),
             window: SavedWindow { len: 1, runs: vec![(1, 2)] },
