@@ -76,7 +76,7 @@ pub(crate) use files::permissions::create_log_file;
 use kinds::EventKind;
 use output::backpressure::{Backpressure, Deliveries};
 #[cfg(feature = "full")]
-pub(crate) use output::last_lines::COUNT as LAST_LINES;
+pub(crate) use output::last_lines::{COUNT as LAST_LINES, excerpt};
 use output::last_lines::LineTimes;
 use output::line_splitter::LineSplitter;
 use output::logger::Logger;

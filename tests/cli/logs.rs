@@ -132,6 +132,18 @@ fn lines_keep_their_times_across_an_upgrade_and_get_no_wrong_time_after_a_crash(
 }
 
 #[test]
+fn the_excerpt_of_a_node_crash_names_the_missing_module() {
+    let bed = up("echo done", "[[child]]\nid = 'app'\ncommand = 'node ${dir}/app.js'\nautostart = false\nready.log = 'listening'");
+    bed.write("app.js", "require('no-such-module')");
+
+    let error = "Error: Cannot find module 'no-such-module'";
+    check(&bed, &["start", "app"], 1, &[error]);
+    check(&bed, &["why", "app"], 0, &[error]);
+    check(&bed, &["events", "--json"], 0, &[error]);
+    bed.stop();
+}
+
+#[test]
 fn the_last_lines_of_a_crash_outlive_the_daemon() {
     let first_run = "cd \"$(dirname \"$0\")\"; if mkdir ran; then echo disk is full; else seq 3000; fi 2>/dev/null; echo done";
     let mut bed = up(first_run, "");

@@ -132,9 +132,9 @@ impl<H: DaemonApi> Backend<H> {
         let path = [path.to_owned()];
         self.read_out(&path).await;
 
-        let lines = self.lines(&path, usize::MAX);
-        let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
-        own[own.len().saturating_sub(count)..].iter().map(|line| (***line).clone()).collect()
+        let mut lines = self.lines(&path, usize::MAX);
+        lines.retain(|line| line.generation == generation);
+        crate::record::excerpt(&lines, count)
     }
 
     /// Returns the first `count` lines that were printed at and below `path` since the wall clock showed `since`.

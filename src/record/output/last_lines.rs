@@ -1,6 +1,7 @@
 //! Keeps the last lines of a service beyond the life of the daemon: in the event that reports a crash, and
 //! across an upgrade.
 
+use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
@@ -16,6 +17,33 @@ use crate::util::sync::Locked;
 pub(crate) const COUNT: usize = 5;
 /// Each stored line is cut to this many characters, because a crash loop must not flood the history.
 const MAX_CHARS: usize = 300;
+/// The number of lines in which the beginning of a stack trace is looked for.
+const WINDOW: usize = 50;
+
+/// Returns the `count` lines that explain a crash best, which are usually the last ones. Node.js and Java print
+/// the error above its stack trace, so the excerpt then begins there, and only its last line is the final one.
+pub(crate) fn excerpt<L: Borrow<Line>>(lines: &[L], count: usize) -> Vec<Line> {
+    let lines: Vec<&Line> = lines[lines.len().saturating_sub(WINDOW)..].iter().map(L::borrow).collect();
+    let tail = lines.len().saturating_sub(count);
+
+    match error_above_trace(&lines) {
+        Some(error) if error < tail => lines[error..].iter().take(count - 1).chain(lines.last()).copied().cloned().collect(),
+        _ => lines[tail..].iter().copied().cloned().collect(),
+    }
+}
+
+/// Returns the index of the line that names the error, if the lines end with a stack trace.
+fn error_above_trace(lines: &[&Line]) -> Option<usize> {
+    let is_frame = |line: &&Line| line.text.starts_with([' ', '\t']) && line.text.trim_start().starts_with("at ");
+    let last_frame = lines.iter().rposition(is_frame)?;
+    let first_frame = lines[..last_frame].iter().rposition(|line| !is_frame(line))? + 1;
+
+    // Node.js adds the error's properties and its own version. Other lines mean that the program went on.
+    let is_of_trace = |line: &&Line| line.text.is_empty() || line.text.starts_with([' ', '\t', '}']) || line.text.starts_with("Node.js v");
+    let names_error = |line: &&Line| !line.text.starts_with(['-', ' ', '\t']) && (line.text.contains("Error") || line.text.contains("Exception"));
+    let error = lines[..first_frame].iter().rposition(names_error)?;
+    lines[last_frame..].iter().all(is_of_trace).then_some(error)
+}
 
 impl FactLine {
     /// Stores the last lines that this event's generation wrote to `stream`. `mask` removes secrets from a
@@ -25,7 +53,7 @@ impl FactLine {
         let sources = stream.sources().filter(|source| !source.is_discarded);
         let mut lines: Vec<Line> = sources.flat_map(|source| final_lines(source, self.generation)).collect();
         lines.stable_sort_by_key(|line| line.at);
-        lines.drain(..lines.len().saturating_sub(COUNT));
+        let mut lines = excerpt(&lines, COUNT);
         for line in &mut lines {
             line.text = mask(&line.text);
             if let Some((cut, _)) = line.text.char_indices().nth(MAX_CHARS) {
@@ -46,7 +74,7 @@ impl FactLine {
 /// the lines that it already has.
 fn final_lines(source: &Source, generation: u64) -> Vec<Line> {
     let bytes = source.reader.locked().final_bytes(generation);
-    let mut known: Vec<Line> = source.last(4 * COUNT, 0).into_iter().map(|(_, line)| line).collect();
+    let mut known: Vec<Line> = source.last(2 * WINDOW, 0).into_iter().map(|(_, line)| line).collect();
     known.retain(|line| line.generation == generation);
     if bytes.is_empty() {
         return known;
@@ -56,7 +84,7 @@ fn final_lines(source: &Source, generation: u64) -> Vec<Line> {
     let stream = source.stream();
     let unread = Line { seq: 0, at: clock::wall(), path, generation, text: String::new(), stream };
     let mut lines = Vec::new();
-    for text in text.strip_suffix('\n').unwrap_or(&text).rsplit('\n').take(COUNT) {
+    for text in text.strip_suffix('\n').unwrap_or(&text).rsplit('\n').take(WINDOW) {
         let found = known.iter().rposition(|line| line.text == text);
         let line = found.and_then(|at| known.drain(at..).next());
         lines.push(line.unwrap_or_else(|| Line { text: text.to_owned(), ..unread.clone() }));

@@ -281,9 +281,9 @@ impl Changes {
     async fn last_lines(&self, path: &str, generation: u64) -> Vec<Line> {
         let path = [path.to_owned()];
         self.runtime.record.read_out(&path).await;
-        let lines = self.runtime.record.lines(&path, usize::MAX);
-        let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
-        own[own.len().saturating_sub(LAST_LINES)..].iter().map(|line| (***line).clone()).collect()
+        let mut lines = self.runtime.record.lines(&path, usize::MAX);
+        lines.retain(|line| line.generation == generation);
+        crate::record::excerpt(&lines, LAST_LINES)
     }
 }
 

@@ -393,10 +393,9 @@ impl<'a> Chain<'a> {
             self.events.iter().filter(ends).rfind(|fact| fact.path == self.path).copied()
         };
         let Some(ended) = self.unresolved_start_failure().or(ended) else { return Vec::new() };
-        let lines = lines(&ended.path);
-        let its = lines.iter().filter(|line| line.path == ended.path && line.generation == ended.generation);
-        let mut last: Vec<Line> = its.rev().take(LAST_LINES).map(|line| (**line).clone()).collect();
-        last.reverse();
+        let mut lines = lines(&ended.path);
+        lines.retain(|line| line.path == ended.path && line.generation == ended.generation);
+        let last = crate::record::excerpt(&lines, LAST_LINES);
         // The in-memory log has whole lines, but it may have lost them, or their times, since the crash.
         let stored = ended.last_lines();
         let is_intact = last.len() >= stored.len() && last.iter().all(|line| line.at > 0);
