@@ -78,6 +78,7 @@ use output::backpressure::{Backpressure, Deliveries};
 #[cfg(feature = "full")]
 pub(crate) use output::last_lines::{COUNT as LAST_LINES, excerpt};
 use output::last_lines::LineTimes;
+use output::line_seconds::LineSeconds;
 use output::line_splitter::LineSplitter;
 use output::logger::Logger;
 use output::ring::Ring;
@@ -479,6 +480,7 @@ impl Record {
             if let Some(source) = self.0.streams.locked().by_path.remove(pipe.as_str()) {
                 self.0.logger.remove(source.token);
                 LogPipe::remove(&self.0.places.run, &pipe);
+                LineSeconds::of(&self.0.places.run, &pipe).remove();
             }
         }
     }
@@ -660,8 +662,9 @@ impl Inner {
         // If this fails, the keeper counts what it has to drop while no daemon is running.
         let _ = intake.pipe.set_waiting(worker.log_waits);
         let mut ring = Ring::new(self.places.settings.memory_lines.bytes());
+        let seconds = LineSeconds::of(&self.places.run, &pipe);
         // If the old lines cannot be read, they are simply not shown.
-        let _ = intake.restore(&mut ring, &streams.saved.remove(&pipe));
+        let _ = intake.restore(&mut ring, &streams.saved.remove(&pipe), &seconds);
 
         streams.last_token += 1;
         let source = Arc::new(Source {
@@ -690,7 +693,7 @@ impl Inner {
         streams.by_path.insert(Arc::from(pipe), source.clone());
 
         let splitter =
-            LineSplitter::new(source.clone(), self.sinks.clone(), self.lines.clone(), worker.log_rate_limit);
+            LineSplitter::new(source.clone(), self.sinks.clone(), self.lines.clone(), worker.log_rate_limit, seconds);
         self.logger.add(splitter);
         Ok(Some(source))
     }

@@ -106,13 +106,15 @@ fn the_last_lines_of_a_long_file_are_found() {
 #[test]
 fn a_search_warns_about_output_that_is_no_longer_stored() {
     let small_file = "output = { file = \"${dir}/a.log\", max_size = \"4K\", keep = 1 }";
-    for (keys, why) in [("", "in memory"), (small_file, "its log files begin")] {
+    for (keys, why) in [("", "in memory"), (small_file, "the log files begin")] {
         let bed = up(FLOOD, keys);
         let (lines, warnings) = search(&bed, &["--since", "1h", "--grep", "^frame 1$", "a"]);
         assert!(
             lines.is_empty() && warnings.contains("no longer stored") && warnings.contains(why),
             "{warnings}"
         );
+        let (_, warnings) = search(&bed, &["--grep", "^frame 1$", "a"]);
+        assert_eq!(warnings.is_empty(), keys == small_file, "rotation is no news without a range: {warnings}");
         bed.stop();
     }
     let bed = up("echo done", "");
@@ -121,13 +123,23 @@ fn a_search_warns_about_output_that_is_no_longer_stored() {
 }
 
 #[test]
-fn lines_keep_their_times_across_an_upgrade_and_get_no_wrong_time_after_a_crash() {
-    let bed = up("echo early; sleep 0.1; seq 500; echo done", "");
+fn services_that_have_lost_output_share_one_warning() {
+    let bed = up(FLOOD, "[[child]]\nid = 'b${n}'\neach.n = 2\ncommand = 'sh ${dir}/job.sh'\nready.log = 'done'");
+    let (_, text) = search(&bed, &["--grep", "fatal"]);
+    assert!(text.starts_with("warning: output of t/a and 2 more") && text.matches("warning:").count() == 1, "{text}");
+    bed.stop();
+}
+
+#[test]
+fn lines_keep_their_times_across_an_upgrade_and_a_crash() {
+    let bed = up("echo early; sleep 1; seq 500; echo done", "");
     let before = bed.client_ok(&["logs", "--json", "-n", "502"]);
     bed.client_ok(&["upgrade"]);
     assert_eq!(bed.client_ok(&["logs", "--json", "-n", "502"]), before);
+
+    let before = bed.client_ok(&["logs", "-n", "502"]);
     kill_the_daemon(&bed);
-    assert_eq!(bed.client_ok(&["logs", "-n", "2", "a"]), "--:--:-- 500\n--:--:-- done\n");
+    assert_eq!(bed.client_ok(&["logs", "-n", "502"]), before);
     bed.stop();
 }
 

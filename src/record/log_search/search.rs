@@ -90,8 +90,8 @@ impl Stream<'_> {
 /// Evidence from the history that a service may have written output earlier.
 #[derive(Default)]
 struct EarlierActivity {
-    /// The first start of each service.
-    first_start: HashMap<String, u64>,
+    /// When each service was started, and when it exited. The latter is `u64::MAX` if no exit is recorded.
+    runs: HashMap<String, Vec<(u64, u64)>>,
     /// The last event of each service in earlier runs of woodward, whose in-memory logs are gone.
     earlier_run: HashMap<String, u64>,
 }
@@ -103,7 +103,11 @@ impl EarlierActivity {
             let run = facts.iter().rposition(|fact| fact.begins_run());
             for (index, fact) in facts.into_iter().enumerate() {
                 if fact.has_kind(EventKind::Started) {
-                    past.first_start.entry(fact.path.clone()).or_insert(fact.at);
+                    past.runs.entry(fact.path.clone()).or_default().push((fact.at, u64::MAX));
+                } else if fact.has_kind(EventKind::Ended)
+                    && let Some((_, end)) = past.runs.get_mut(&fact.path).and_then(|runs| runs.last_mut())
+                {
+                    *end = fact.at;
                 }
                 if run.is_some_and(|run| index < run) {
                     past.earlier_run.insert(fact.path, fact.at);
@@ -113,11 +117,13 @@ impl EarlierActivity {
         past
     }
 
-    /// Returns whether the stream had output before `oldest`, which may be late by `delay` milliseconds.
-    fn has_output_before(&self, store: &Store, oldest: u64, delay: u64) -> bool {
-        let started = self.first_start.get(&store.path).filter(|at| **at < store.opened);
-        store.first_line.is_some_and(|at| at + delay < oldest)
-            || started.is_some_and(|at| at + MAX_FIRST_LINE_DELAY < oldest)
+    /// Returns whether the stream had output between `since` and `oldest`, which may be late by `delay`
+    /// milliseconds.
+    fn has_output_between(&self, store: &Store, since: u64, oldest: u64, delay: u64) -> bool {
+        let mut runs = self.runs.get(&store.path).into_iter().flatten();
+        let earlier = runs.rfind(|(start, _)| *start < store.opened && start + MAX_FIRST_LINE_DELAY < oldest);
+
+        store.first_line.is_some_and(|at| at + delay < oldest) || earlier.is_some_and(|(_, end)| *end >= since)
     }
 }
 
@@ -238,6 +244,12 @@ impl<'a> Search<'a> {
         suffices
     }
 
+    /// Returns whether the search has a time range that reaches back to `oldest`. Without one, it is a search of
+    /// whatever rotation has kept.
+    fn asks_for(&self, oldest: u64) -> bool {
+        self.filter.has_range() && self.filter.since <= oldest
+    }
+
     /// Adds a log file. Returns false if nothing can be read from it.
     fn add_file(
         &mut self,
@@ -261,9 +273,8 @@ impl<'a> Search<'a> {
         let is_full = file.keep.is_some_and(|keep| keep > 0 && cursor.rotated_count() >= keep as usize);
         let oldest = oldest.min(memory_from);
         let delay = if is_exact { 0 } else { WRITE_DELAY };
-        if self.filter.since <= oldest
-            && (is_full || streams.iter().any(|stream| past.has_output_before(stream.store, oldest, delay)))
-        {
+        let has_lost = |stream: &Stream<'_>| past.has_output_between(stream.store, self.filter.since, oldest, delay);
+        if self.asks_for(oldest) && (is_full || streams.iter().any(has_lost)) {
             streams
                 .iter()
                 .for_each(|stream| self.warnings.add_gap(&stream.store.path, oldest, GapCause::File));
@@ -291,11 +302,12 @@ impl<'a> Search<'a> {
         let paths = streams.iter().map(|stream| stream.store.path.as_str()).collect();
         let detached::DetachedLog { mut lines, rotated_before } = detached::read(log, &paths)?;
 
-        // Lines whose times are unknown, or that come from the history, cannot be matched with those in the
-        // file.
-        let has_daemon = streams.iter().all(|stream| stream.store.opened != u64::MAX);
+        // Lines from an earlier daemon or from the history may lack the exact times that would match them with
+        // those in the file.
+        let opened: HashMap<&str, u64> = streams.iter().map(|it| (&*it.store.path, it.store.opened)).collect();
         let stored: HashSet<&str> = lines.iter().map(|line| line.path.as_str()).collect();
-        memory.retain(|line| has_daemon && line.at > 0 || !stored.contains(line.path.as_str()));
+        memory.retain(|line| !stored.contains(&*line.path) || line.at >= opened[&*line.path]);
+        drop_later_lines(&mut lines, memory, opened);
 
         let mut known: HashMap<(u64, &str, &str), usize> = HashMap::new();
         memory.iter().for_each(|line| *known.entry((line.at, &line.path, &line.text)).or_default() += 1);
@@ -311,7 +323,7 @@ impl<'a> Search<'a> {
         lines.stable_sort_by_key(|line| line.at);
         self.cursors.push(Box::new(lines.into_iter()));
 
-        if let Some(until) = rotated_before {
+        if let Some(until) = rotated_before.filter(|until| self.asks_for(*until)) {
             streams
                 .iter()
                 .for_each(|stream| self.warnings.add_gap(&stream.store.path, until, GapCause::File));
@@ -334,7 +346,7 @@ impl<'a> Search<'a> {
         self.memory_cutoffs.extend(cuts);
         for stream in streams {
             let oldest = oldest.min(stream.memory_from());
-            if self.filter.since <= oldest && past.has_output_before(stream.store, oldest, WRITE_DELAY) {
+            if self.asks_for(oldest) && past.has_output_between(stream.store, self.filter.since, oldest, WRITE_DELAY) {
                 self.warnings.add_gap(&stream.store.path, oldest, GapCause::Journal);
             }
         }
@@ -352,10 +364,7 @@ impl<'a> Search<'a> {
                 && self.filter.overlaps(line.at, latest)
                 && self.filter.matches(&line.text);
             if is_selected && line.at == 0 && self.filter.has_range() {
-                let path = &line.path;
-                self.warnings.add(format!(
-                    "some lines of {path} lost their timestamps when the daemon restarted and may be outside the requested time range"
-                ));
+                self.warnings.add("lines without a timestamp may be outside the requested time range".to_owned());
             }
             is_selected
         });
@@ -390,6 +399,25 @@ impl<'a> Search<'a> {
     }
 }
 
+/// Drops the last of the stored `lines` of each service, as far as they were written after `memory` was read. A
+/// follower gets them from the daemon. `opened` has the time at which the daemon began to read each service.
+fn drop_later_lines(lines: &mut Vec<Line>, memory: &[Line], opened: HashMap<&str, u64>) {
+    let mut later_from = opened;
+    for line in memory {
+        later_from.get_mut(&*line.path).into_iter().for_each(|from| *from = line.at + 1);
+    }
+
+    lines.reverse();
+    lines.retain(|line| {
+        let is_later = later_from.get(&*line.path).is_some_and(|from| line.at >= *from);
+        if !is_later {
+            later_from.remove(&*line.path);
+        }
+        !is_later
+    });
+    lines.reverse();
+}
+
 /// Returns the number and time of the first line of each stream's last run of consecutive lines. A burst of
 /// output can leave older lines in memory with a gap after them.
 fn newest_runs(memory: &[Line]) -> HashMap<(&str, Option<&str>), (u64, u64)> {
@@ -404,4 +432,34 @@ fn newest_runs(memory: &[Line]) -> HashMap<(&str, Option<&str>), (u64, u64)> {
         *last = line.seq;
     }
     runs.into_iter().map(|(key, (first, _))| (key, first)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_lost_from_a_time_in_which_the_service_did_not_run() {
+        const HOUR: u64 = 3_600_000;
+        let event = |at, kind: EventKind| FactLine::note(at * HOUR, 1, "t/a", 1, kind.name(), String::new());
+        let history = vec![event(1, EventKind::Started), event(3, EventKind::Ended), event(9, EventKind::Started)];
+        let past = EarlierActivity::from_histories(vec![history]);
+        let store = Store { path: "t/a".to_owned(), opened: 9 * HOUR, ..Store::default() };
+
+        assert!(past.has_output_between(&store, 2 * HOUR, 8 * HOUR, 0));
+        assert!(!past.has_output_between(&store, 4 * HOUR, 8 * HOUR, 0));
+    }
+
+    #[test]
+    fn lines_that_reach_the_log_during_a_search_are_left_to_the_follower() {
+        let line = |at| Line { at, path: "t/a".to_owned(), ..FoundLine::empty().line };
+        let kept = |memory: &[Line]| {
+            let mut lines = Vec::from([10, 30, 40].map(line));
+            drop_later_lines(&mut lines, memory, HashMap::from([("t/a", 20)]));
+            lines.iter().map(|line| line.at).collect::<Vec<_>>()
+        };
+
+        assert_eq!(kept(&[]), [10]);
+        assert_eq!(kept(&[line(30)]), [10, 30]);
+    }
 }

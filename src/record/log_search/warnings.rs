@@ -1,5 +1,6 @@
 //! Collects the reasons why the result of a search may be incomplete or imprecise.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ const LOG_FILE_HINT: &str =
 const TIMESTAMP_HINT: &str = "set `stamp = \"time\"` in `output` to search the file by exact times";
 
 /// Why older output is missing.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GapCause {
     /// The output is stored only in the daemon's memory.
     Memory,
@@ -93,18 +94,23 @@ impl Warnings {
     /// Returns the warnings of each kind, with the hint for that kind.
     fn groups(mut self, from: u64) -> [(Vec<String>, Option<&'static str>); 3] {
         self.gaps.retain(|(_, until, _)| *until >= from);
-        let gaps = self.gaps.iter().map(|(path, until, loss)| match (*until, loss) {
-            (u64::MAX, _) => {
-                format!("the output of {path} is not stored, except for the last lines before a crash")
-            }
-            (until, loss) => {
-                let why = match loss {
-                    GapCause::Memory => "only its most recent lines are kept, in memory",
-                    GapCause::File => "its log files begin at that time",
-                    GapCause::Journal => "the journal's oldest record was written at that time",
-                };
-                format!("output of {path} from before {} is no longer stored: {why}", time(until))
-            }
+        // The services that have the same cause share one warning, which has the latest of their times.
+        let mut alike = BTreeMap::new();
+        for (path, until, loss) in &self.gaps {
+            let (_, latest, count) = alike.entry((*loss, *until == u64::MAX)).or_insert((path, 0, 0));
+            (*latest, *count) = ((*until).max(*latest), *count + 1);
+        }
+        let gaps = alike.into_iter().map(|((loss, _), (path, until, count))| {
+            let services = if count == 1 { path.clone() } else { format!("{path} and {} more", count - 1) };
+            let why = match loss {
+                _ if until == u64::MAX => {
+                    return format!("the output of {services} is not stored, except for the last lines before a crash");
+                }
+                GapCause::Memory => "only the most recent lines are kept, in memory",
+                GapCause::File => "the log files begin at that time",
+                GapCause::Journal => "the journal's oldest record was written at that time",
+            };
+            format!("output of {services} from before {} is no longer stored: {why}", time(until))
         });
         let in_memory = self.gaps.iter().any(|(.., loss)| matches!(loss, GapCause::Memory));
 

@@ -125,7 +125,7 @@ impl LineTimes {
         }
     }
 
-    /// Writes the times for the next daemon. If that fails, the next daemon shows the lines without times.
+    /// Writes the times for the next daemon. If that fails, the next daemon knows only their seconds.
     pub(in crate::record) fn save(&self, run: &Path) {
         let _ = serde_json::to_vec(self).map(|bytes| std::fs::write(file(run), bytes));
     }

@@ -26,6 +26,7 @@ use tokio::sync::broadcast;
 use woodward_engine::Time;
 
 use super::backpressure::Backpressure;
+use super::line_seconds::LineSeconds;
 use super::rate::TokenBucket;
 use super::stream::{Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, PipeReader, Source, split_lines};
 use crate::os::clock;
@@ -61,6 +62,7 @@ pub(in crate::record) struct LineSplitter {
     origin: OutputOrigin,
     /// The number of the next line.
     seq: u64,
+    seconds: LineSeconds,
     /// The line that has no newline yet.
     unfinished: Vec<u8>,
     /// How many bytes of that line the sinks have been shown.
@@ -142,6 +144,7 @@ impl LineSplitter {
         sinks: Arc<Sinks>,
         followers: broadcast::Sender<Arc<Line>>,
         rate: Option<RateLimit>,
+        seconds: LineSeconds,
     ) -> LineSplitter {
         // Line numbers continue across daemon restarts.
         let seq = source.reader.locked().pipe.first_line();
@@ -153,6 +156,7 @@ impl LineSplitter {
             bucket,
             origin: OutputOrigin::default(),
             seq,
+            seconds,
             unfinished: Vec::new(),
             shown: 0,
             unshown: Unshown::Nothing,
@@ -248,6 +252,7 @@ impl LineSplitter {
             backpressure.lift();
         }
         while let PollResult::Progress(_) = self.poll() {}
+        self.seconds.remove();
 
         if self.quiet_at.take().is_some() {
             self.record(EventKind::OutputBack, "was removed, so no more of its output is dropped");
@@ -546,6 +551,7 @@ impl LineSplitter {
     /// Passes a batch to the ring, the followers and the sinks.
     fn send(&mut self, batch: Batch) {
         let Batch { lines, seq, at, origin, .. } = batch;
+        self.seconds.note(seq, at);
         {
             let mut ring = self.source.ring.locked();
             ring.set_read_time(clock::lasting());

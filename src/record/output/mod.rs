@@ -4,6 +4,7 @@ pub(super) mod backpressure;
 pub(super) mod finished;
 pub(super) mod last_lines;
 mod last_output;
+pub(super) mod line_seconds;
 pub(super) mod line_splitter;
 pub(super) mod logger;
 pub(super) mod pacing;

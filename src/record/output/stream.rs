@@ -9,6 +9,7 @@
 //! Generations are told apart by byte position. When one starts or exits, the FIFO is drained first, so
 //! everything before the mark belongs to the previous generation.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,6 +20,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
 use super::backpressure::Backpressure;
+use super::line_seconds::LineSeconds;
 use super::logger::Logger;
 use super::ring::{ReadTime, Ring};
 use crate::os::pipe::LogPipe;
@@ -271,19 +273,20 @@ impl PipeReader {
     }
 
     /// Fills `ring` with the last lines that an earlier daemon passed on. `times` has the number, time and
-    /// generation of those lines if that daemon saved them. Any other line gets the time 0, which means
-    /// unknown, and the last writer's generation. A line that is older than that writer gets generation 0, so
-    /// that it cannot satisfy its `ready.log`.
-    pub(in crate::record) fn restore(&self, ring: &mut Ring, times: &[(u64, u64, u64)]) -> io::Result<()> {
+    /// generation of those lines if that daemon saved them. Any other line gets its time from `seconds`, and
+    /// the last writer's generation. A line that is older than that writer gets generation 0, so that it cannot
+    /// satisfy its `ready.log`.
+    pub(in crate::record) fn restore(&self, ring: &mut Ring, times: &[(u64, u64, u64)], seconds: &LineSeconds) -> io::Result<()> {
         let (bytes, _) = self.pipe.tail()?;
         let lines = memchr::memchr_iter(b'\n', &bytes).count() as u64;
         let first = self.pipe.first_line().saturating_sub(lines);
         let older = (bytes.len() as i64).saturating_add(self.began).clamp(0, bytes.len() as i64) as usize;
         let first_own = first + memchr::memchr_iter(b'\n', &bytes[..older]).count() as u64;
+        let time_of = LazyCell::new(|| seconds.read());
         split_lines(&bytes, first, false, &mut |seq, text| {
             let saved = times.binary_search_by_key(&seq, |saved| saved.0).map(|at| times[at]);
             let writer = if seq < first_own { 0 } else { self.origin.generation };
-            let (_, at, generation) = saved.unwrap_or((seq, 0, writer));
+            let (_, at, generation) = saved.unwrap_or_else(|_| (seq, (*time_of)(seq), writer));
             ring.push(seq, at, generation, text);
         });
         Ok(())
