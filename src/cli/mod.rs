@@ -354,7 +354,7 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
 fn explain_key(topic: &[OsString], program: &clap::Command, commands: &[&str]) -> Result<Code, Failure> {
     let words: Vec<_> = topic.iter().map(|word| word.to_string_lossy()).collect();
     let name = words.join(".");
-    if let Some(page) = docs::keys::explain(&name) {
+    if let Some(page) = docs::keys::explain(&name).or_else(|| docs::keys::define(&words.join(" "))) {
         report::print(&page);
         return Ok(Code::Done);
     }

@@ -86,7 +86,7 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
         match line {
             Line::Variable { place, name, value } => {
                 if matches!(*name, "MAILTO" | "MAILFROM") && !value.is_empty() {
-                    let why = "output goes to the log; to be alerted of failed runs, set `mail_to` in woodward.toml";
+                    let why = "output goes to the log; to be alerted of failed runs, set `mail_to` in /etc/woodward/woodward.toml";
                     let what = super::abbreviate(&format!("{name}={value}"));
                     root.comments.push(super::skipped_comment(place, &what, why));
                     out.left.push(Remark { place: place.clone(), what, why: why.to_owned() });

@@ -88,6 +88,14 @@ pub(crate) fn ignore_personal_file() {
     IGNORES_PERSONAL_FILE.store(true, Ordering::Relaxed);
 }
 
+/// Returns the settings file that a hint should name to this user.
+#[cfg(feature = "full")]
+pub(crate) fn file_to_edit() -> String {
+    let Sources { mut files, named, .. } = Sources::here();
+    let file = named.filter(|file| file.as_os_str() != "/dev/null").or(files.pop());
+    file.unwrap_or_default().display().to_string()
+}
+
 impl Sources {
     /// Returns the sources for the current process and its user.
     pub fn here() -> Sources {

@@ -116,6 +116,21 @@ fn help_suggests_the_nearest_command_or_key() {
 }
 
 #[test]
+fn help_explains_the_terms_of_the_glossary() {
+    let bed = Bed::new();
+    check(&bed, &["help", "parked"], 0, &["parked\n  Down after a failure"]);
+    check(&bed, &["help", "fencing token"], 0, &["A number that increases"]);
+}
+
+#[test]
+fn a_hint_about_a_setting_names_the_file_with_its_directory() {
+    let bed = Bed::new();
+    let file = bed.write("own.toml", "");
+    let output = bed.command().arg("test-alert").env("WOODWARD_SETTINGS", &file).output().expect("it runs");
+    assert!(String::from_utf8_lossy(&output.stderr).contains(&format!("in {}", file.display())), "{output:?}");
+}
+
+#[test]
 fn the_socket_may_precede_the_command() {
     let bed = running_tree();
     let socket = bed.socket().to_string_lossy().into_owned();

@@ -134,7 +134,7 @@ fn an_unusable_address_or_key_is_refused_with_a_hint() {
     let etcd = format!("http://127.0.0.1:{}", free_port());
     let address = format!("127.0.0.1:{}", free_port());
     for (address, key, error) in [
-        ("", KEY, "set both in woodward.toml"),
+        ("", KEY, "set both, or neither"),
         ("127.0.0.1", KEY, "use an IP address of this node and a port"),
         (address.as_str(), "short\n", "it is shorter than 32 bytes"),
     ] {

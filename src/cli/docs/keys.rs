@@ -1,4 +1,5 @@
-//! `woodward help KEY`: explains a key of a tree file or a setting, from the tables that the parsers use.
+//! `woodward help KEY`: explains a key of a tree file or a setting, from the tables that the parsers use,
+//! or a term of the glossary.
 
 use super::hints;
 use crate::control::resolve;
@@ -66,6 +67,15 @@ pub(in crate::cli) fn explain(name: &str) -> Option<String> {
     }
 
     (!pages.is_empty()).then(|| pages.join("\n"))
+}
+
+/// Returns the glossary's entry for a term, such as `parked`.
+pub(in crate::cli) fn define(term: &str) -> Option<String> {
+    include_str!("../../../docs/concepts/glossary.md").lines().find_map(|line| {
+        let (link, meaning) = line.strip_prefix("| [")?.strip_suffix(" |")?.split_once(" | ")?;
+        let (terms, _) = link.split_once("](")?;
+        terms.split(", ").any(|known| known == term).then(|| heading(term, &meaning.replace('*', "")))
+    })
 }
 
 /// Returns whether `woodward help` can explain a key of this name.
@@ -149,7 +159,7 @@ fn inner_keys(name: &str, keys: Keys) -> String {
 fn setting_page(name: &str) -> Option<String> {
     let setting = SETTINGS.iter().find(|setting| setting.name == name)?;
     let rows = [
-        row("Where", "woodward.toml"),
+        row("Where", &crate::settings::file_to_edit()),
         row("Value", &setting.takes.allowed()),
         row("Default", setting.default),
     ];

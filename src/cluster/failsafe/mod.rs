@@ -57,7 +57,7 @@ impl Port {
             (false, false) => {}
             _ => {
                 let why = "only one of `failsafe_address` and `failsafe_key_file` is set";
-                return Err((why.to_owned(), "set both in woodward.toml, or neither"));
+                return Err((why.to_owned(), "set both, or neither"));
             }
         }
         let is_reachable = |address: &SocketAddr| !address.ip().is_unspecified() && address.port() != 0;

@@ -93,7 +93,7 @@ pub(super) fn prepare(
     let dependent = workers.find(|worker| external::provider(worker).is_some()).filter(|_| is_first_start);
     let opened = if settings.etcd.0.is_empty() {
         Err(Failure::new(Code::Config, "the `etcd` setting is empty")
-            .hint("set etcd = [\"http://10.0.0.1:2379\", ...] in woodward.toml"))
+            .hint(format!("set etcd = [\"http://10.0.0.1:2379\", ...] in {}", crate::settings::file_to_edit())))
     } else {
         member::open_directory(settings, plans)
     };

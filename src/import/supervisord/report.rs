@@ -235,7 +235,7 @@ fn listener_advice(section: &Section) -> &'static str {
     let events = section.keys.get("events").map(|entry| entry.value.to_uppercase()).unwrap_or_default();
     if events.contains("PROCESS_STATE") {
         "event listeners run only without an import; to exit when a program fails for good, set `essential = true` on its service; \
-         to be notified, set `mail_to` or `webhook` in woodward.toml"
+         to be notified, set `mail_to` or `webhook` in /etc/woodward/woodward.toml"
     } else if events.contains("PROCESS_LOG") {
         "event listeners run only without an import; to pass output on to woodward's own, set `output = \"inherit\"` on the services"
     } else {

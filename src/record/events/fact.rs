@@ -395,6 +395,10 @@ impl<'a> FactWriter<'a> {
             What::Killed if self.extras.worker.is_some_and(|worker| worker.task) => {
                 plain(EventKind::Killed, "killed: the task is cancelled")
             }
+            What::Killed if self.extras.worker.is_some_and(|worker| worker.supervisord.is_none()) => plain(
+                EventKind::Killed,
+                "killed: SIGKILL to all its processes; the key `shutdown` sets the stop timeout",
+            ),
             What::Killed => plain(EventKind::Killed, "killed: SIGKILL to all its processes"),
             What::Stuck => plain(EventKind::Stuck, "killed, but has not exited"),
             What::ReportChildTerminated { reason } => (
