@@ -89,15 +89,17 @@ pub(super) fn open_cluster(
     let wrong = |why: String| Failure::new(Code::Config, format!("cannot run {}: {why}", first.tree.id));
     if settings.etcd.0.is_empty() {
         let why = "it has [failover], but the `etcd` setting is empty".to_owned();
-        return Err(wrong(why).hint(format!("set etcd = [\"http://10.0.0.1:2379\", ...] in {}", crate::settings::file_to_edit())));
+        return Err(wrong(why).hint(format!(
+            "set etcd = [\"http://10.0.0.1:2379\", ...] in {}",
+            crate::settings::file_to_edit()
+        )));
     }
 
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let node: Name = node_name(settings, &host, plans).into();
     if node.is_empty() || node.contains('/') {
-        return Err(
-            wrong(format!("\"{node}\" is not a valid node name")).hint(format!("set node = \"h1\" in {}", crate::settings::file_to_edit()))
-        );
+        return Err(wrong(format!("\"{node}\" is not a valid node name"))
+            .hint(format!("set node = \"h1\" in {}", crate::settings::file_to_edit())));
     }
 
     let password_file = optional_path(&settings.etcd_password_file);

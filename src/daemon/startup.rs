@@ -209,8 +209,10 @@ fn check_on_this_host(plan: &Plan, settings: &Settings, saved: &Saved) -> Result
         plan.failover.is_some() || plan.workers.iter().any(|it| external::provider(it).is_some());
     if needs_etcd && settings.etcd.0.is_empty() {
         let why = "it has [failover] or `ready.service`, but the `etcd` setting is empty";
-        return Err(Failure::new(Code::Config, why)
-            .hint(format!("set `etcd` in {}, which needs a restart of woodward", crate::settings::file_to_edit())));
+        return Err(Failure::new(Code::Config, why).hint(format!(
+            "set `etcd` in {}, which needs a restart of woodward",
+            crate::settings::file_to_edit()
+        )));
     }
 
     saved.check_readable(&plan.tree.id)?;

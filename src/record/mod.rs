@@ -75,9 +75,9 @@ use fact::FactLine;
 pub(crate) use files::permissions::create_log_file;
 use kinds::EventKind;
 use output::backpressure::{Backpressure, Deliveries};
+use output::last_lines::LineTimes;
 #[cfg(feature = "full")]
 pub(crate) use output::last_lines::{COUNT as LAST_LINES, excerpt};
-use output::last_lines::LineTimes;
 use output::line_seconds::LineSeconds;
 use output::line_splitter::LineSplitter;
 use output::logger::Logger;
@@ -692,8 +692,13 @@ impl Inner {
         source.set_ready_probe(worker.ready.as_ref());
         streams.by_path.insert(Arc::from(pipe), source.clone());
 
-        let splitter =
-            LineSplitter::new(source.clone(), self.sinks.clone(), self.lines.clone(), worker.log_rate_limit, seconds);
+        let splitter = LineSplitter::new(
+            source.clone(),
+            self.sinks.clone(),
+            self.lines.clone(),
+            worker.log_rate_limit,
+            seconds,
+        );
         self.logger.add(splitter);
         Ok(Some(source))
     }

@@ -31,9 +31,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::util::secrets;
-pub use read::{Flag, Sources};
 #[cfg(feature = "full")]
 pub(crate) use read::file_to_edit;
+pub use read::{Flag, Sources};
 pub(crate) use read::{home, ignore_personal_file};
 
 /// The typed values of all settings. Sizes are in bytes.

@@ -456,7 +456,8 @@ fn plan_root(
     reader.check_size(tree, &level);
     let root = reader.supervisor(tree, &settings, &level);
 
-    if options.init && options.strict && !reader.vars.is_converted && settings.duration("shutdown").is_none() {
+    if options.init && options.strict && !reader.vars.is_converted && settings.duration("shutdown").is_none()
+    {
         let message = format!(
             "{id} has no `shutdown`: an init process that does not stop in time is killed along with all its services"
         );

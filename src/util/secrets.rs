@@ -211,7 +211,8 @@ pub(crate) fn is_path(name: &str, value: &str) -> bool {
 /// URL that has no place for a key. The path of a web address can be one, as in a webhook.
 pub(crate) fn is_address(name: &str, value: &str) -> bool {
     let is_host = |text: &str| {
-        let host = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(text, |it| it.0);
+        let host =
+            text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(text, |it| it.0);
         host.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
     };
 
@@ -241,7 +242,8 @@ pub(crate) fn is_setting(name: &str, value: &str) -> bool {
 
 /// Returns whether a variable is a count or a duration, such as `MAX_TOKENS=4096` or `TOKEN_TTL=3600`.
 pub(crate) fn is_quantity(name: &str, value: &str) -> bool {
-    const ENDINGS: &str = "count days hours length limit minutes seconds size threads timeout tokens ttl workers";
+    const ENDINGS: &str =
+        "count days hours length limit minutes seconds size threads timeout tokens ttl workers";
 
     value.parse::<u32>().is_ok() && ENDINGS.split(' ').any(|ending| ends_with(name, ending))
 }

@@ -35,7 +35,10 @@ fn switch_link(bed: &Bed, target: &str) {
 fn woodward_says_that_it_cannot_deploy_or_restore_code_without_the_key_files() {
     let mut bed = Bed::new();
     bed.write("app.sh", SLEEP);
-    start(&mut bed, "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sh app.sh ${n}'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'");
+    start(
+        &mut bed,
+        "id = 't'\nvars.n = 1\n[[child]]\nid = 'a'\ncommand = 'sh app.sh ${n}'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'",
+    );
 
     bed.write("app.sh", "exec sleep 2000");
     assert!(!check(&bed, &["status"], 0, &[]).contains("note:"));

@@ -127,7 +127,10 @@ fn a_hint_about_a_setting_names_the_file_with_its_directory() {
     let bed = Bed::new();
     let file = bed.write("own.toml", "");
     let output = bed.command().arg("test-alert").env("WOODWARD_SETTINGS", &file).output().expect("it runs");
-    assert!(String::from_utf8_lossy(&output.stderr).contains(&format!("in {}", file.display())), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains(&format!("in {}", file.display())),
+        "{output:?}"
+    );
 }
 
 #[test]

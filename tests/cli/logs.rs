@@ -114,7 +114,11 @@ fn a_search_warns_about_output_that_is_no_longer_stored() {
             "{warnings}"
         );
         let (_, warnings) = search(&bed, &["--grep", "^frame 1$", "a"]);
-        assert_eq!(warnings.is_empty(), keys == small_file, "rotation is no news without a range: {warnings}");
+        assert_eq!(
+            warnings.is_empty(),
+            keys == small_file,
+            "rotation is no news without a range: {warnings}"
+        );
         bed.stop();
     }
     let bed = up("echo done", "");
@@ -124,9 +128,13 @@ fn a_search_warns_about_output_that_is_no_longer_stored() {
 
 #[test]
 fn services_that_have_lost_output_share_one_warning() {
-    let bed = up(FLOOD, "[[child]]\nid = 'b${n}'\neach.n = 2\ncommand = 'sh ${dir}/job.sh'\nready.log = 'done'");
+    let bed =
+        up(FLOOD, "[[child]]\nid = 'b${n}'\neach.n = 2\ncommand = 'sh ${dir}/job.sh'\nready.log = 'done'");
     let (_, text) = search(&bed, &["--grep", "fatal"]);
-    assert!(text.starts_with("warning: output of t/a and 2 more") && text.matches("warning:").count() == 1, "{text}");
+    assert!(
+        text.starts_with("warning: output of t/a and 2 more") && text.matches("warning:").count() == 1,
+        "{text}"
+    );
     bed.stop();
 }
 
@@ -144,9 +152,24 @@ fn lines_keep_their_times_across_an_upgrade_and_a_crash() {
 }
 
 #[test]
+fn a_kill_at_the_stop_timeout_names_the_key() {
+    let bed = up("trap '' TERM; echo done", "shutdown = '100ms'");
+    check(&bed, &["stop", "a"], 0, &["the key `shutdown` sets the stop timeout"]);
+    bed.stop();
+}
+
+#[test]
 fn the_excerpt_of_a_node_crash_names_the_missing_module() {
-    let bed = up("echo done", "[[child]]\nid = 'app'\ncommand = 'node ${dir}/app.js'\nautostart = false\nready.log = 'listening'");
-    bed.write("app.js", "require('no-such-module')");
+    let bed = up(
+        "echo done",
+        "[[child]]\nid = 'app'\ncommand = 'sh ${dir}/app.sh'\nautostart = false\nready.log = 'listening'",
+    );
+    let frames = "    at Module._load (node:internal/modules/cjs/loader:1038:27)\n".repeat(10);
+    let trace = format!(
+        "  throw err;\n  ^\n\nError: Cannot find module 'no-such-module'\nRequire stack:\n- /srv/app.js\n{frames}  \
+         code: 'MODULE_NOT_FOUND',\n  requireStack: [ '/srv/app.js' ]\n}}\n\nNode.js v20.20.2"
+    );
+    bed.write("app.sh", &format!("cat <<END\n{trace}\nEND\nexit 1"));
 
     let error = "Error: Cannot find module 'no-such-module'";
     check(&bed, &["start", "app"], 1, &[error]);

@@ -52,7 +52,10 @@ fn a_wildcard_in_a_value_only_needs_quotes() {
     let bed = Bed::new();
     for argument in ["listen_addresses=*", "http://db/?a=1"] {
         let text = check(&bed, "", &format!("command = \"echo -c {argument} -x\""));
-        assert!(text.contains(&format!("put quotes around {argument}\n")) && !text.contains("shell"), "{text}");
+        assert!(
+            text.contains(&format!("put quotes around {argument}\n")) && !text.contains("shell"),
+            "{text}"
+        );
         assert_eq!(check(&bed, "", &format!("command = \"echo -c '{argument}' -x\"")), CLEAN);
     }
 }

@@ -75,7 +75,10 @@ fn print_results(args: &Args, senders: Vec<(String, Vec<TestResult>)>, then: &st
     let all: Vec<&TestResult> = senders.iter().flat_map(|(_, results)| results).collect();
     if all.is_empty() {
         return Err(Failure::new(Code::Config, "cannot send a test alert: no alert channel is configured")
-            .hint(format!("set mail_to, webhook or alert_command in {}{then}", crate::settings::file_to_edit())));
+            .hint(format!(
+                "set mail_to, webhook or alert_command in {}{then}",
+                crate::settings::file_to_edit()
+            )));
     }
 
     let mut text = String::new();

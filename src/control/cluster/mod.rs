@@ -185,6 +185,9 @@ pub(super) async fn handle_command<H: DaemonApi>(
 fn cluster_handle<H: DaemonApi>(server: &ServerState<H>) -> Result<Handle, Problem> {
     server.cluster.clone().ok_or_else(|| {
         Problem::with_code(Code::Usage, "cannot run cluster commands: this node is not part of a cluster")
-            .hint(format!("add a [failover] table to a tree and set `etcd` in {}", crate::settings::file_to_edit()))
+            .hint(format!(
+                "add a [failover] table to a tree and set `etcd` in {}",
+                crate::settings::file_to_edit()
+            ))
     })
 }

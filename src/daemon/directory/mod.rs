@@ -92,8 +92,10 @@ pub(super) fn prepare(
     let mut workers = plans.iter().flat_map(|plan| &plan.workers);
     let dependent = workers.find(|worker| external::provider(worker).is_some()).filter(|_| is_first_start);
     let opened = if settings.etcd.0.is_empty() {
-        Err(Failure::new(Code::Config, "the `etcd` setting is empty")
-            .hint(format!("set etcd = [\"http://10.0.0.1:2379\", ...] in {}", crate::settings::file_to_edit())))
+        Err(Failure::new(Code::Config, "the `etcd` setting is empty").hint(format!(
+            "set etcd = [\"http://10.0.0.1:2379\", ...] in {}",
+            crate::settings::file_to_edit()
+        )))
     } else {
         member::open_directory(settings, plans)
     };

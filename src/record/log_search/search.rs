@@ -123,7 +123,8 @@ impl EarlierActivity {
         let mut runs = self.runs.get(&store.path).into_iter().flatten();
         let earlier = runs.rfind(|(start, _)| *start < store.opened && start + MAX_FIRST_LINE_DELAY < oldest);
 
-        store.first_line.is_some_and(|at| at + delay < oldest) || earlier.is_some_and(|(_, end)| *end >= since)
+        store.first_line.is_some_and(|at| at + delay < oldest)
+            || earlier.is_some_and(|(_, end)| *end >= since)
     }
 }
 
@@ -273,7 +274,8 @@ impl<'a> Search<'a> {
         let is_full = file.keep.is_some_and(|keep| keep > 0 && cursor.rotated_count() >= keep as usize);
         let oldest = oldest.min(memory_from);
         let delay = if is_exact { 0 } else { WRITE_DELAY };
-        let has_lost = |stream: &Stream<'_>| past.has_output_between(stream.store, self.filter.since, oldest, delay);
+        let has_lost =
+            |stream: &Stream<'_>| past.has_output_between(stream.store, self.filter.since, oldest, delay);
         if self.asks_for(oldest) && (is_full || streams.iter().any(has_lost)) {
             streams
                 .iter()
@@ -304,7 +306,8 @@ impl<'a> Search<'a> {
 
         // Lines from an earlier daemon or from the history may lack the exact times that would match them with
         // those in the file.
-        let opened: HashMap<&str, u64> = streams.iter().map(|it| (&*it.store.path, it.store.opened)).collect();
+        let opened: HashMap<&str, u64> =
+            streams.iter().map(|it| (&*it.store.path, it.store.opened)).collect();
         let stored: HashSet<&str> = lines.iter().map(|line| line.path.as_str()).collect();
         memory.retain(|line| !stored.contains(&*line.path) || line.at >= opened[&*line.path]);
         drop_later_lines(&mut lines, memory, opened);
@@ -346,7 +349,9 @@ impl<'a> Search<'a> {
         self.memory_cutoffs.extend(cuts);
         for stream in streams {
             let oldest = oldest.min(stream.memory_from());
-            if self.asks_for(oldest) && past.has_output_between(stream.store, self.filter.since, oldest, WRITE_DELAY) {
+            if self.asks_for(oldest)
+                && past.has_output_between(stream.store, self.filter.since, oldest, WRITE_DELAY)
+            {
                 self.warnings.add_gap(&stream.store.path, oldest, GapCause::Journal);
             }
         }
@@ -359,12 +364,14 @@ impl<'a> Search<'a> {
         memory.retain(|line| {
             let cut = self.memory_cutoffs.get(&(line.path.clone(), line.stream.clone()));
             // A line without a time was written before this daemon started.
-            let latest = if line.at > 0 { line.at } else { opened.get(&*line.path).copied().unwrap_or(u64::MAX) };
+            let latest =
+                if line.at > 0 { line.at } else { opened.get(&*line.path).copied().unwrap_or(u64::MAX) };
             let is_selected = cut.is_none_or(|(seq, at)| line.seq >= *seq && line.at >= *at)
                 && self.filter.overlaps(line.at, latest)
                 && self.filter.matches(&line.text);
             if is_selected && line.at == 0 && self.filter.has_range() {
-                self.warnings.add("lines without a timestamp may be outside the requested time range".to_owned());
+                self.warnings
+                    .add("lines without a timestamp may be outside the requested time range".to_owned());
             }
             is_selected
         });
@@ -442,7 +449,8 @@ mod tests {
     fn nothing_is_lost_from_a_time_in_which_the_service_did_not_run() {
         const HOUR: u64 = 3_600_000;
         let event = |at, kind: EventKind| FactLine::note(at * HOUR, 1, "t/a", 1, kind.name(), String::new());
-        let history = vec![event(1, EventKind::Started), event(3, EventKind::Ended), event(9, EventKind::Started)];
+        let history =
+            vec![event(1, EventKind::Started), event(3, EventKind::Ended), event(9, EventKind::Started)];
         let past = EarlierActivity::from_histories(vec![history]);
         let store = Store { path: "t/a".to_owned(), opened: 9 * HOUR, ..Store::default() };
 

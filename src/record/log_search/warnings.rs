@@ -104,7 +104,9 @@ impl Warnings {
             let services = if count == 1 { path.clone() } else { format!("{path} and {} more", count - 1) };
             let why = match loss {
                 _ if until == u64::MAX => {
-                    return format!("the output of {services} is not stored, except for the last lines before a crash");
+                    return format!(
+                        "the output of {services} is not stored, except for the last lines before a crash"
+                    );
                 }
                 GapCause::Memory => "only the most recent lines are kept, in memory",
                 GapCause::File => "the log files begin at that time",

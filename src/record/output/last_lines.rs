@@ -27,20 +27,28 @@ pub(crate) fn excerpt<L: Borrow<Line>>(lines: &[L], count: usize) -> Vec<Line> {
     let tail = lines.len().saturating_sub(count);
 
     match error_above_trace(&lines) {
-        Some(error) if error < tail => lines[error..].iter().take(count - 1).chain(lines.last()).copied().cloned().collect(),
+        Some(error) if error < tail => {
+            lines[error..].iter().take(count - 1).chain(lines.last()).copied().cloned().collect()
+        }
         _ => lines[tail..].iter().copied().cloned().collect(),
     }
 }
 
 /// Returns the index of the line that names the error, if the lines end with a stack trace.
 fn error_above_trace(lines: &[&Line]) -> Option<usize> {
-    let is_frame = |line: &&Line| line.text.starts_with([' ', '\t']) && line.text.trim_start().starts_with("at ");
+    let is_frame =
+        |line: &&Line| line.text.starts_with([' ', '\t']) && line.text.trim_start().starts_with("at ");
     let last_frame = lines.iter().rposition(is_frame)?;
     let first_frame = lines[..last_frame].iter().rposition(|line| !is_frame(line))? + 1;
 
     // Node.js adds the error's properties and its own version. Other lines mean that the program went on.
-    let is_of_trace = |line: &&Line| line.text.is_empty() || line.text.starts_with([' ', '\t', '}']) || line.text.starts_with("Node.js v");
-    let names_error = |line: &&Line| !line.text.starts_with(['-', ' ', '\t']) && (line.text.contains("Error") || line.text.contains("Exception"));
+    let is_of_trace = |line: &&Line| {
+        line.text.is_empty() || line.text.starts_with([' ', '\t', '}']) || line.text.starts_with("Node.js v")
+    };
+    let names_error = |line: &&Line| {
+        !line.text.starts_with(['-', ' ', '\t'])
+            && (line.text.contains("Error") || line.text.contains("Exception"))
+    };
     let error = lines[..first_frame].iter().rposition(names_error)?;
     lines[last_frame..].iter().all(is_of_trace).then_some(error)
 }

@@ -276,7 +276,12 @@ impl PipeReader {
     /// generation of those lines if that daemon saved them. Any other line gets its time from `seconds`, and
     /// the last writer's generation. A line that is older than that writer gets generation 0, so that it cannot
     /// satisfy its `ready.log`.
-    pub(in crate::record) fn restore(&self, ring: &mut Ring, times: &[(u64, u64, u64)], seconds: &LineSeconds) -> io::Result<()> {
+    pub(in crate::record) fn restore(
+        &self,
+        ring: &mut Ring,
+        times: &[(u64, u64, u64)],
+        seconds: &LineSeconds,
+    ) -> io::Result<()> {
         let (bytes, _) = self.pipe.tail()?;
         let lines = memchr::memchr_iter(b'\n', &bytes).count() as u64;
         let first = self.pipe.first_line().saturating_sub(lines);

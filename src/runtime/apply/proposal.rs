@@ -403,7 +403,12 @@ fn read_proposal(
 
 /// Drops the warnings that the `running` configuration has too, because they were printed when it was applied.
 /// If the new one `is_same`, the saved files need not be parsed. What the host lacks is always reported.
-fn drop_known_warnings(diagnostics: &mut Vec<Diagnostic>, applied: &Applied, running: &Source, is_same: bool) {
+fn drop_known_warnings(
+    diagnostics: &mut Vec<Diagnostic>,
+    applied: &Applied,
+    running: &Source,
+    is_same: bool,
+) {
     let known = LazyCell::new(|| {
         let options = Options { vars: running.vars.clone(), ..applied.options_as_seen() };
         let reading = tree::read_without_keys(&running.file, &options);

@@ -202,8 +202,11 @@ fn warn_about_literal_variables(report: &mut Report, own: &Table, plan: &WorkerP
 
 fn warn_about_inline_secrets(report: &mut Report, table: &Table) {
     let entries = table.get("environment").and_then(Value::table).map(|table| &table.entries);
-    let is_elsewhere = |value: &Value| value.text().is_some_and(|text| text.is_empty() || text.contains("${"));
-    for entry in entries.into_iter().flatten().filter(|it| names_a_secret(&it.key) && !is_elsewhere(&it.value)) {
+    let is_elsewhere =
+        |value: &Value| value.text().is_some_and(|text| text.is_empty() || text.contains("${"));
+    for entry in
+        entries.into_iter().flatten().filter(|it| names_a_secret(&it.key) && !is_elsewhere(&it.value))
+    {
         report
             .warning(entry.key_span, format!("{} is visible to anyone who can read the tree file", entry.key))
             .hint("move it to an environment_file, whose values are never printed");

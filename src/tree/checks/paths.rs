@@ -92,7 +92,8 @@ fn warn_unexpanded(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &s
             .hint(format!("write {home}{}", &text[1..]));
     }
     // Passwords may contain `$`, so warn only about variables that are actually set.
-    let known = command_line::variables(text).find(|name| vars.environment.contains_key(*name)).map(str::to_owned);
+    let known =
+        command_line::variables(text).find(|name| vars.environment.contains_key(*name)).map(str::to_owned);
     if let Some(name) = known.filter(|_| !is_command) {
         vars.report
             .warning(span, format!("${name} is used literally: no shell expands it"))

@@ -428,7 +428,8 @@ fn warn_if_world_readable(
     pairs: &[(String, String)],
     span: Span,
 ) {
-    let secret = is_secret_name(name) || pairs.iter().any(|(name, value)| names_a_secret(name) && !value.is_empty());
+    let secret =
+        is_secret_name(name) || pairs.iter().any(|(name, value)| names_a_secret(name) && !value.is_empty());
     if secret && vars.files.is_open_to_all(path) {
         vars.report
             .warning(span, format!("{name} contains secrets and is readable by every user on this host"));

@@ -37,7 +37,8 @@ impl Parsed {
 }
 
 const HASH: &str = "` #` is part of the value, as in docker and systemd; in compose it starts a comment. Quote the value to avoid the ambiguity";
-const DOLLAR: &str = "variables are not substituted. Write the value out, or put it in single quotes if the `$` is literal";
+const DOLLAR: &str =
+    "variables are not substituted. Write the value out, or put it in single quotes if the `$` is literal";
 const BACKSLASH: &str = "backslashes are kept, as in docker and compose; systemd removes them. Use single quotes so that systemd and compose read the same value";
 const ESCAPE: &str = "`\\n` and `\\t` in double quotes become a line break and a tab, as in compose; systemd keeps them unchanged";
 const CONTINUATION: &str =
@@ -55,7 +56,13 @@ pub fn parse(text: &str) -> Parsed {
         text.replace("\r\n", "\n").replace('\r', "\n")
     });
     let text = converted.as_deref().unwrap_or(text);
-    let mut reader = Parser { text, at: 0, parsed, counted: (0, 1), names: HashSet::from(["HOME", "PATH", "PWD", "USER"]) };
+    let mut reader = Parser {
+        text,
+        at: 0,
+        parsed,
+        counted: (0, 1),
+        names: HashSet::from(["HOME", "PATH", "PWD", "USER"]),
+    };
     while reader.at < text.len() {
         if let Err(wrong) = reader.parse_entry() {
             reader.parsed.errors.push(wrong);
