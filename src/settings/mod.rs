@@ -31,10 +31,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::util::secrets;
-#[cfg(feature = "full")]
-pub(crate) use read::file_to_edit;
 pub use read::{Flag, Sources};
-pub(crate) use read::{home, ignore_personal_file};
+pub(crate) use read::{file_to_edit, home, ignore_personal_file};
 
 /// The typed values of all settings. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]

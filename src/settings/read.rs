@@ -89,7 +89,6 @@ pub(crate) fn ignore_personal_file() {
 }
 
 /// Returns the settings file that a hint should name to this user.
-#[cfg(feature = "full")]
 pub(crate) fn file_to_edit() -> String {
     let Sources { mut files, named, .. } = Sources::here();
     let file = named.filter(|file| file.as_os_str() != "/dev/null").or(files.pop());

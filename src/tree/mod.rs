@@ -85,8 +85,8 @@ pub struct Options {
     pub environment: BTreeMap<String, String>,
     /// The short name of this host, which is the value of `${host}` unless `--var host=` overrides it.
     pub host: String,
-    /// Whether woodward runs as PID 1. It then has limited time to stop, so a `strict` reading warns about
-    /// an unlimited `shutdown`.
+    /// Whether woodward runs as PID 1. It then has limited time to stop, so a long stop without a `shutdown`
+    /// produces a warning.
     pub init: bool,
     /// The path of a subtree to plan as a tree of its own, or `None` for the whole tree.
     pub at: Option<String>,
@@ -456,7 +456,14 @@ fn plan_root(
     reader.check_size(tree, &level);
     let root = reader.supervisor(tree, &settings, &level);
 
-    if options.init && options.strict && !reader.vars.is_converted && settings.duration("shutdown").is_none()
+    let outlasts_docker = || {
+        let longest_stop = outline::total(&outline::slowest_stop_with_hooks(&root, &reader.workers));
+        longest_stop.is_none_or(|time| time > std::time::Duration::from_secs(10))
+    };
+    if options.init
+        && !reader.vars.is_converted
+        && settings.duration("shutdown").is_none()
+        && outlasts_docker()
     {
         let message = format!(
             "{id} has no `shutdown`: an init process that does not stop in time is killed along with all its services"

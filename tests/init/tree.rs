@@ -215,11 +215,11 @@ fn a_process_that_entered_the_container_also_gets_sigterm() {
 }
 
 #[test]
-fn only_check_warns_about_an_init_without_shutdown() {
+fn a_root_without_shutdown_causes_a_warning_as_pid_1() {
     let endless = tree("exit 0").replace("shutdown = \"50s\"\n", "");
     let mut init = run(InitMode::Pid1, &endless);
     assert_eq!(init.exit_code(), 0);
-    assert!(!init.read("errors").contains("box has no `shutdown`"), "{}", init.read("errors"));
+    assert!(init.read("errors").contains("box has no `shutdown`"), "{}", init.read("errors"));
     let file = init.write("endless.toml", &endless);
     let file = file.to_str().expect("a path");
     let says = |args: &[&str]| {
@@ -230,6 +230,8 @@ fn only_check_warns_about_an_init_without_shutdown() {
     assert!(!says(&["check", file]));
     let bounded = init.write("bounded.toml", &tree("exit 0"));
     assert!(!says(&["check", "--init", bounded.to_str().expect("a path")]));
+    let quick = init.write("quick.toml", &endless.replace("20s", "5s"));
+    assert!(!says(&["check", "--init", quick.to_str().expect("a path")]));
 }
 
 #[test]
