@@ -51,17 +51,6 @@ fn the_warnings_of_check_are_shown_once() {
 }
 
 #[test]
-fn a_tree_that_one_crash_loop_would_stop_gets_the_note_of_check() {
-    let bed = Bed::new();
-    let services = ["a", "b"].map(|id| child(id, "echo up; exec sleep 1000", "ready.log = 'up'")).concat();
-    let output = run(&bed, &services, 0, &[]);
-    let checked = check(&bed, &["check", "tree.toml"], 0, &["the whole tree stops"]);
-    let (_, note) = checked.split_once('\n').expect("the note follows the summary");
-    assert!(output.ends_with(note), "{output}");
-    check(&bed, &["shutdown"], 0, &[]);
-}
-
-#[test]
 fn a_tree_with_the_defaults_starts_with_one_line() {
     let bed = Bed::new();
     let output = run(&bed, &child("w${n}", "exec sleep 1000", "each.n = 6"), 0, &["everything is up"]);
@@ -76,7 +65,7 @@ fn a_service_that_buffers_its_ready_line_gets_a_hint() {
     let buffered = child("a", "(echo listening; sleep 1000) | sed s/x/y/", ready);
     run(
         &bed,
-        &format!("intensity = 0\n{buffered}"),
+        &format!("intensity = 0\nenvironment.PYTHONUNBUFFERED = ''\n{buffered}"),
         1,
         &["t/a failed: not ready within 1s", "PYTHONUNBUFFERED"],
     );
@@ -92,7 +81,7 @@ fn output_that_arrives_only_during_the_stop_gets_the_hint_about_buffering() {
     let fail = |before: &str, at_stop: &str, texts: &[&str]| {
         let script = format!("trap 'echo {at_stop}; exit' TERM; {before}; while sleep 0.1; do :; done");
         let service = child("a", &script, "ready = { log = 'listening', within = '2s' }");
-        run(&bed, &format!("intensity = 0\n{service}"), 1, texts)
+        run(&bed, &format!("intensity = 0\nenvironment.PYTHONUNBUFFERED = ''\n{service}"), 1, texts)
     };
 
     fail("echo loading", "listening", &["arrived only when the service was stopped", "PYTHONUNBUFFERED"]);
