@@ -222,7 +222,7 @@ fn apply_reports_stopped_dependencies_and_changes_that_need_a_restart() {
     };
     let bed = Bed::up(&tree(""));
     bed.write("tree.toml", &tree("before_start = \"true\""));
-    assert!(apply(&bed, &[], 0).contains("not in effect until woodward restart t/web: before_start"));
+    assert!(apply(&bed, &[], 0).contains("not in effect until the next start of t/web: before_start"));
     bed.client_ok(&["stop", "db"]);
     bed.write("tree.toml", &tree("nice = 5"));
     assert!(apply(&bed, &[], 1).contains("t/web cannot start because t/db is stopped"));

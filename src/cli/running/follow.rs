@@ -457,7 +457,7 @@ fn pending_change(path: &PathForecast) -> Option<String> {
     let pending = path.changed.iter().filter(|changed| changed.change.effect != Effect::Now);
     let keys: Vec<&str> = pending.map(|changed| changed.change.key.as_str()).collect();
     (path.what == What::Stay && path.generation != 0 && !keys.is_empty())
-        .then(|| format!("not in effect until woodward restart {}: {}", path.path, keys.join(", ")))
+        .then(|| format!("not in effect until the next start of {}: {}", path.path, keys.join(", ")))
 }
 
 fn is_affected(path: &PathForecast) -> bool {
