@@ -16,6 +16,7 @@ use super::table::RestartBudget;
 use super::worker::StartError;
 use crate::plan::ChildPath;
 use crate::record::condition::PROBLEM_AFTER;
+use crate::record::fact::Extras;
 use crate::record::format::parent;
 use crate::record::state::{Cause, older};
 use crate::record::typed::RestartReason;
@@ -74,21 +75,16 @@ enum Inheritance {
 
 /// What the dispatcher knows about a fact besides its content.
 pub(super) struct Circumstances<'a> {
+    /// The details that are recorded in its event.
+    pub(super) extras: &'a Extras<'a>,
     pub(super) engine: &'a Engine,
     pub(super) now: Time,
     /// The restart limit that applies to the child.
     pub(super) budget: Option<RestartBudget>,
-    /// The readiness timeout.
-    pub(super) within: Option<Duration>,
     /// The explanation of a failure or of an apply.
     pub(super) detail: Option<&'a str>,
-    pub(super) is_out_of_memory: bool,
     /// The run of the generation, if it has become ready.
     pub(super) run: Option<Run>,
-    /// Whether the child is a service that woodward runs and restarts, and not a job or an external child.
-    pub(super) is_service: bool,
-    /// The user who made the request.
-    pub(super) operator: Option<&'a Who>,
 }
 
 fn is_requested_restart(what: What) -> bool {
@@ -113,7 +109,9 @@ fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
         _ => return None,
     };
 
-    Some(if known.is_service { end } else { RunEnd::Harmless })
+    let Extras { worker, is_external, .. } = *known.extras;
+    let is_service = !is_external && worker.is_some_and(|plan| plan.schedule.is_none());
+    Some(if is_service { end } else { RunEnd::Harmless })
 }
 
 impl Annotations {
@@ -124,9 +122,9 @@ impl Annotations {
 
         let is_stuck = || self.cause(path) == Some(&Cause::Unkillable);
         match fact.what {
-            What::StoppedByHand => self.set_operator(path, known.operator.cloned()),
+            What::StoppedByHand => self.set_operator(path, known.extras.who.cloned()),
             What::StartedByHand => self.set_operator(path, None),
-            What::Held { .. } => self.set_holder(path, known.operator),
+            What::Held { .. } => self.set_holder(path, known.extras.who),
             What::Released => self.set_holder(path, None),
             What::Backoff { until, .. } => self.get_or_insert(path).delay = Some(until.since(known.now)),
             What::Stuck if !is_stuck() => {
@@ -225,7 +223,7 @@ impl Annotations {
     fn own_cause(&self, path: &str, fact: &Fact, known: &Circumstances<'_>) -> Option<Cause> {
         let detail = || known.detail.map(str::to_owned);
         let detail_or = |default: &str| known.detail.unwrap_or(default).to_owned();
-        let operator = || known.operator.cloned();
+        let operator = || known.extras.who.cloned();
 
         Some(match fact.what {
             // The cause says more than the exit reason of a supervisor, which is always `shutdown`.
@@ -237,7 +235,7 @@ impl Annotations {
             What::Ended { reason: Reason::NotReady, .. }
             | What::StartFailed { why: FailedStart::TooLate } => Cause::NotReady { detail: detail() },
             What::Ended { exit, asked: false, .. } => match detail() {
-                Some(detail) if known.is_out_of_memory => Cause::OutOfMemory { detail },
+                Some(detail) if known.extras.is_out_of_memory => Cause::OutOfMemory { detail },
                 Some(detail) => Cause::Ended { detail },
                 None => Cause::of_exit(exit),
             },
@@ -281,7 +279,8 @@ impl Annotations {
             What::Ended { reason: Reason::NotReady, .. }
             | What::StartFailed { why: FailedStart::TooLate } => {
                 // Only a longer timeout than the default indicates that a slow start is expected.
-                let waited = known.within.filter(|within| *within <= PROBLEM_AFTER).unwrap_or_default();
+                let waited =
+                    known.extras.within.filter(|within| *within <= PROBLEM_AFTER).unwrap_or_default();
                 let began = Time(now.0.saturating_sub(waited.as_secs() * 1000));
                 Some(Outage::after_failure(of(path), began, now).including(runs))
             }

@@ -85,11 +85,6 @@ pub struct Extras<'a> {
     pub changed: &'a [String],
     /// For `Ended`: the last signal that an operator sent to the process.
     pub by_hand: Option<i32>,
-}
-
-/// The details that the released [`Extras`] lacks.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Observed<'a> {
     /// For `Started`: the log file, and the name of the format of its timestamps.
     pub log: Option<(&'a Path, &'a str)>,
     /// For a failure: whether the OOM killer has caused it.
@@ -103,15 +98,6 @@ pub(crate) struct Observed<'a> {
 impl FactLine {
     /// Converts an engine event into its recorded form. `seq` is assigned when it is recorded.
     pub fn of(fact: &Fact, scene: &FactContext<'_>, extras: &Extras<'_>) -> FactLine {
-        FactLine::of_observed(fact, scene, extras, Observed::default())
-    }
-
-    pub(crate) fn of_observed(
-        fact: &Fact,
-        scene: &FactContext<'_>,
-        extras: &Extras<'_>,
-        observed: Observed<'_>,
-    ) -> FactLine {
         let path = (scene.path)(fact.path);
         // The released `Engine::handle` reports blame as a fact.
         if let Some(dependency) = fact.blamed_dependency() {
@@ -120,7 +106,7 @@ impl FactLine {
 
         let with =
             if let What::DraggedAlong { with } = fact.what { (scene.path)(with) } else { String::new() };
-        let writer = FactWriter { fact, scene, extras, observed, path: &path, with: &with };
+        let writer = FactWriter { fact, scene, extras, path: &path, with: &with };
         let (event, text) = writer.describe();
         let mut line = FactLine::new(scene.at, fact.incident.0, "", fact.generation.0, event, text);
         if let Some(who) = writer.requester() {
@@ -319,7 +305,6 @@ struct FactWriter<'a> {
     fact: &'a Fact,
     scene: &'a FactContext<'a>,
     extras: &'a Extras<'a>,
-    observed: Observed<'a>,
     path: &'a str,
     /// For `DraggedAlong`: the path of the sibling.
     with: &'a str,
@@ -480,8 +465,8 @@ impl<'a> FactWriter<'a> {
         let event = Event::Started {
             pid: self.extras.pid,
             backoff_ms: backoff.map(millis),
-            log_file: self.observed.log.map(|(file, _)| file.to_string_lossy()),
-            log_stamp: self.observed.log.map(|(_, stamp)| stamp),
+            log_file: self.extras.log.map(|(file, _)| file.to_string_lossy()),
+            log_stamp: self.extras.log.map(|(_, stamp)| stamp),
         };
         (event, text)
     }
@@ -519,7 +504,7 @@ impl<'a> FactWriter<'a> {
             }
         };
 
-        let Observed { is_out_of_memory: out_of_memory, program, .. } = self.observed;
+        let Extras { is_out_of_memory: out_of_memory, program, .. } = *self.extras;
         (
             Event::StartFailed { why: Some(why), exit, error, out_of_memory, program },
             format!("{START_FAILED}{text}"),
@@ -545,7 +530,7 @@ impl<'a> FactWriter<'a> {
             (Exit::Code(_), ..) => format!("{ENDED}{how}"),
         };
 
-        let out_of_memory = self.observed.is_out_of_memory;
+        let out_of_memory = self.extras.is_out_of_memory;
         let end = End { exit: Some(exit), reason: Some(reason), asked, error, by_operator, out_of_memory };
         (Event::Ended { end }, text)
     }
@@ -553,7 +538,7 @@ impl<'a> FactWriter<'a> {
     fn stop_requested(&self, within: Option<Duration>) -> (Event<'a>, String) {
         let time = within.map_or_else(|| "none".to_owned(), span);
         let within_ms = within.map(millis);
-        let Some(worker) = self.extras.worker.filter(|worker| !worker.task && !self.observed.is_external)
+        let Some(worker) = self.extras.worker.filter(|worker| !worker.task && !self.extras.is_external)
         else {
             let text =
                 within.map_or("asked to stop".to_owned(), |_| format!("asked to stop: timeout {time}"));

@@ -215,7 +215,8 @@ pub(crate) enum StartFailure {
 
 /// Why the program of a service could not be executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProgramError {
+#[non_exhaustive]
+pub enum ProgramError {
     NotFound,
     NotExecutable,
 }

@@ -15,7 +15,7 @@ use super::workers::LiveGeneration;
 use super::{Dispatcher, outdated};
 use crate::os::clock;
 use crate::record::Stream;
-use crate::record::fact::{Extras, FactContext, FactLine, Observed};
+use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
 use crate::record::state::Cause;
@@ -155,56 +155,47 @@ impl Dispatcher {
         };
 
         let live = self.live.get(&fact.generation);
+        let details = live.and_then(|live| live.details.as_ref());
+        let stream = live.and_then(|live| live.worker.child.stream.as_ref());
         let path = self.engine.path(fact.path);
-        let delay = (fact.what == What::Started).then(|| self.annotations.take_delay(&path)).flatten();
-        let mut extras =
-            Extras { who: self.requests.requester.as_ref(), backoff: delay, ..Extras::default() };
-        let mut error = None;
-        let mut budget = None;
-        if let Some(live) = live {
-            error = failure_details(live, fact.what);
-            extras.pid = live.worker.pid();
-            extras.by_hand = live.details.as_ref().and_then(|details| details.manual_signal);
-        }
+        let row = self.engine.row(fact.path);
+        // A dynamic child has no row when its last facts are recorded.
+        let key = row.as_ref().map_or(live.map(|live| live.key), |row| row.key);
+        let entry = key.and_then(|key| self.table.worker(key));
 
         let plans = self.configuration.plans.load();
         let secrets = secrets(&plans, &path);
+        let mut error = live.and_then(|live| failure_details(live, fact.what));
         if let Some(error) = &mut error {
             (error.text, error.short) = (hide(secrets, &error.text), hide(secrets, &error.short));
         }
 
-        let row = self.engine.row(fact.path);
-        // A dynamic child has no row when its last facts are recorded.
-        let key = row.as_ref().map_or(live.map(|live| live.key), |row| row.key);
-        if let Some(entry) = key.and_then(|key| self.table.worker(key)) {
+        let mut extras = Extras {
+            pid: live.and_then(|live| live.worker.pid()),
+            error: error.as_ref().map(|error| self.annotations.error_text_to_record(&path, error)),
+            who: self.requests.requester.as_ref(),
+            by_hand: details.and_then(|details| details.manual_signal),
+            is_out_of_memory: is_unexpected_exit(fact.what) && details.is_some_and(|it| it.is_out_of_memory),
+            program: error.as_ref().and_then(StartError::program_error),
+            ..Extras::default()
+        };
+        if let Some(entry) = entry {
             extras.worker = Some(&entry.plan);
             extras.settle = entry.settle;
             extras.within = entry.within;
-            budget = entry.limit;
+            extras.is_external = row.is_some() && entry.plan.external().is_some();
+        }
+        if fact.what == What::Started {
+            extras.backoff = self.annotations.take_delay(&path);
+            extras.log = stream.and_then(Stream::file).map(|(file, stamp)| (file, stamp.name()));
         }
         if let What::ByApply { .. } = fact.what {
-            extras.changed =
-                self.configuration.restart_reasons.get(&path).map_or(&[], |keys| keys.as_slice());
+            extras.changed = self.configuration.restart_reasons.get(&path).map_or(&[], Vec::as_slice);
         }
-        extras.error = error.as_ref().map(|error| self.annotations.error_text_to_record(&path, error));
-
-        let stream = live.and_then(|live| live.worker.child.stream.as_ref());
-        let is_out_of_memory =
-            live.and_then(|live| live.details.as_ref()).is_some_and(|it| it.is_out_of_memory);
-        let log = stream.filter(|_| fact.what == What::Started).and_then(Stream::file);
-        let observed = Observed {
-            log: log.map(|(file, stamp)| (file, stamp.name())),
-            is_out_of_memory: is_out_of_memory && is_unexpected_exit(fact.what),
-            program: error.as_ref().and_then(StartError::program_error),
-            is_external: row
-                .as_ref()
-                .and_then(|row| self.table.worker(row.key?))
-                .is_some_and(|entry| entry.plan.external().is_some()),
-        };
 
         let engine = &self.engine;
         let scene = FactContext { at: *at, now: *now, path: &|id| engine.path(id) };
-        let mut line = FactLine::of_observed(fact, &scene, &extras, observed);
+        let mut line = FactLine::of(fact, &scene, &extras);
         self.context.supervisord.observe(&path, fact, &extras);
 
         // A shutdown has no event of its own, so its reason goes on the request to stop each tree.
@@ -225,7 +216,7 @@ impl Dispatcher {
         {
             "is not retried; the tree stops".clone_into(&mut line.text);
         }
-        if observed.is_external {
+        if extras.is_external {
             self.describe_external(fact, &mut line);
         }
         if fact.what == What::Ready {
@@ -238,6 +229,7 @@ impl Dispatcher {
             line.keep_last_lines(stream, |text| hide(secrets, text));
         }
 
+        let mut budget = entry.and_then(|entry| entry.limit);
         if let (What::LimitExceeded { .. }, None, Some((above, _))) =
             (fact.what, budget, line.path.rsplit_once('/'))
         {
@@ -248,21 +240,12 @@ impl Dispatcher {
             self.annotations.mark_daemonized(&line.path);
         }
 
-        let short = match fact.what {
+        let detail = match fact.what {
             What::ByApply { .. } => Some(&*line.text),
             _ => error.as_ref().map(|error| &*error.short),
         };
-        let circumstances = Circumstances {
-            engine,
-            now: *now,
-            budget,
-            within: extras.within,
-            detail: short,
-            is_out_of_memory,
-            run: live.and_then(|live| live.run),
-            is_service: !observed.is_external && extras.worker.is_some_and(|plan| plan.schedule.is_none()),
-            operator: self.requests.requester.as_ref(),
-        };
+        let run = live.and_then(|live| live.run);
+        let circumstances = Circumstances { extras: &extras, engine, now: *now, budget, detail, run };
         self.annotations.update(&line.path, fact, &circumstances);
         self.dynamic.observe(&line, fact, &self.annotations, *now);
 
