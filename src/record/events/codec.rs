@@ -10,6 +10,7 @@ use woodward_engine::{Exit, Reason};
 
 use super::external::Change;
 use super::fact::FactLine;
+use super::kinds::EventKind;
 use super::older;
 use super::typed::{
     End, Event, LastLines, Marks, ProgramError, Restart, RestartReason, RevisionCause, RevisionState,
@@ -89,31 +90,40 @@ impl FactLine {
             .encode(&mut self.fields);
     }
 
-    /// Records the standing that the event gives its child.
+    /// Records the standing that the event gives its child, unless the event says the same already.
     pub(crate) fn add_standing(&mut self, Standing { cause, wanted }: Standing) {
-        // An ordinary crash and its restart group are the most frequent causes, and their events have them
-        // already.
-        let is_stated = match (&cause, self.event()) {
-            (Some(Cause::Exited { code }), Event::Ended { end }) => is_plain(end, Exit::Code(*code)),
-            (Some(Cause::Killed { signal }), Event::Ended { end }) => is_plain(end, Exit::Signal(*signal)),
-            (Some(Cause::RestartedWith { path }), Event::DraggedAlong { with }) => path == with,
-            _ => false,
-        };
-
-        if !is_stated || wanted.is_some() {
+        if cause.is_none() || wanted.is_some() || cause != stated_cause(&Event::decode(self)) {
             OrNull(cause).write(&mut self.fields, STATE_CAUSE);
             wanted.write(&mut self.fields, WANTED);
         }
     }
 
+    pub(super) fn has_standing(&self) -> bool {
+        self.fields.contains_key(STATE_CAUSE)
+    }
+
     /// Returns the standing that the event gives its child, or `None` if the child keeps the one that it got
     /// in the incident `previous`.
     pub(crate) fn standing(&self, previous: u64) -> Option<Standing> {
-        if !self.fields.contains_key(STATE_CAUSE) {
-            return older::standing(self, previous);
+        if self.has_standing() {
+            return Some(Standing {
+                cause: Field::read(self, STATE_CAUSE),
+                wanted: Field::read(self, WANTED),
+            });
         }
 
-        Some(Standing { cause: Field::read(self, STATE_CAUSE), wanted: Field::read(self, WANTED) })
+        let event = self.event();
+        let cause = stated_cause(&event).or_else(|| older::cause(&event, self));
+        match event {
+            _ if cause.is_some() => Some(Standing { cause, wanted: None }),
+            // A requested exit keeps the cause of its request, and ends that of an earlier incident.
+            Event::Ended { .. } if self.incident != previous => Some(Standing::default()),
+            Event::Plain(EventKind::StoppedByHand) => {
+                let cause = Cause::Stopped { operator: self.operator(), saved: false };
+                Some(Standing { cause: Some(cause), wanted: Some(Wanted::Down) })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -121,9 +131,18 @@ impl FactLine {
 const STATE_CAUSE: &str = "state_cause";
 const WANTED: &str = "wanted";
 
-fn is_plain(end: End<'_>, exit: Exit) -> bool {
-    end == End { exit: Some(exit), reason: end.reason, by_operator: end.by_operator, ..End::default() }
-        && !matches!(end.reason, Some(Reason::NotReady))
+/// Returns the cause that follows from the event's own data, as it does for an ordinary crash.
+pub(super) fn stated_cause(event: &Event<'_>) -> Option<Cause> {
+    match *event {
+        Event::Ended { end: End { reason: Some(Reason::NotReady), .. } } => None,
+        Event::Ended { end: End { exit, asked: false, error: None, .. } } => {
+            exit.filter(|exit| matches!(exit, Exit::Code(_) | Exit::Signal(_))).map(Cause::of_exit)
+        }
+        Event::Plain(EventKind::BackgroundKilled) => Some(Cause::Daemonized),
+        Event::DraggedAlong { with } => Some(Cause::RestartedWith { path: with.to_owned() }),
+        Event::DependencyDown { dependency } => Some(Cause::DependencyDown { path: dependency.to_owned() }),
+        _ => None,
+    }
 }
 
 /// A value that is stored in the field `name`, or in several fields with names of their own.
@@ -438,7 +457,6 @@ impl Part<'_> for LastLines {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::kinds::EventKind;
 
     fn line(event: Event<'_>) -> FactLine {
         FactLine::new(0, 1, "t/a", 1, event, String::new())

@@ -1,26 +1,30 @@
 //! The decoder's fallbacks for what earlier releases did not record as a field.
 //!
 //! The sentences here are those of the released versions, so they must not follow changes of today's wording.
+//! Nothing here adds to an event of this release.
 
-use woodward_engine::{Exit, Reason};
+use woodward_engine::Reason;
 
 use super::fact::FactLine;
-use super::kinds::EventKind;
-use super::typed::{End, Event, ProgramError, RestartReason, Standing, StartFailure};
-use crate::record::state::{Cause, Wanted};
+use super::typed::{End, Event, ProgramError, RestartReason, StartFailure};
+use crate::record::state::Cause;
 
-/// Fills in what earlier releases recorded only as text.
+/// Fills in what earlier releases recorded only as text. The releases that record a standing have all the fields.
 pub(super) fn complete<'a>(event: &mut Event<'a>, line: &'a FactLine) {
     match event {
-        Event::Ended { end } => {
+        Event::Ended { end } if end.error.is_none() => {
             end.by_operator |= line.text.ends_with(", sent by an operator");
+        }
+        Event::Ended { end } if !end.asked && !line.has_standing() => {
             end.out_of_memory |= is_out_of_memory(end.error);
         }
-        Event::StartFailed { error, out_of_memory, program, .. } => {
+        Event::StartFailed { error, out_of_memory, program, .. } if !line.has_standing() => {
             *out_of_memory |= is_out_of_memory(*error);
             *program = program.or_else(|| program_error((*error)?));
         }
-        Event::TermOver { why: why @ None, .. } => *why = line.text.split_once(": ").map(|(_, why)| why),
+        Event::TermOver { why: why @ None, .. } if !line.path.is_empty() => {
+            *why = line.text.split_once(": ").map(|(_, why)| why);
+        }
         _ => {}
     }
 }
@@ -39,45 +43,45 @@ fn is_out_of_memory(error: Option<&str>) -> bool {
     error.is_some_and(|error| error.contains("the kernel") && error.contains("out of memory"))
 }
 
-/// Returns the standing that follows from an event that has none recorded. The encoder relies on this for
-/// ordinary crashes and for the siblings that restart with them. `previous` is the incident of the child's
-/// last standing.
-pub(super) fn standing(line: &FactLine, previous: u64) -> Option<Standing> {
+/// Returns the cause for an event from before causes were recorded, if the event does not state it itself.
+pub(super) fn cause(event: &Event<'_>, line: &FactLine) -> Option<Cause> {
     let owned = |text: Option<&str>| text.map(str::to_owned);
     let detail = || line.end().unwrap_or(&line.text).to_owned();
 
-    let cause = match line.event() {
+    Some(match *event {
         Event::Ended { end: End { reason: Some(Reason::NotReady), .. } } => Cause::NotReady { detail: None },
-        // A requested exit keeps the cause of its request, and ends that of an earlier incident.
-        Event::Ended { end: End { asked: true, .. } } => {
-            return (line.incident != previous).then(Standing::default);
-        }
-        Event::Ended { end: End { out_of_memory: true, error: Some(error), .. } } => {
+        Event::Ended { end: End { asked: false, out_of_memory: true, error: Some(error), .. } } => {
             Cause::OutOfMemory { detail: error.to_owned() }
         }
-        Event::Ended {
-            end: End { exit: Some(exit @ (Exit::Code(_) | Exit::Signal(_))), error: None, .. },
-        } => Cause::of_exit(exit),
-        Event::Ended { .. } => Cause::Ended { detail: detail() },
+        Event::Ended { end: End { asked: false, .. } } => Cause::Ended { detail: detail() },
         Event::StartFailed { why: Some(StartFailure::TooLate), error, .. } => {
             Cause::NotReady { detail: owned(error) }
         }
         Event::StartFailed { exit: Some(exit), error, .. } => Cause::of_early_exit(exit, error),
         Event::StartFailed { .. } => Cause::StartFailed { detail: detail() },
         Event::Sick { error } => Cause::Unhealthy { detail: owned(error) },
-        Event::Plain(EventKind::BackgroundKilled) => Cause::Daemonized,
-
-        Event::DraggedAlong { with } => Cause::RestartedWith { path: with.to_owned() },
-        Event::DependencyDown { dependency } => Cause::DependencyDown { path: dependency.to_owned() },
         Event::Restart { restart } if restart.reason == RestartReason::Requested => {
             Cause::Restarted { operator: line.operator() }
         }
-        Event::Plain(EventKind::StoppedByHand) => {
-            let cause = Cause::Stopped { operator: line.operator(), saved: false };
-            return Some(Standing { cause: Some(cause), wanted: Some(Wanted::Down) });
-        }
         _ => return None,
-    };
+    })
+}
 
-    Some(Standing { cause: Some(cause), wanted: None })
+#[cfg(test)]
+mod tests {
+    use super::super::codec::stated_cause;
+    use super::*;
+    use crate::record::meaning::Meaning;
+
+    impl FactLine {
+        /// Returns whether a fallback for earlier releases adds anything to the event.
+        pub(crate) fn needs_fallback(&self) -> bool {
+            let event = Event::decode(self);
+            let has_cause = self.has_standing() || stated_cause(&event).is_some();
+            let lacks_failure = matches!(event, Event::TreeEnded { failure: None, .. })
+                && self.meaning() == Meaning::TreeEnd { is_failure: true };
+
+            event != self.event() || lacks_failure || !has_cause && cause(&event, self).is_some()
+        }
+    }
 }

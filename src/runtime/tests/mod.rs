@@ -173,6 +173,41 @@ shutdown = "10ms"
 }
 
 #[tokio::test]
+async fn no_event_of_today_needs_the_decoder_of_earlier_releases() {
+    let check = |handle: &Handle, kind: &str| {
+        let events = handle.record().facts("");
+        assert!(events.iter().any(|event| event.kind == kind), "no {kind}: {events:?}");
+        events.iter().for_each(|event| assert!(!event.needs_fallback(), "{event:?}"));
+    };
+
+    let group = SLEEPERS.replace("id = \"t\"", "id = \"t\"\nstrategy = \"one_for_all\"\nintensity = 1");
+    let bed = TestRuntime::start(&group).await;
+    bed.wait("both", is_up).await;
+    for verb in [Verb::Restart { only: true }, Verb::Stop { with_dependents: false }, Verb::Start] {
+        bed.handle.request("t/b", verb, Who::default()).await.unwrap();
+    }
+    check(&bed.handle, "restart");
+    bed.stop().await;
+
+    // Each of these services fails until the tree gives up.
+    for (keys, kind) in [
+        ("command = 'false'", "dragged_along"),
+        ("command = 'false'\nready = { notify = true }", "start_failed"),
+        ("command = 'no-such-program'", "start_failed"),
+        ("command = 'true'\nbefore_start = [['no-such-program']]", "start_failed"),
+        ("command = 'sleep 1000'\nready = { notify = true, within = '100ms' }", "tree_ended"),
+        ("command = 'sleep 1000'\nhealth = { exec = 'false', every = '100ms', misses = 1 }", "sick"),
+    ] {
+        let bed = TestRuntime::start(&format!("{group}[[child]]\nid = 'c'\n{keys}")).await;
+        let has_ended =
+            |handle: &Handle| handle.record().facts("t").iter().any(|it| it.is(FactKind::TreeEnded));
+        bed.wait(keys, has_ended).await;
+        check(&bed.handle, kind);
+        bed.ended.await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn the_view_is_published_before_a_reply_is_sent() {
     let bed = TestRuntime::start(SLEEPERS).await;
     bed.wait("both", is_up).await;
