@@ -376,13 +376,15 @@ fn only_the_codec_knows_the_fields_of_events() {
 }
 
 #[test]
-fn only_the_codec_interprets_the_numbers_of_a_restart() {
+fn only_the_engine_interprets_the_numbers_of_a_restart() {
     check(|s| {
         let takes_apart =
             |line: &str| line.contains("What::Restart {") && !line.contains("What::Restart { .. }");
 
         let lines = s.product_code(&["engine/", "record/events/"]).filter(|(_, line)| takes_apart(line));
-        lines.map(|(n, _)| (n, "use RestartReason::of instead of the count and the period".into())).collect()
+        lines
+            .map(|(n, _)| (n, "use What::restart_reason instead of the count and the period".into()))
+            .collect()
     });
 }
 

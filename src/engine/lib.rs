@@ -29,7 +29,7 @@ pub use effect::{Effect, Reply};
 pub use engine::Engine;
 pub use event::{Apply, Event, Exit, FailedStart, Gen, Key, PathId, Reason, ReqId, Verb};
 pub use exits::account;
-pub use fact::{ByApply, Fact, Incident, What};
+pub use fact::{ByApply, Fact, Incident, RestartReason, What};
 pub use interface::input::Input;
 pub use interface::output::{Blame, Output};
 pub use interface::{effect, event, fact, spec, time, view};

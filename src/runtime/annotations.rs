@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
-use woodward_engine::{ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason, Time, What, spec};
+use woodward_engine::{
+    ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason, RestartReason, Time, What, spec,
+};
 
 use super::Who;
 use super::outage::{FailedRuns, Outage, Run, RunEnd};
@@ -19,7 +21,6 @@ use crate::record::condition::PROBLEM_AFTER;
 use crate::record::fact::Extras;
 use crate::record::format::parent;
 use crate::record::state::{Cause, older};
-use crate::record::typed::RestartReason;
 use crate::util::hash::FastMap;
 use crate::util::sort::StableSort;
 
@@ -88,7 +89,7 @@ pub(super) struct Circumstances<'a> {
 }
 
 fn is_requested_restart(what: What) -> bool {
-    RestartReason::of(what) == Some(RestartReason::Requested)
+    what.restart_reason() == Some(RestartReason::Requested)
 }
 
 /// Returns the cause of a supervisor that gave up for a reason that names no service.

@@ -15,7 +15,7 @@
 use super::restart::{self, Verdict};
 use crate::effect::ErrorKind;
 use crate::event::{Exit, FailedStart, PathId};
-use crate::fact::What;
+use crate::fact::{RestartReason, What};
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, SpecSummary, Stop};
 use crate::records::node::{FOREST_NODE, Msg, NodeIndex, Phase, WaitKind};
 use crate::records::timers::Alarm;
@@ -181,25 +181,24 @@ impl Engine {
         let after_long_run = self.follows_long_run(child_index);
 
         let node = &mut self.nodes[node_index];
-        let (count, intensity, period) = match &own {
-            // The period of 0 distinguishes this restart from others that are not counted.
-            Some(limit) if after_long_run => (0, limit.intensity, 0),
-            _ if is_external => (0, node.sup.intensity, node.sup.period),
+        let (reason, intensity, period) = match &own {
+            Some(limit) if after_long_run => (RestartReason::AfterLongRun, limit.intensity, limit.period),
+            _ if is_external => (RestartReason::External, node.sup.intensity, node.sup.period),
             Some(limit) => {
-                let window = &mut self.child[child_index].extensions().window;
-                (window.add(self.now, limit.period), limit.intensity, limit.period)
+                let count = self.child[child_index].extensions().window.add(self.now, limit.period);
+                (RestartReason::Counted { count, own_limit: true }, limit.intensity, limit.period)
             }
             None => {
                 self.paths.touch(node.path);
-                (node.window.add(self.now, node.sup.period), node.sup.intensity, node.sup.period)
+                let count = node.window.add(self.now, node.sup.period);
+                (RestartReason::Counted { count, own_limit: false }, node.sup.intensity, node.sup.period)
             }
         };
 
-        if count > intensity {
-            self.handle_limit_exceeded(node_index, child_index, own);
-            return;
-        }
-        if count > 0 {
+        if let RestartReason::Counted { count, .. } = reason {
+            if count > intensity {
+                return self.handle_limit_exceeded(node_index, child_index, own);
+            }
             self.note_charge(child_index);
         }
 
@@ -223,9 +222,10 @@ impl Engine {
         let others = group.len() as u32 - 1;
         let strategy = self.nodes[node_index].sup.strategy;
         self.child[child_index].incident = self.current_incident;
+        let (count, period, own_limit) = reason.to_numbers(period);
         self.record_fact(
             child_index,
-            What::Restart { strategy, others, count, intensity, period, own_limit: own.is_some() },
+            What::Restart { strategy, others, count, intensity, period, own_limit },
         );
         self.restart_with_delay(node_index, child_index, group, delay);
     }
@@ -579,7 +579,8 @@ impl Engine {
         let group = if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
         let others = group.len() as u32 - 1;
         let intensity = self.nodes[node_index].sup.intensity;
-        let period = self.nodes[node_index].sup.period;
+        let (count, period, own_limit) =
+            RestartReason::Requested.to_numbers(self.nodes[node_index].sup.period);
         let followers = self.all_followers(child_index, |it| self.is_in_effect(it));
         // The followers of a child that is down keep running until it is back, as after its crash.
         let stops_followers = self.child[child_index].state.is_ready_or_done();
@@ -589,7 +590,7 @@ impl Engine {
         self.child[child_index].incident = self.current_incident;
         self.record_fact(
             child_index,
-            What::Restart { strategy, others, count: 0, intensity, period, own_limit: false },
+            What::Restart { strategy, others, count, intensity, period, own_limit },
         );
 
         self.begin_group_restart(node_index, child_index, &group, true);

@@ -55,14 +55,13 @@ pub enum What {
     },
     /// A health check failed.
     Sick,
-    /// The supervisor decided to restart this child. The restart was counted if `count > 0`.
+    /// The supervisor decided to restart this child. [`What::restart_reason`] says why.
     Restart {
         /// The strategy applied.
         strategy: Strategy,
         /// How many other children stop or start with it.
         others: u32,
-        /// The number of restarts in the window, including this one. 0 means that the restart was not
-        /// counted, because an operator requested it or, with `own_limit`, because the child is external.
+        /// The number of restarts in the window, including this one. It is 0 if the restart is not counted.
         count: u32,
         /// The most restarts allowed within `period`.
         intensity: u32,
@@ -149,6 +148,25 @@ pub enum What {
         /// How the tree ended.
         how: TreeEnd,
     },
+}
+
+/// Why a child is restarted, and whether that counts toward a restart limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestartReason {
+    /// It has exited, and the restart counts.
+    Counted {
+        /// The number of restarts in the window, including this one.
+        count: u32,
+        /// The restart counts against the child's own limit, not the supervisor's.
+        own_limit: bool,
+    },
+    /// It has exited after it ran for at least its minimum uptime.
+    AfterLongRun,
+    /// The service that an external child stands for has gone down.
+    External,
+    /// The restart was requested.
+    Requested,
 }
 
 /// What an apply does to a child.

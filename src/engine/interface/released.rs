@@ -1,7 +1,11 @@
-//! The released methods that change the engine's state, as wrappers around [`Engine::step`].
+//! What the released API needs besides today's: the encodings for types that cannot grow, and the methods that
+//! change the engine's state, as wrappers around [`Engine::step`].
 
 use crate::trial::Trial;
-use crate::{Blame, Effect, Engine, Event, Fact, Found, Gen, Input, Output, PathId, Saved, Time, What, spec};
+use crate::{
+    Blame, Effect, Engine, Event, Fact, Found, Gen, Input, Output, PathId, RestartReason, Saved, Time, What,
+    spec,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -25,6 +29,38 @@ impl Fact {
             What::DraggedAlong { with } if self.generation == Gen(0) => Some(with),
             _ => None,
         }
+    }
+}
+
+impl RestartReason {
+    /// Reads the `count`, `period` and `own_limit` of a [`What::Restart`].
+    #[doc(hidden)]
+    pub fn from_numbers(count: u32, period: u32, own_limit: bool) -> RestartReason {
+        match (count, period, own_limit) {
+            (0, _, false) => RestartReason::Requested,
+            (0, 0, true) => RestartReason::AfterLongRun,
+            (0, _, true) => RestartReason::External,
+            _ => RestartReason::Counted { count, own_limit },
+        }
+    }
+
+    /// The reverse of [`RestartReason::from_numbers`], given the period of the limit that applies.
+    #[doc(hidden)]
+    pub fn to_numbers(self, period: u32) -> (u32, u32, bool) {
+        match self {
+            RestartReason::Requested => (0, period, false),
+            RestartReason::AfterLongRun => (0, 0, true),
+            RestartReason::External => (0, period, true),
+            RestartReason::Counted { count, own_limit } => (count, period, own_limit),
+        }
+    }
+}
+
+impl What {
+    /// Returns why the child is restarted, if this is a [`What::Restart`].
+    pub fn restart_reason(self) -> Option<RestartReason> {
+        let What::Restart { count, period, own_limit, .. } = self else { return None };
+        Some(RestartReason::from_numbers(count, period, own_limit))
     }
 }
 

@@ -6,15 +6,15 @@ use std::borrow::Cow;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use woodward_engine::spec::{Exhausted, Strategy};
-use woodward_engine::{Exit, Reason};
+use woodward_engine::{Exit, Reason, RestartReason};
 
 use super::external::Change;
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::older;
 use super::typed::{
-    End, Event, LastLines, Marks, ProgramError, Restart, RestartReason, RevisionCause, RevisionState,
-    Standing, StartFailure, TreeOutcome,
+    End, Event, LastLines, Marks, ProgramError, Restart, RevisionCause, RevisionState, Standing,
+    StartFailure, TreeOutcome,
 };
 use crate::record::condition::ProblemKind;
 use crate::record::format;
@@ -397,25 +397,16 @@ impl<'a> Field<'a> for End<'a> {
     }
 }
 
-/// Interprets the numbers in which the engine's released `What::Restart` and the stored events encode the
-/// reason for a restart.
-pub(super) fn restart_reason(count: u32, period: u32, own_limit: bool) -> RestartReason {
-    match (count, period, own_limit) {
-        (0, _, false) => RestartReason::Requested,
-        (0, 0, true) => RestartReason::AfterLongRun,
-        (0, _, true) => RestartReason::External,
-        _ => RestartReason::Counted { count, own_limit },
-    }
-}
-
+/// The stored fields are those of the engine's released `What::Restart`.
 impl Field<'_> for Restart {
     fn read(line: &FactLine, _: &str) -> Self {
         let number = |name| Option::<u32>::read(line, name);
+        // Only an event that says so is a restart that does not count.
+        let count = number("count").unwrap_or(1);
         let period = number("period").unwrap_or(0);
 
         Restart {
-            // Only an event that says so is a restart that does not count.
-            reason: restart_reason(number("count").unwrap_or(1), period, line.flag("own_limit")),
+            reason: RestartReason::from_numbers(count, period, line.flag("own_limit")),
             strategy: line.word("strategy").and_then(Strategy::named),
             others: number("others").unwrap_or(0),
             intensity: number("intensity").unwrap_or(0),
@@ -424,12 +415,7 @@ impl Field<'_> for Restart {
     }
 
     fn write(self, fields: &mut Fields, _: &str) {
-        let (count, period, own_limit) = match self.reason {
-            RestartReason::Counted { count, own_limit } => (count, self.period, own_limit),
-            RestartReason::AfterLongRun => (0, 0, true),
-            RestartReason::External => (0, self.period, true),
-            RestartReason::Requested => (0, self.period, false),
-        };
+        let (count, period, own_limit) = self.reason.to_numbers(self.period);
 
         self.strategy.map(|strategy| strategy.name()).write(fields, "strategy");
         Some(self.others).write(fields, "others");

@@ -13,10 +13,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::spec::{Exhausted, Strategy};
-use woodward_engine::{ByApply, Exit, Fact, FailedStart, Incident, PathId, Reason, Time, What};
+use woodward_engine::{
+    ByApply, Exit, Fact, FailedStart, Incident, PathId, Reason, RestartReason, Time, What,
+};
 
 use super::kinds::{EventKind, FactKind};
-use super::typed::{End, Event, Marks, ProgramError, Restart, RestartReason, StartFailure, TreeOutcome};
+use super::typed::{End, Event, Marks, ProgramError, Restart, StartFailure, TreeOutcome};
 use crate::plan::{Probe, WorkerPlan, container};
 use crate::record::Who;
 use crate::record::format::{self, leaf, span};
@@ -281,6 +283,7 @@ pub(in crate::record) fn restart_clause(restart: Restart, operator: Option<&Who>
             let own = if own_limit { " (its own limit)" } else { "" };
             format!("restart {count} of {} in {period}{own}", restart.intensity)
         }
+        _ => "does not count toward the limit".to_owned(),
     };
 
     let strategy = restart.strategy.map_or("restart", strategy);
@@ -326,7 +329,7 @@ impl<'a> FactWriter<'a> {
     fn requester(&self) -> Option<&'a Who> {
         let is_request = match self.fact.what {
             What::Held { .. } | What::Released | What::StoppedByHand | What::StartedByHand => true,
-            what => RestartReason::of(what) == Some(RestartReason::Requested),
+            what => what.restart_reason() == Some(RestartReason::Requested),
         };
         self.extras.who.filter(|who| is_request && !who.by.is_empty())
     }
@@ -359,7 +362,7 @@ impl<'a> FactWriter<'a> {
                 (Event::Sick { error: self.extras.error }, format!("its health check failed{why}"))
             }
             What::Restart { strategy, others, count, intensity, period, own_limit } => {
-                let reason = super::codec::restart_reason(count, period, own_limit);
+                let reason = RestartReason::from_numbers(count, period, own_limit);
                 let restart = Restart { reason, strategy: Some(strategy), others, intensity, period };
                 (
                     Event::Restart { restart },

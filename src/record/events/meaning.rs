@@ -6,11 +6,11 @@
 // The small build has no incidents and no counters, which read some of the details.
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
-use woodward_engine::{ByApply, Exit, Reason};
+use woodward_engine::{ByApply, Exit, Reason, RestartReason};
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
-use super::typed::{End, Event, External, RestartReason, StartFailure, TreeOutcome};
+use super::typed::{End, Event, External, StartFailure, TreeOutcome};
 use crate::record::condition::ProblemKind;
 use crate::record::{Who, format};
 

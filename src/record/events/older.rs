@@ -3,10 +3,10 @@
 //! The sentences here are those of the released versions, so they must not follow changes of today's wording.
 //! Nothing here adds to an event of this release.
 
-use woodward_engine::Reason;
+use woodward_engine::{Reason, RestartReason};
 
 use super::fact::FactLine;
-use super::typed::{End, Event, ProgramError, RestartReason, StartFailure};
+use super::typed::{End, Event, ProgramError, StartFailure};
 use crate::record::state::Cause;
 
 /// Fills in what earlier releases recorded only as text. The releases that record a standing have all the fields.

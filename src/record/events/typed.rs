@@ -12,7 +12,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::spec::{Exhausted, Strategy};
-use woodward_engine::{Exit, Reason, What};
+use woodward_engine::{Exit, Reason, RestartReason};
 
 pub(crate) use super::codec::OrNull;
 use super::codec::{Field, Fields, events, parts};
@@ -242,28 +242,6 @@ pub(crate) struct Restart {
     /// The restart limit that applies. Its period is in seconds, and is unknown after a long run.
     pub intensity: u32,
     pub period: u32,
-}
-
-/// Why a child is restarted, and whether that counts toward a restart limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RestartReason {
-    /// It has exited, and this is restart number `count` within the period of its own or its supervisor's
-    /// limit.
-    Counted { count: u32, own_limit: bool },
-    /// It has exited after it ran for at least `min_uptime`.
-    AfterLongRun,
-    /// The service that an external child stands for has gone down.
-    External,
-    /// An operator or a memory mark has requested the restart.
-    Requested,
-}
-
-impl RestartReason {
-    /// Returns the reason of the engine's decision, or `None` if `what` is not a restart.
-    pub(crate) fn of(what: What) -> Option<RestartReason> {
-        let What::Restart { count, period, own_limit, .. } = what else { return None };
-        Some(super::codec::restart_reason(count, period, own_limit))
-    }
 }
 
 /// The state of a revision. `Preparing` and `Switching` are under way, and each other state is an outcome.

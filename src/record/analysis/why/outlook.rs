@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use woodward_engine::RestartReason;
 use woodward_engine::spec::{Order, Strategy, restart_group};
 
 use super::answer::{describe_hold, nearest_hold, state_name};
@@ -9,7 +10,7 @@ use super::{Chain, Present, list_names};
 use crate::record::condition::Condition;
 use crate::record::format::{about, clock, from_rfc3339, is_within, leaf, parent, span};
 use crate::record::state::{Cause, ChildState};
-use crate::record::typed::{Event, Restart, RestartReason};
+use crate::record::typed::{Event, Restart};
 use crate::record::view::{Exhausted, Kind, Limit, State};
 
 /// Returns the `now` line, such as `up for 38s`.
