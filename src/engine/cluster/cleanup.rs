@@ -14,16 +14,7 @@ use super::machine::Cluster;
 use super::place::Obstacle;
 use super::register::{Owner, Why};
 use super::{Condition, Effect, Fencing, Key, Name, Transaction, Value, Write};
-
-/// Separates the two parts of the stored reason of a stop: who has stopped the group, and why its cleanup has
-/// failed. The owner record has no field for that, and earlier releases show the text as it is. Never reword it.
-const SEPARATOR: &str = "; its cleanup failed: ";
-
-/// Splits the reason of a stop into the stop itself and the failure of its cleanup, if there was one.
-#[doc(hidden)]
-pub fn split_failed_cleanup(reason: &str) -> Option<(&str, &str)> {
-    reason.rsplit_once(SEPARATOR)
-}
+use crate::interface::released::{join_failed_cleanup, split_failed_cleanup};
 
 impl Cluster {
     /// Returns the owner record of a stopped group whose cleanup has failed, with the two parts of its reason.
@@ -92,7 +83,7 @@ impl Cluster {
     pub(super) fn stop_with_cleanup(&self, i: usize, why: Why) -> Why {
         match (why, &self.local_groups[i].failed_cleanup) {
             (Why::Stopped(how), Some(failure)) if self.owned_epoch(i).is_some() => {
-                Why::Stopped(format!("{how}{SEPARATOR}{failure}"))
+                Why::Stopped(join_failed_cleanup(&how, failure))
             }
             (why, _) => why,
         }

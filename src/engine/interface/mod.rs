@@ -5,7 +5,7 @@ pub mod event;
 pub mod fact;
 pub(super) mod input;
 pub(super) mod output;
-mod released;
+pub(super) mod released;
 pub mod spec;
 pub mod time;
 pub mod view;

@@ -64,6 +64,19 @@ impl What {
     }
 }
 
+/// Separates the stored reason of a group's stop from the failure of its cleanup. The released owner record and
+/// cluster status have no field for that failure, and earlier releases show the text as it is. Never reword it.
+const CLEANUP_FAILED: &str = "; its cleanup failed: ";
+
+pub(crate) fn join_failed_cleanup(stop: &str, failure: &str) -> String {
+    format!("{stop}{CLEANUP_FAILED}{failure}")
+}
+
+/// Splits the reason of a stop into the stop itself and the failure of its cleanup, if there was one.
+pub fn split_failed_cleanup(reason: &str) -> Option<(&str, &str)> {
+    reason.rsplit_once(CLEANUP_FAILED)
+}
+
 impl Engine {
     fn step_to_effects(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
         // The engine's own buffer is unused between steps, and borrowing it saves an allocation.
