@@ -17,7 +17,7 @@ use crate::control::message::{Problem, Step};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
-use crate::record::typed::Marks;
+use crate::record::typed::{End, Event, Marks};
 use crate::record::work::is_about_cut_work;
 use crate::runtime::dynamic::AddedChild;
 use crate::runtime::verdict::{
@@ -316,22 +316,22 @@ pub(super) struct SeenEvents {
 
 impl SeenEvents {
     fn record(&mut self, fact: &FactLine) {
-        match fact.event_kind() {
-            EventKind::Starting if self.instance.is_none() && fact.path.contains('#') => {
+        match fact.event() {
+            Event::Starting { .. } if self.instance.is_none() && fact.path.contains('#') => {
                 self.instance = Some(fact.path.clone());
             }
             // A service that exits right after it was ready is parked without a `start_failed` event.
-            EventKind::Parked if self.exited.contains(&fact.generation) => {
+            Event::Parked { .. } if self.exited.contains(&fact.generation) => {
                 self.failed = Some((fact.path.clone(), fact.generation));
             }
-            EventKind::Ended if matches!(fact.exit_status(), Some(Exit::Code(_) | Exit::Signal(_))) => {
+            Event::Ended { end: End { exit: Some(Exit::Code(_) | Exit::Signal(_)), .. } } => {
                 self.exited.insert(fact.generation);
             }
-            EventKind::JobFailed => {
+            Event::JobFailed { .. } => {
                 self.failed = self.exited.iter().max().map(|generation| (fact.path.clone(), *generation));
                 self.has_failed_job = true;
             }
-            EventKind::StartFailed => {
+            Event::StartFailed { .. } => {
                 self.failed = Some((fact.path.clone(), fact.generation));
                 self.failure = Some((fact.path.clone(), fact.outcome().to_owned()));
             }

@@ -15,7 +15,6 @@ use crate::control::commands::start_or_stop;
 use crate::control::message::Step;
 use crate::control::processes::{self, CommandError, Info, age, description, local_time};
 use crate::os::clock;
-use crate::record::kinds::EventKind;
 use crate::record::typed::{Event, ProgramError};
 use crate::runtime::programs::Listing;
 use crate::runtime::view::State;
@@ -75,13 +74,11 @@ async fn outcome(mut lines: Receiver<Bytes>, waits: bool) -> Result<(), CommandE
     let mut program_error = None;
     while let Some(line) = lines.recv().await {
         match serde_json::from_slice(&line) {
-            Ok(Step::Fact(fact)) => {
-                if let Event::StartFailed { program, .. } = fact.event() {
-                    program_error = program;
-                } else if !waits && (fact.has_kind(EventKind::Started) || fact.has_kind(EventKind::Asked)) {
-                    return Ok(());
-                }
-            }
+            Ok(Step::Fact(fact)) => match fact.event() {
+                Event::StartFailed { program, .. } => program_error = program,
+                Event::Started { .. } | Event::Asked { .. } if !waits => return Ok(()),
+                _ => {}
+            },
             Ok(Step::Outcome { problem: None, .. }) => return Ok(()),
             Ok(Step::Outcome { problem: Some(problem), .. }) => {
                 return Err(program_error.map_or(CommandError::Other(problem.error), CommandError::Program));

@@ -185,11 +185,6 @@ impl FactLine {
         [Adopted, Starting, Started, Ready].into_iter().any(|kind| self.has_kind(kind))
     }
 
-    /// Returns whether the event charges the child's last failure to one of its dependencies.
-    pub(crate) fn blames_dependency(&self) -> bool {
-        self.has_kind(EventKind::DependencyDown)
-    }
-
     /// Returns whether the event is about the state of a failover group.
     pub fn is_of_group(&self) -> bool {
         self.kind.starts_with("group_")

@@ -348,11 +348,6 @@ impl FactLine {
         }
     }
 
-    /// Returns whether the event places a failover group for the first time.
-    pub(crate) fn is_first_placement(&self) -> bool {
-        matches!(self.event(), Event::GroupGiven { why: Some("first"), .. })
-    }
-
     /// Returns whether an external child has exited because an operator has stopped its provider. Its
     /// supervisor handles that as a failure, but the downtime is planned.
     pub(crate) fn is_planned_exit(&self) -> bool {
@@ -374,11 +369,6 @@ impl FactLine {
                 ..
             }
         )
-    }
-
-    /// Returns why a lease has ended, given its `term_over` event.
-    pub(crate) fn end_of_lease(&self) -> Option<&str> {
-        if let Event::TermOver { why, .. } = self.event() { why } else { None }
     }
 
     /// Returns the paths that are down because of a problem, given its `problem_opened` event.

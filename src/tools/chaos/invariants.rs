@@ -15,6 +15,7 @@ use crate::os::Members;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
+use crate::record::typed::Event;
 use crate::runtime::view::{Row, State};
 
 /// How long a mismatch must persist to count as a violation, in milliseconds.
@@ -76,8 +77,8 @@ impl InvariantChecker {
 
         let path = &fact.path;
         let generation = fact.generation;
-        match fact.event_kind() {
-            EventKind::Started if fact.started_pid().is_some() => {
+        match fact.event() {
+            Event::Started { pid: Some(_), .. } => {
                 if let Some(before) =
                     self.running.insert(path.clone(), generation).filter(|g| *g != generation)
                 {
@@ -86,13 +87,15 @@ impl InvariantChecker {
                     ));
                 }
             }
-            EventKind::Adopted if self.running.contains_key(path) => {
+            Event::Plain(EventKind::Adopted) if self.running.contains_key(path) => {
                 self.running.insert(path.clone(), generation);
             }
-            EventKind::Ended | EventKind::StartFailed => {
+            Event::Ended { .. } | Event::StartFailed { .. } => {
                 self.running.retain(|other, running| other != path || *running != generation);
             }
-            EventKind::StartedByHand | EventKind::Released => self.down.retain(|down| !is_within(down, path)),
+            Event::Plain(EventKind::StartedByHand | EventKind::Released) => {
+                self.down.retain(|down| !is_within(down, path))
+            }
             _ => {}
         }
     }

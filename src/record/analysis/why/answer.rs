@@ -263,7 +263,7 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
         EventKind::Released => "was released",
         EventKind::StoppedByHand => "was stopped",
         EventKind::TreeEnded => "ended",
-        _ if last.blames_dependency() => "exited",
+        EventKind::DependencyDown => "exited",
         _ => return format!("last reported: {}", last.text),
     }
     .to_owned()
@@ -274,8 +274,8 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
     if let Some(elsewhere) = crate::record::external::explain(cause, &chain.events) {
         return Some(format!("because {elsewhere}"));
     }
-    if let Some(lease) = chain.lease {
-        let why = lease.end_of_lease().map(|why| format!(": {why}")).unwrap_or_default();
+    if let Some(Event::TermOver { why, .. }) = chain.lease.map(FactLine::event) {
+        let why = why.map(|why| format!(": {why}")).unwrap_or_default();
         return Some(format!("because this node lost its lease{why}"));
     }
 

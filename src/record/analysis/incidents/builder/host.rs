@@ -105,15 +105,14 @@ impl Builder {
 }
 
 fn is_notable(fact: &FactLine, lasts: bool) -> bool {
-    match fact.event_kind() {
+    match fact.event() {
         // The event about the whole node names the groups.
-        EventKind::TermOver => fact.path.is_empty(),
-        EventKind::GroupGiven => !fact.is_first_placement(),
+        Event::TermOver { .. } => fact.path.is_empty(),
+        Event::GroupGiven { why, .. } => why != Some("first"),
         // The exit of the run has begun an incident already.
-        EventKind::JobFailed => false,
-        EventKind::JobMissed | EventKind::ApplyRefused | EventKind::NodeFenced | EventKind::Maintenance => {
-            true
-        }
+        Event::JobFailed { .. } => false,
+        Event::JobMissed { .. } | Event::NodeFenced { .. } | Event::Maintenance { .. } => true,
+        Event::Plain(EventKind::ApplyRefused) => true,
         _ => lasts || kinds::find(&fact.kind).is_some_and(|kind| kind.weight == Weight::Error),
     }
 }
