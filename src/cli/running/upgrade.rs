@@ -9,9 +9,8 @@ use crate::cli::deploy::cluster::Membership;
 use crate::control::client::{Client, Endpoint, replaceable_daemon_pid, routes};
 use crate::control::message::Daemon;
 use crate::control::target::Target;
-use crate::os::clock;
 use crate::plan::accounts;
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
+use crate::tools::operations::wait::{Timeout, WaitMonitor, attempts};
 use crate::util::report::{Code, Failure, end, print, print_stderr};
 use crate::util::values::shell_quote;
 use crate::util::version::describe;
@@ -131,12 +130,6 @@ fn name_other_users(file: &Path) {
 
 /// Waits for the daemon that replaces this one. Returns `None` after `timeout`.
 fn wait_for_new_daemon(client: &Client, endpoint: &Endpoint, timeout: Duration) -> Option<Daemon> {
-    let end = clock::now() + timeout;
-    while clock::now() < end {
-        match client.call(endpoint, routes::about()) {
-            Ok(daemon) if daemon.pid != endpoint.daemon.pid => return Some(daemon),
-            _ => Client::pause(POLL_INTERVAL),
-        }
-    }
-    None
+    let answers = attempts(POLL_INTERVAL, timeout).map(|()| client.call(endpoint, routes::about()));
+    answers.flatten().find(|daemon| daemon.pid != endpoint.daemon.pid)
 }

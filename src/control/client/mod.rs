@@ -19,7 +19,7 @@ use http::Method;
 use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::message::{Found, Problem, Shown, Step};
 use super::places::Host;
@@ -330,9 +330,8 @@ impl Client {
     }
 
     /// Sleeps for `time`, for use between polls.
+    #[allow(clippy::disallowed_methods, reason = "a command polls for what nothing announces")]
     pub fn pause(time: Duration) {
-        if let Ok(runtime) = Builder::new_current_thread().enable_time().build() {
-            runtime.block_on(async { sleep(time).await });
-        }
+        std::thread::sleep(time);
     }
 }

@@ -10,12 +10,11 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, raise};
 use serde::{Deserialize, Serialize};
 
-use super::wait::block_on;
+use super::wait::{attempts, block_on};
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{self, Client, Endpoint};
 use crate::control::message::{Problem, Step};
 use crate::control::target::invalid_response;
-use crate::os::clock;
 use crate::os::signal_pipe::SignalPipe;
 use crate::record::kinds::EventKind;
 use crate::util::report::{Code, Failure, print_stderr};
@@ -90,16 +89,14 @@ pub(crate) fn stream(
 }
 
 fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bool {
-    let deadline = clock::now() + RECONNECT_TIMEOUT;
-
-    loop {
-        Client::pause(RECONNECT_INTERVAL);
+    for () in attempts(RECONNECT_INTERVAL, RECONNECT_TIMEOUT).skip(1) {
         match client.call(endpoint, routes::waits().with("id", id)) {
             Ok(_) => return true,
-            Err(problem) if problem.code == Code::Usage.number() || clock::now() >= deadline => return false,
+            Err(problem) if problem.code == Code::Usage.number() => break,
             Err(_) => {}
         }
     }
+    false
 }
 
 /// Makes Ctrl-C, SIGTERM and `--timeout` cancel this wait before they terminate the process.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::unistd::geteuid;
 
 use super::own_wait;
-use super::wait::WaitMonitor;
+use super::wait::{WaitMonitor, attempts};
 use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::{Problem, Step};
 use crate::control::resolve::listed;
@@ -242,11 +242,7 @@ fn require_exited(trees: &str, services: &Processes) -> Result<(), Failure> {
 
 /// Returns whether the keeper exits within a short time. It keeps running if only the daemon has died.
 fn keeper_exits_soon(keeper: i32, started: u64) -> bool {
-    let until = clock::now() + KEEPER_EXIT_TIMEOUT;
-    while is_running(keeper, started) && clock::now() < until {
-        Client::pause(POLL_INTERVAL);
-    }
-    !is_running(keeper, started)
+    attempts(POLL_INTERVAL, KEEPER_EXIT_TIMEOUT).any(|()| !is_running(keeper, started))
 }
 
 /// Returns the unit that systemd would restart when this daemon's keeper exits, and its restart count so far.

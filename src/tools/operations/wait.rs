@@ -1,18 +1,19 @@
-//! `--timeout`, and the messages that say what a command is waiting for.
+//! How a command waits: polling, `--timeout`, and the messages that say what it is waiting for.
 //!
-//! Both run on threads of their own, so that they also work while the command is blocked on a daemon or on
-//! `systemctl`.
+//! The timeout and the messages run on threads of their own, so that they also work while the command is
+//! blocked on a daemon or on `systemctl`.
 
+use std::iter;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use super::wait_messages::WaitMessages;
-use crate::control::client::{self, routes};
+use crate::control::client::{self, Client, routes};
 use crate::control::message::{Problem, Step};
 use crate::control::waiting::{is_in_transition, next_change};
+use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::condition::Roots;
 use crate::record::format::{is_within, parent, printable, span};
@@ -29,6 +30,14 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A command gives up on a daemon that has answered nothing for this long, as other clients do.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 const NO_ANSWER: &str = "the daemon to answer";
+
+/// Yields at once and then after every `interval`, until `within` has passed. It is for conditions that no
+/// response announces, such as the state of a cluster or the arrival of the next daemon.
+pub(crate) fn attempts(interval: Duration, within: Duration) -> impl Iterator<Item = ()> {
+    let end = clock::now() + within;
+    let later = iter::from_fn(move || (clock::now() < end).then(|| Client::pause(interval)));
+    iter::once(()).chain(later)
+}
 
 /// The `--timeout` option.
 #[derive(Default)]
@@ -53,8 +62,6 @@ enum Subject {
 /// Enforces the timeout of a command and reports what it is waiting for, until this value is dropped.
 pub(crate) struct WaitMonitor {
     subject: Arc<Mutex<Option<Subject>>>,
-    /// The threads exit when their channels are closed.
-    _threads: Vec<Sender<()>>,
 }
 
 impl WaitMonitor {
@@ -76,15 +83,13 @@ impl WaitMonitor {
     pub(crate) fn start_with_hint(action: &str, timeout: &Timeout, hint: &'static str) -> WaitMonitor {
         let subject = Arc::new(Mutex::new(Some(Subject::Text(NO_ANSWER.to_owned()))));
         let watcher = Watcher { action: action.to_owned(), hint, subject: subject.clone() };
-        let mut threads = Vec::new();
         if let Some(timeout) = timeout.timeout {
-            let watcher = watcher.clone();
-            threads.push(repeat_after(timeout, move || watcher.time_out(timeout)));
+            watcher.clone().repeat_after(timeout, move |watcher| watcher.time_out(timeout));
         }
         let mut messages = WaitMessages::default();
         let mut was_silent = false;
-        threads.push(repeat_after(POLL_INTERVAL, move || watcher.report(&mut messages, &mut was_silent)));
-        WaitMonitor { subject, _threads: threads }
+        watcher.repeat_after(POLL_INTERVAL, move |watcher| watcher.report(&mut messages, &mut was_silent));
+        WaitMonitor { subject }
     }
 
     /// The command now waits for the children at and below `paths`, or for all children if `paths` is empty.
@@ -129,24 +134,6 @@ impl Drop for WaitMonitor {
     }
 }
 
-/// Calls `action` after `delay` and then at every poll interval, until the returned sender is dropped.
-fn repeat_after(mut delay: Duration, mut action: impl FnMut() + Send + 'static) -> Sender<()> {
-    let (sender, receiver) = mpsc::channel();
-    let spawned = thread::Builder::new().spawn(move || {
-        while receiver.recv_timeout(delay) == Err(RecvTimeoutError::Timeout) {
-            action();
-            delay = POLL_INTERVAL;
-        }
-    });
-    // An operator must be able to stop services on a host that has run out of threads.
-    if let Err(error) = spawned {
-        report::print_stderr(format_args!(
-            "warning: cannot start the thread for --timeout and progress messages: {error}"
-        ));
-    }
-    sender
-}
-
 #[derive(Clone)]
 struct Watcher {
     action: String,
@@ -156,6 +143,23 @@ struct Watcher {
 }
 
 impl Watcher {
+    /// Calls `action` after `delay` and then at every poll interval, until the command has finished waiting.
+    fn repeat_after(self, delay: Duration, mut action: impl FnMut(&Watcher) + Send + 'static) {
+        let spawned = thread::Builder::new().spawn(move || {
+            Client::pause(delay);
+            while self.subject.locked().is_some() {
+                action(&self);
+                Client::pause(POLL_INTERVAL);
+            }
+        });
+        // An operator must be able to stop services on a host that has run out of threads.
+        if let Err(error) = spawned {
+            report::print_stderr(format_args!(
+                "warning: cannot start the thread for --timeout and progress messages: {error}"
+            ));
+        }
+    }
+
     /// Reports what the command is waiting for, and gives up on a daemon that stays silent.
     fn report(&self, messages: &mut WaitMessages, was_silent: &mut bool) {
         let Some(subject) = self.subject.locked().clone() else { return };

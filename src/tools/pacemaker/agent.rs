@@ -42,6 +42,7 @@ use crate::runtime::groups::GIVEN_TOKEN;
 use crate::runtime::verdict::Proof;
 use crate::runtime::view::{Kind, State};
 use crate::tools::operations::detach::wait_until_up;
+use crate::tools::operations::wait::attempts;
 use crate::tools::operations::{detach, shutdown, sweep};
 use crate::tools::pacemaker::config::timeouts;
 use crate::tools::pacemaker::tools::{self, run_tool};
@@ -213,10 +214,7 @@ impl Agent {
 
     /// If woodward has exited, waits until the host process has recorded why.
     fn wait_for_exit_reason(&self, host: &Host) {
-        let end = clock::now() + HOST_REPORT_TIMEOUT;
-        while self.is_exit_reason_pending(host) && clock::now() < end {
-            Client::pause(POLL_INTERVAL);
-        }
+        attempts(POLL_INTERVAL, HOST_REPORT_TIMEOUT).find(|()| !self.is_exit_reason_pending(host));
     }
 
     /// In a recurring `monitor` of a running tree, waits a while for the tree to give up. Pacemaker cancels
@@ -228,11 +226,8 @@ impl Agent {
             return;
         }
         let gave_up = self.marker_file(&host, "gave-up");
-        let end = clock::now()
-            + action_timeout().map_or(MONITOR_WATCH_TIME, |allowed| MONITOR_WATCH_TIME.min(allowed / 2));
-        while clock::now() < end && !gave_up.exists() {
-            Client::pause(POLL_INTERVAL);
-        }
+        let time = action_timeout().map_or(MONITOR_WATCH_TIME, |allowed| MONITOR_WATCH_TIME.min(allowed / 2));
+        attempts(POLL_INTERVAL, time).find(|()| gave_up.exists());
     }
 
     fn monitor(&self) -> Outcome {
@@ -500,11 +495,7 @@ impl Agent {
                 (kept.is_ok() && !gave_up.exists())
                     || marks.iter().any(|end| self.marker_file(&host, end).exists())
             };
-            let end = clock::now() + MAX_MONITOR_ABSENCE;
-            while !is_reported() && clock::now() < end {
-                Client::pause(POLL_INTERVAL);
-            }
-            if is_reported() {
+            if attempts(POLL_INTERVAL, MAX_MONITOR_ABSENCE).any(|()| is_reported()) {
                 return Ok(());
             }
 

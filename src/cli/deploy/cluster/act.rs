@@ -11,13 +11,12 @@ use woodward_engine::Time;
 use super::arrival::{await_services, describe_departure, failure_on};
 use super::handover::follow_handover;
 use super::{Connection, as_json};
-use crate::control::client::Client;
 use crate::control::cluster::condition::{ClusterReport, why_nowhere_to_go};
 use crate::control::cluster::sheet::{Part, Sheet};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::about;
-use crate::tools::operations::wait::{Timeout, WaitMonitor};
+use crate::tools::operations::wait::{Timeout, WaitMonitor, attempts};
 use crate::tools::pacemaker::status::unfenced_node;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::quantities;
@@ -457,16 +456,12 @@ pub fn poll_until<T>(
     within: Duration,
     mut done: impl FnMut(&Sheet) -> Option<T>,
 ) -> Result<Option<T>, Failure> {
-    let end = clock::now() + within;
-    loop {
+    for () in attempts(POLL_INTERVAL, within) {
         if let Some(known) = done(member.refresh()?) {
             return Ok(Some(known));
         }
-        if clock::now() >= end {
-            return Ok(None);
-        }
-        Client::pause(POLL_INTERVAL);
     }
+    Ok(None)
 }
 
 pub(super) fn timed_out(what: &str, verb: &str, within: Duration) -> Result<Code, Failure> {

@@ -5,12 +5,12 @@ use woodward_engine::Time;
 use super::Connection;
 use super::act::{POLL_INTERVAL, describe_next_step, is_settled};
 use crate::cluster::starts::VERDICT_DELAY;
-use crate::control::client::{Client, routes};
+use crate::control::client::routes;
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Part;
 use crate::os::clock;
 use crate::record::condition::Condition;
-use crate::tools::operations::wait::WaitMonitor;
+use crate::tools::operations::wait::{WaitMonitor, attempts};
 use crate::ui::page::clause;
 use crate::util::report::{Code, Failure};
 
@@ -26,7 +26,11 @@ pub(super) fn await_services(
     let began = clock::now();
     let mut open: Vec<&Part> = arrived.iter().collect();
 
-    while let Some(first) = open.first().copied() {
+    if open.is_empty() {
+        return Ok(());
+    }
+
+    for () in attempts(POLL_INTERVAL, end.since(began)) {
         // Pacemaker's resource agent has judged the start already.
         let Some(report) = member.get(routes::cluster())? else { return Ok(()) };
         let is_overdue = clock::now() > began + VERDICT_DELAY;
@@ -41,16 +45,13 @@ pub(super) fn await_services(
         }
 
         open = pending;
-        if !open.is_empty() && clock::now() >= end {
-            let message =
-                format!("cannot {action} yet: timed out waiting for the services of {}", first.group);
-            return Err(Failure::new(Code::TryAgain, message)
-                .hint("check their progress with woodward cluster status"));
+        if open.is_empty() {
+            return Ok(());
         }
-        Client::pause(POLL_INTERVAL);
     }
 
-    Ok(())
+    let message = format!("cannot {action} yet: timed out waiting for the services of {}", open[0].group);
+    Err(Failure::new(Code::TryAgain, message).hint("check their progress with woodward cluster status"))
 }
 
 /// Returns the verdict on a group, or `None` while it is pending.

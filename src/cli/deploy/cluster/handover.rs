@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use super::act::POLL_INTERVAL;
 use super::{Backend, Connection};
-use crate::control::client::{Client, routes};
+use crate::control::client::routes;
 use crate::control::cluster::sheet::Sheet;
 use crate::os::clock;
 use crate::record::format::{from_rfc3339, printable};
 use crate::record::waits::{OpenWait, WaitKind, WaitReason};
 use crate::tools::operations::own_wait;
+use crate::tools::operations::wait::attempts;
 use crate::ui::waits;
 use crate::util::report::{Failure, print_stderr};
 
@@ -32,7 +33,7 @@ pub(super) fn follow_handover<T>(
     let mut known = None;
     let mut hint_at = is_woodward.then(|| began + REMOTE_HINT_DELAY);
 
-    loop {
+    for () in attempts(POLL_INTERVAL, within) {
         match member.refresh() {
             Ok(sheet) if is_woodward && sheet.is_unread() => {}
             Ok(sheet) => {
@@ -50,12 +51,8 @@ pub(super) fn follow_handover<T>(
             Err(_) if is_woodward && clock::now() < answered_at + RECONNECT_TIMEOUT => {}
             Err(failure) => return Err(failure),
         }
-
-        if clock::now() >= began + within {
-            return Ok(None);
-        }
-        Client::pause(POLL_INTERVAL);
     }
+    Ok(None)
 }
 
 /// Reports how the wait of a handover differs from the `known` one.

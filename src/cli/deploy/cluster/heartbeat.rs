@@ -7,7 +7,7 @@ use super::standby::cluster_report;
 use super::survival::warn_if_worse;
 use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
-use crate::os::clock;
+use crate::tools::operations::wait::attempts;
 use crate::util::report::{Code, Failure, print_stderr};
 
 /// How long a node that had no etcd before is given to find it.
@@ -32,10 +32,10 @@ impl Membership {
     ) -> Result<(), Failure> {
         let node = &self.0.sheet.node;
         let was_connected = self.0.has_etcd();
-        let end = clock::now() + if was_connected { within } else { within.min(RECOVERY_TIME) };
+        let within = if was_connected { within } else { within.min(RECOVERY_TIME) };
 
         let mut last: Option<ClusterReport> = None;
-        while clock::now() < end {
+        for () in attempts(POLL_INTERVAL, within) {
             if let Some(report) = cluster_report(client, endpoint) {
                 if was_connected {
                     self.check_groups(&report)?;
@@ -46,7 +46,6 @@ impl Membership {
                 }
                 last = Some(report);
             }
-            Client::pause(POLL_INTERVAL);
         }
 
         let fault = last.iter().flat_map(|report| &report.sheet.store).find_map(|it| it.fault.as_deref());

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use super::act::POLL_INTERVAL;
 use crate::cluster::survival::{Answer, Survival};
-use crate::control::client::Client;
 use crate::control::cluster::condition::ClusterReport;
-use crate::os::clock;
+use crate::tools::operations::wait::attempts;
 use crate::util::report::print_stderr;
 
 /// The nodes need up to this long to repeat their checks after a change, and to publish the results.
@@ -23,18 +22,19 @@ pub(in crate::cli) fn warning(group: &str, host: &str, before: &Survival, now: &
 
 /// Prints the warnings that still apply to the `current` report after the nodes have repeated their checks.
 pub(super) fn warn_if_worse(before: &ClusterReport, current: impl Fn() -> Option<ClusterReport>) {
-    let end = clock::now() + CHECK_TIME;
+    let mut warnings = Vec::new();
 
-    while let Some(report) = current() {
-        let warnings = report.sheet.groups.iter().filter_map(|part| {
+    for () in attempts(POLL_INTERVAL, CHECK_TIME) {
+        let Some(report) = current() else { return };
+        let worse = report.sheet.groups.iter().filter_map(|part| {
             let (now, host) = report.survival(part)?;
             warning(&part.group, host, before.survival(before.sheet.group(&part.group)?)?.0, now)
         });
-        let warnings: Vec<String> = warnings.collect();
-
-        if warnings.is_empty() || clock::now() >= end {
-            return warnings.iter().for_each(print_stderr);
+        warnings = worse.collect();
+        if warnings.is_empty() {
+            return;
         }
-        Client::pause(POLL_INTERVAL);
     }
+
+    warnings.iter().for_each(print_stderr);
 }
