@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep};
 
 use super::change::Change;
 use super::site::{Running, Site, Surveyed, surveys};
-use crate::cli::deploy::cluster::survival;
-use crate::cluster::starts::{Start, VERDICT_DELAY};
+use crate::cli::deploy::cluster::{judge_start, survival};
+use crate::cluster::starts::VERDICT_DELAY;
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Part;
 use crate::control::hosts::protocol::{Group, Request, Survey};
@@ -84,19 +84,19 @@ pub(super) async fn judge_rollout(
         let own = before[*host].survey().into_iter().flat_map(|survey| &survey.groups);
         own.filter(move |group| tree.as_ref().is_none_or(|tree| *tree == group.name))
             .filter(|group| is_running(group) && group.outage.is_none())
-            .map(move |group| ((*host, &group.name), group))
+            .map(move |group| ((*host, &group.name), (group, None)))
     });
-    let mut open: BTreeMap<(usize, &String), &Group> = affected.collect_map();
+    let mut open: BTreeMap<(usize, &String), (&Group, Option<Instant>)> = affected.collect_map();
 
     while !open.is_empty() {
         let now = survey_again(site, before).await;
         let is_over = Instant::now() >= end;
 
-        for (key @ (host, _), earlier) in std::mem::take(&mut open) {
-            match judge(site, &now, host, earlier, end).await {
+        for (key @ (host, _), (earlier, mut up_since)) in std::mem::take(&mut open) {
+            match judge(site, &now, host, earlier, &mut up_since, end).await {
                 Ok(()) => {}
                 Err(problem) if problem.code == Code::TryAgain.number() && !is_over => {
-                    open.insert(key, earlier);
+                    open.insert(key, (earlier, up_since));
                 }
                 Err(problem) => change.fail(host, problem),
             }
@@ -135,13 +135,14 @@ async fn judge(
     now: &[Surveyed],
     host: usize,
     earlier: &Group,
+    up_since: &mut Option<Instant>,
     end: Instant,
 ) -> Result<(), Problem> {
     let name = &earlier.name;
     let is_same = |group: &&Group| group.name == *name && group.cluster == earlier.cluster;
     let reported = match surveyed_group(now[host].survey(), surveys(now), earlier) {
         Some(group) => Some(group.clone()),
-        None => follow_departed_group(site, &now[host], earlier).await,
+        None => departed_group(site, &now[host], earlier, up_since).await,
     };
     let Some(group) = &reported else { return Ok(()) };
 
@@ -198,44 +199,46 @@ fn surveyed_group<'a>(
 }
 
 /// Returns a group as the cluster status of `host` shows it, or `None` if the cluster no longer has it. The
-/// survey of a node that was removed from `nodes` does not have the group.
-async fn follow_departed_group(site: &Site, host: &Surveyed, earlier: &Group) -> Option<Group> {
+/// survey of a node that was removed from `nodes` does not have the group. `up_since` is when the group was
+/// first seen active on its new node.
+async fn departed_group(
+    site: &Site,
+    host: &Surveyed,
+    earlier: &Group,
+    up_since: &mut Option<Instant>,
+) -> Option<Group> {
     let unknown = || {
         let reason = format!("Its state is unknown, because {} does not report it.", host.name);
         Some(Group { verdict: Verdict::new(Condition::Unknown, reason), ..earlier.clone() })
     };
     let Ok((link, _)) = &host.answer else { return unknown() };
     let request = request_for(site, &["cluster", "status", "--json"]);
-    let verdict_due = Instant::now() + VERDICT_DELAY;
+    let (text, _) = Running::start(&host.name, link, &request).await.finish().await;
+    let report = serde_json::from_str::<ClusterReport>(&text).ok();
+    let Some(report) = report.filter(|report| !report.sheet.is_unread()) else { return unknown() };
+    let part = report.sheet.group(&earlier.name)?;
 
-    loop {
-        let (text, _) = Running::start(&host.name, link, &request).await.finish().await;
-        let report = serde_json::from_str::<ClusterReport>(&text).ok();
-        let Some(report) = report.filter(|report| !report.sheet.is_unread()) else { return unknown() };
-        let part = report.sheet.group(&earlier.name)?;
-
-        if let Some(verdict) = departed_verdict(&report, part, Instant::now() >= verdict_due) {
-            return Some(Group { owner: part.node.clone(), verdict, ..earlier.clone() });
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    let is_up = report.sheet.is_up(part) && part.node.as_ref() != Some(&report.sheet.node);
+    *up_since = is_up.then(|| up_since.unwrap_or_else(Instant::now));
+    let is_overdue = up_since.is_none_or(|since| since.elapsed() >= VERDICT_DELAY);
+    Some(Group {
+        owner: part.node.clone(),
+        verdict: departed_verdict(&report, part, is_overdue),
+        ..earlier.clone()
+    })
 }
 
-/// Judges a group that the reporting node may no longer run. Returns `None` while the new owner can still
-/// publish the verdict on its start.
-fn departed_verdict(report: &ClusterReport, part: &Part, is_overdue: bool) -> Option<Verdict> {
+/// Judges a group that the reporting node may no longer run.
+fn departed_verdict(report: &ClusterReport, part: &Part, is_overdue: bool) -> Verdict {
     // Until etcd has the handover, the status still describes the services that the apply has stopped.
     if part.node.as_ref() == Some(&report.sheet.node) {
-        return Some(Verdict::new(Condition::Starting, format!("It is leaving {}.", report.sheet.node)));
+        return Verdict::new(Condition::Starting, format!("It is leaving {}.", report.sheet.node));
     }
 
-    match report.start(part) {
-        Some(start) if start.is_pending => {
-            Some(Verdict::new(Condition::Starting, "Its services are starting."))
-        }
-        Some(Start { failure: Some(why), .. }) => Some(Verdict::new(Condition::Failed, format!("{why}."))),
-        None if report.sheet.is_up(part) && !is_overdue => None,
-        _ => Some(report.verdict(part)),
+    match judge_start(report, part, is_overdue) {
+        None => Verdict::new(Condition::Starting, "Its services are starting."),
+        Some(Err(why)) => Verdict::new(Condition::Failed, format!("{why}.")),
+        Some(Ok(())) => report.verdict(part),
     }
 }
 
@@ -249,9 +252,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::cluster::starts::Start;
 
     /// Returns the condition of a group that is active on `owner`, as gas01 reports it.
-    fn condition(owner: &str, start: Option<Start>, is_overdue: bool) -> Option<Condition> {
+    fn condition(owner: &str, start: Option<Start>, is_overdue: bool) -> Condition {
         let node = |name| json!({ "name": name, "state": "alive", "groups": [], "trees": ["acs"] });
         let status = json!({
             "cluster": "site", "node": "gas01", "at": 0, "revision": 1, "store": [],
@@ -264,7 +268,7 @@ mod tests {
         });
         let report: ClusterReport = serde_json::from_value(status).unwrap();
 
-        departed_verdict(&report, &report.sheet.groups[0], is_overdue).map(|verdict| verdict.condition)
+        departed_verdict(&report, &report.sheet.groups[0], is_overdue).condition
     }
 
     fn finished(failure: Option<&str>) -> Option<Start> {
@@ -294,15 +298,15 @@ mod tests {
 
     #[test]
     fn a_departed_group_is_not_up_while_etcd_still_has_its_old_node() {
-        assert_eq!(condition("gas01", finished(None), false), Some(Condition::Starting));
-        assert_eq!(condition("gas01", None, true), Some(Condition::Starting));
+        assert_eq!(condition("gas01", finished(None), false), Condition::Starting);
+        assert_eq!(condition("gas01", None, true), Condition::Starting);
     }
 
     #[test]
     fn a_departed_group_has_the_verdict_of_its_new_node() {
-        assert_eq!(condition("gas02", None, false), None);
-        assert_eq!(condition("gas02", None, true), Some(Condition::Healthy));
-        assert_eq!(condition("gas02", finished(None), false), Some(Condition::Healthy));
-        assert_eq!(condition("gas02", finished(Some("manager exited")), false), Some(Condition::Failed));
+        assert_eq!(condition("gas02", None, false), Condition::Starting);
+        assert_eq!(condition("gas02", None, true), Condition::Healthy);
+        assert_eq!(condition("gas02", finished(None), false), Condition::Healthy);
+        assert_eq!(condition("gas02", finished(Some("manager exited")), false), Condition::Failed);
     }
 }

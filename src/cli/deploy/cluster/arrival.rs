@@ -74,16 +74,25 @@ fn judge(
 
     let node = part.node.as_deref().unwrap_or_default();
     watch.waiting_for(format!("the services of {group} to stay up on {node}"));
+    let result = judge_start(report, part, is_overdue)?;
+    Some(result.map_err(|why| format!("{group} is on {node}, but {why}")))
+}
+
+/// Returns the verdict that the node of a group has published on its start, or `None` while that is pending.
+/// If a missing verdict `is_overdue`, the condition of the group decides.
+pub(in crate::cli) fn judge_start(
+    report: &ClusterReport,
+    part: &Part,
+    is_overdue: bool,
+) -> Option<Result<(), String>> {
     let verdict = report.verdict(part);
     let failure = match report.start(part) {
         Some(start) if !start.is_pending => start.failure.clone(),
-        None if is_overdue => {
-            (verdict.condition == Condition::Failed).then(|| clause(&verdict.reason).to_string())
-        }
+        None if is_overdue => (verdict.condition == Condition::Failed).then(|| clause(&verdict.reason)),
         _ => return None,
     };
 
-    Some(failure.map_or(Ok(()), |why| Err(format!("{group} is on {node}, but {why}"))))
+    Some(failure.map_or(Ok(()), Err))
 }
 
 /// Describes a group that did not stay on the node to which a command has sent it.

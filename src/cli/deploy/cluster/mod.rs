@@ -32,6 +32,7 @@ use crate::control::older;
 use crate::control::target::Target;
 use crate::tools::pacemaker;
 use crate::util::report::{self, Code, Failure};
+pub(in crate::cli) use arrival::judge_start;
 pub use heartbeat::Membership;
 pub use outage::{check_group_stop, confirm_shutdown, warn_before_shutdown};
 pub use standby::{
