@@ -20,7 +20,6 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Problem;
 use crate::os::{Members, clock};
 use crate::plan::ChildPath;
-use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent};
 use crate::record::kinds::EventKind;
 use crate::record::why::Why;
@@ -469,6 +468,7 @@ fn explains(why: &Why, path: &str, before: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::fact::FactLine;
     use crate::record::why::Step;
 
     #[test]
