@@ -75,9 +75,10 @@ use fact::FactLine;
 pub(crate) use files::permissions::create_log_file;
 use kinds::EventKind;
 use output::backpressure::{Backpressure, Deliveries};
-use output::last_lines::LineTimes;
 #[cfg(feature = "full")]
-pub(crate) use output::last_lines::{COUNT as LAST_LINES, excerpt};
+pub(crate) use output::last_lines::COUNT as LAST_LINES;
+use output::last_lines::LineTimes;
+pub(crate) use output::last_lines::excerpt;
 use output::line_seconds::LineSeconds;
 use output::line_splitter::LineSplitter;
 use output::logger::Logger;
