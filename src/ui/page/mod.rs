@@ -79,6 +79,16 @@ pub fn columns() -> usize {
 /// Formats the page: a heading and a table for each tree, then suggested commands. Every line ends with a
 /// newline.
 pub fn page(page: &Page<'_>) -> String {
+    let mut out = tables(page);
+    if let Some(footer) = page.footer() {
+        out.push('\n');
+        out.push_str(&footer);
+    }
+    out
+}
+
+/// Formats the page without the suggested commands, which need a daemon.
+pub(crate) fn tables(page: &Page<'_>) -> String {
     let mut out = String::new();
     let mut rest = page.rows;
     while let Some(top) = rest.first() {
@@ -89,10 +99,6 @@ pub fn page(page: &Page<'_>) -> String {
         }
         page.write_tree(tree, &mut out);
         rest = others;
-    }
-    if let Some(footer) = page.footer() {
-        out.push('\n');
-        out.push_str(&footer);
     }
     out
 }

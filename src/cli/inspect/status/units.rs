@@ -11,7 +11,7 @@ use crate::cli::installed::{Division, Selected};
 use crate::control::target::invalid_response;
 use crate::os::clock;
 use crate::record::condition::Report;
-use crate::ui::page::{Page, columns, page};
+use crate::ui::page::{Page, columns, tables};
 use crate::ui::style::Style;
 use crate::util::report::{Code, Failure};
 
@@ -94,7 +94,7 @@ fn not_running(args: &Args, division: &Division) -> Option<Failure> {
 
 fn draw(args: &Args, tree: &Selected, top: &str, report: &Report, has_other_trees: bool) -> String {
     let now = clock::wall();
-    let text = page(&Page {
+    let text = tables(&Page {
         problems: &[],
         rows: &report.rows,
         conditions: &report.conditions,
