@@ -168,6 +168,15 @@ fn is_up_waits_for_the_daemon_to_start() {
 }
 
 #[test]
+fn why_prints_no_restart_budget_without_a_crash() {
+    let bed = Bed::up("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n");
+
+    assert!(!bed.client_ok(&["why", "a"]).contains(" crash"));
+    assert!(bed.client_ok(&["why", "a", "--json"]).contains(" crash"));
+    bed.stop();
+}
+
+#[test]
 fn the_last_known_state_outlives_the_daemon() {
     let mut bed = Bed::up(TREE);
     kill(bed.keeper_pid(), libc::SIGTERM);

@@ -110,7 +110,10 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
         },
         None => most_urgent_path(&client)?,
     };
-    let why = client.call(endpoint, routes::why(&path).with("zone", zone))?;
+    let mut why: Why = client.call(endpoint, routes::why(&path).with("zone", zone))?;
+    if !args.json && is_uneventful(&client, endpoint, &why) {
+        why.next = None;
+    }
 
     // If the tree has moved to another node, the local history does not describe its current state.
     if !args.json
@@ -126,6 +129,18 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
         report::print(&super::revisions::in_effect(&client, endpoint, Some(&path)));
     }
     Ok(Code::Done)
+}
+
+/// Returns whether nothing has failed, so that the `next` line could only be the restart budget.
+fn is_uneventful(client: &Client, endpoint: &Endpoint, why: &Why) -> bool {
+    if why.next.is_none() || why.facts.iter().any(|step| step.fact.is_failure()) {
+        return false;
+    }
+    let Ok(report) = client.status(endpoint, &why.path) else { return false };
+    let Some(row) = report.rows.first() else { return false };
+    let condition = report.conditions.get(row).condition;
+
+    row.schedule().is_none() && matches!(condition, Condition::Healthy | Condition::Starting)
 }
 
 /// Chooses the path to explain when none is given, across all daemons.

@@ -151,9 +151,6 @@ fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
         None => known.row(parent(known.path)?)?,
     };
     let limit = account.limit?;
-    if limit.used == 0 && !chain.events.iter().any(|fact| fact.is_failure()) {
-        return None;
-    }
 
     let more = (limit.intensity + 1).saturating_sub(limit.used).max(1);
     let crashes = if more == 1 { "crash" } else { "crashes" };

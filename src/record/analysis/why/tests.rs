@@ -183,6 +183,7 @@ fn a_waiting_child_names_what_it_waits_for() {
     insta::assert_snapshot!(text, @r"
     acs/manager has not started: it comes after acs/cdb, which is starting
     now   waiting for 5s
+    next  after 4 crashes below acs within 5m, it gives up: the tree stops
     ");
 }
 
@@ -323,6 +324,7 @@ fn a_child_that_never_exited_is_reported_as_never_restarted() {
     03:12:40.118  acs       starting
               +4  naming    ready
     now   up for 1m 29s
+    next  after 4 crashes below acs within 5m, it gives up: the tree stops
     ");
 }
 
