@@ -23,7 +23,9 @@ use crate::runtime::view::State;
 use crate::util::report::{self, Code, Failure};
 use crate::util::sync::Locked;
 
-/// The time between two queries of the daemon, and before the first.
+/// The time before the first query of the daemon. An ordinary command has finished by then.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+/// The time between two queries.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A query that takes longer counts as unanswered.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -87,8 +89,7 @@ impl WaitMonitor {
             watcher.clone().repeat_after(timeout, move |watcher| watcher.time_out(timeout));
         }
         let mut messages = WaitMessages::default();
-        let mut was_silent = false;
-        watcher.repeat_after(POLL_INTERVAL, move |watcher| watcher.report(&mut messages, &mut was_silent));
+        watcher.repeat_after(QUIET_TIME, move |watcher| watcher.report(&mut messages));
         WaitMonitor { subject }
     }
 
@@ -161,7 +162,7 @@ impl Watcher {
     }
 
     /// Reports what the command is waiting for, and gives up on a daemon that stays silent.
-    fn report(&self, messages: &mut WaitMessages, was_silent: &mut bool) {
+    fn report(&self, messages: &mut WaitMessages) {
         let Some(subject) = self.subject.locked().clone() else { return };
         let awaited = subject.describe();
 
@@ -170,11 +171,8 @@ impl Watcher {
             messages.report(&awaited.text(), !matches!(awaited, Awaited::Unexplained(_)));
         }
 
-        // The long query comes second, so that the silence has been mentioned before it.
-        let is_silent = matches!(awaited, Awaited::SilentDaemon);
-        if std::mem::replace(was_silent, is_silent)
-            && is_silent
-            && let Subject::Paths(socket, ..) = &subject
+        if let Subject::Paths(socket, ..) = &subject
+            && matches!(awaited, Awaited::SilentDaemon)
             && let Some(problem) = stays_silent(socket)
         {
             self.exit(&problem.into());

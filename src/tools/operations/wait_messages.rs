@@ -8,10 +8,10 @@ use std::io::IsTerminal;
 
 use crate::util::report;
 
-/// The number of queries that must find a wait before it is mentioned.
-const FIRST_WAIT: u32 = 2;
+/// The number of queries that must find a wait before it is mentioned. The first one comes after two seconds.
+const FIRST_WAIT: u32 = 1;
 /// The same for a wait without a known cause, because the daemon may yet name one.
-const UNEXPLAINED_WAIT: u32 = 5;
+const UNEXPLAINED_WAIT: u32 = 4;
 /// The same after an earlier message, which has shown that the command is at work.
 const LATER_WAIT: u32 = 10;
 
@@ -61,11 +61,10 @@ mod tests {
 
     #[test]
     fn a_wait_is_mentioned_once_when_it_has_lasted() {
-        assert_eq!(mentioned("abc"), "");
         assert_eq!(mentioned(&"a".repeat(30)), "a");
-        assert_eq!(mentioned("aba"), "a");
-        assert_eq!(mentioned("????aa"), "a");
-        assert_eq!(mentioned("?????"), "?");
+        assert_eq!(mentioned("???"), "");
+        assert_eq!(mentioned("???aa"), "a");
+        assert_eq!(mentioned("????"), "?");
     }
 
     #[test]
