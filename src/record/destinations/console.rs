@@ -198,7 +198,10 @@ impl Console {
                 let space = if line.path.is_empty() { "" } else { " " };
 
                 let path = with_program_names(&line.path);
-                let sentence = with_program_names(&line.text);
+                // A note about a revision may begin with the name of its tree.
+                let rest = line.text.strip_prefix(line.path.as_str()).and_then(|rest| rest.strip_prefix(' '));
+                let rest = rest.filter(|_| line.has_kind(EventKind::Revision));
+                let sentence = with_program_names(rest.unwrap_or(&line.text));
 
                 for part in [time.as_str(), name, &path, space, &inert(&sentence), "\n"] {
                     text.extend_from_slice(part.as_bytes());

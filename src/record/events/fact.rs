@@ -583,7 +583,7 @@ fn tree_ended(how: TreeEnd) -> (Event<'static>, String) {
                 Exit::Reason(Reason::Sick) => "failed its health check".to_owned(),
                 _ => format!("ended with {}", format::exit(exit)),
             };
-            (TreeOutcome::Essential, format!("its essential child {text}"))
+            (TreeOutcome::Essential, format!("a required child {text}"))
         }
         TreeEnd::GaveUp => (TreeOutcome::GaveUp, "it gave up".to_owned()),
         TreeEnd::Shutdown => (TreeOutcome::Shutdown, "it shut itself down".to_owned()),
