@@ -10,6 +10,7 @@ name: shop
 x-common: &common
   image: localhost/small
   restart: always
+  stop_grace_period: 2m # This also limits the cleanup after a crash, which is slow on a loaded machine.
   network_mode: none
   volumes: ["./out:/out"]
   command:
