@@ -175,7 +175,8 @@ fn all_daemons_of_a_host_are_reached_through_one_connection() {
     );
     operator
         .run(0, &["restart", "hosts-*/web", "-H", "h"])
-        .shows("restart hosts-one/web hosts-two/web")
+        .shows("h: hosts-one/web is up")
+        .shows("h: hosts-two/web is up")
         .shows("h done");
     assert_eq!(operator.logins(), 1);
     operator.run(0, &["shutdown", trees[0], trees[1], "-H", "h"]);
