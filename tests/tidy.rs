@@ -354,6 +354,7 @@ fn only_the_codec_knows_the_fields_of_events() {
         "record/events/fact.rs",
         "record/destinations/journal.rs",
         "capi/",
+        "control/client/routes.rs",
     ];
     // These are not events, but have methods of the same names.
     let others = ["params", "invocation", "unit", "state"];
@@ -368,7 +369,14 @@ fn only_the_codec_knows_the_fields_of_events() {
             calls.any(|call| receivers(line, call).any(|receiver| !others.contains(&receiver)))
         };
 
-        let lines = s.product_code(&except).filter(|(_, line)| has_events && reads(line));
+        // A route has such methods too, and its chain of calls may span lines.
+        let mut is_route = false;
+        let lines = s.product_code(&except).filter(|(_, line)| {
+            if !line.trim_start().starts_with('.') {
+                is_route = ["routes::", "route.", "let route ="].iter().any(|it| line.contains(it));
+            }
+            has_events && !is_route && reads(line)
+        });
         lines
             .map(|(n, _)| (n, "a field is used by name; declare it in record/events/typed.rs".into()))
             .collect()
