@@ -8,7 +8,7 @@ use woodward_engine::cluster::{Condition as Requires, Key, Name, Transaction, Va
 
 use super::Handle;
 use super::starts::Start;
-use crate::record::condition::{Condition, Verdict};
+use crate::record::condition::{Condition, RowCondition};
 
 /// Health results change without an event, so the conditions are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
             let trouble = verdict
                 .filter(|verdict| !matches!(verdict.condition, Condition::Healthy | Condition::Starting))
                 // The root cause is not published, so it must not make the verdicts differ.
-                .map(|verdict| Verdict { root: None, ..verdict.clone() });
+                .map(|verdict| RowCondition { root: None, ..verdict.clone() });
             if cluster.trouble(group) == trouble && cluster.start(group) == start {
                 continue;
             }
@@ -73,17 +73,17 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
 
 impl Handle {
     /// Returns the verdict for a group whose address clients cannot reach, because its node has no link.
-    pub(crate) fn link_trouble(&self, group: &str) -> Option<Verdict> {
+    pub(crate) fn link_trouble(&self, group: &str) -> Option<RowCondition> {
         let view = self.view();
         let group = Name::from(group);
         let node = view.register.owner(&group)?.1.node.as_ref()?;
         let device = view.register.lost_link(&group, node)?;
         let reason = format!("Its address is unreachable: {device} has no link on {node}.");
-        Some(Verdict::new(Condition::Degraded, reason))
+        Some(RowCondition::new(Condition::Degraded, reason))
     }
 
     /// Returns the verdict that the owner of `group` has published, if the group is unhealthy.
-    pub(crate) fn trouble(&self, group: &str) -> Option<Verdict> {
+    pub(crate) fn trouble(&self, group: &str) -> Option<RowCondition> {
         trouble_in(self.store.note(group)?)
     }
 
@@ -93,6 +93,6 @@ impl Handle {
     }
 }
 
-pub(super) fn trouble_in(note: serde_json::Value) -> Option<Verdict> {
+pub(super) fn trouble_in(note: serde_json::Value) -> Option<RowCondition> {
     serde_json::from_value(note).ok()
 }

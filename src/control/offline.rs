@@ -17,7 +17,7 @@ use crate::record::kinds::EventKind;
 use crate::record::problems::ProblemList;
 use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::steady::steady;
-use crate::record::typed::{Event, Standing};
+use crate::record::typed::{CauseAndIntent, Event};
 use crate::record::{format, history, history_tail};
 use crate::runtime::last_rows::{self, LastRow, LastRows};
 pub(crate) use crate::runtime::view::blank;
@@ -624,12 +624,12 @@ impl RowBuilder {
 
     fn resume(stored: &LastRow) -> RowBuilder {
         let mut builder = RowBuilder { row: ChildState::new(stored.row.clone()), incident: 0, wanted: None };
-        builder.set_standing(Standing { cause: stored.cause.clone(), wanted: Some(stored.wanted) });
+        builder.set_standing(CauseAndIntent { cause: stored.cause.clone(), wanted: Some(stored.wanted) });
         builder.row.wanted = stored.wanted;
         builder
     }
 
-    fn set_standing(&mut self, Standing { cause, wanted }: Standing) {
+    fn set_standing(&mut self, CauseAndIntent { cause, wanted }: CauseAndIntent) {
         let is_declared_normal =
             wanted == Some(Wanted::Completed) && cause != Some(Cause::Exited { code: 0 });
         self.row.reason = cause.as_ref().map(|cause| cause.describe(is_declared_normal));

@@ -111,7 +111,7 @@ pub(super) struct Stops {
     pub(super) tasks: Tasks,
     /// Each call of `run_job` holds a receiver until it returns.
     pub(super) job_calls: watch::Sender<()>,
-    ledger: Mutex<Ledger>,
+    ledger: Mutex<StopLedger>,
 }
 
 impl Stops {
@@ -174,7 +174,7 @@ impl Observer for Stops {
 }
 
 #[derive(Debug, Default)]
-struct Ledger {
+struct StopLedger {
     /// The paths that have been given time to stop. A child with `BrutalKill` is meant to be killed.
     stopping: HashSet<String>,
     /// The failures by the number of their event, and that number for each path.
@@ -190,7 +190,7 @@ struct Ledger {
     gave_up: Option<Cause>,
 }
 
-impl Ledger {
+impl StopLedger {
     fn observe(&mut self, event: &Event) {
         if !event.path.is_empty() && !event.path.contains('/') {
             self.observe_root(event);

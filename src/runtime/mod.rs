@@ -308,7 +308,7 @@ impl Handle {
     pub(crate) fn faults_and_conditions(
         &self,
         wanted: impl Fn(&str) -> bool,
-    ) -> Option<(Vec<crate::record::condition::Fault>, ConditionByPath, Vec<String>)> {
+    ) -> Option<(Vec<crate::record::condition::RowFault>, ConditionByPath, Vec<String>)> {
         use crate::record::condition::{Condition, Conditions};
         let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
         let (conditions, faults) =

@@ -15,7 +15,7 @@ use super::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
 use crate::record::fact::{probe, strategy};
 use crate::record::format::{exit, rfc3339};
 use crate::record::state::{Cause, ChildState, Moment, Wanted};
-use crate::record::typed::Standing;
+use crate::record::typed::CauseAndIntent;
 
 /// The details of a running generation that the engine does not know.
 #[derive(Default)]
@@ -47,8 +47,13 @@ impl RuntimeDetails {
 impl Annotations {
     /// Returns the cause and what is wanted, as the record of a child shows them. A dynamic child has no row
     /// when its last events are recorded.
-    pub(super) fn standing(&self, path: &str, row: Option<&view::Row>, table: &WorkerTable) -> Standing {
-        let Some(row) = row else { return Standing { cause: self.cause(path).cloned(), wanted: None } };
+    pub(super) fn standing(
+        &self,
+        path: &str,
+        row: Option<&view::Row>,
+        table: &WorkerTable,
+    ) -> CauseAndIntent {
+        let Some(row) = row else { return CauseAndIntent { cause: self.cause(path).cloned(), wanted: None } };
         let is_task = row.key.and_then(|key| table.worker(key)).is_some_and(|worker| worker.plan.task);
 
         standing(row, shown_state(row, path, is_task), self.get(path), table)
@@ -133,7 +138,7 @@ impl Annotations {
         let held = row
             .hold
             .map(|hold| held(hold, annotation.and_then(|annotation| annotation.holder.as_deref()), moment));
-        let Standing { cause: change, wanted } = standing(row, state, annotation, table);
+        let CauseAndIntent { cause: change, wanted } = standing(row, state, annotation, table);
         let is_success = wanted == Some(Wanted::Completed);
         let wanted = wanted.unwrap_or(if is_listening { Wanted::Idle } else { Wanted::usual(kind, state) });
 
@@ -224,7 +229,12 @@ fn shown_state(row: &view::Row, path: &str, is_task: bool) -> State {
     }
 }
 
-fn standing(row: &view::Row, state: State, annotation: Option<&Annotation>, table: &WorkerTable) -> Standing {
+fn standing(
+    row: &view::Row,
+    state: State,
+    annotation: Option<&Annotation>,
+    table: &WorkerTable,
+) -> CauseAndIntent {
     let cause = last_change(row, state, annotation);
 
     let is_down = row.manual || is_stopped_by_operator(row, state) || matches!(cause, Some(Cause::Removed));
@@ -232,7 +242,10 @@ fn standing(row: &view::Row, state: State, annotation: Option<&Annotation>, tabl
         && table.has_completed(row)
         && matches!(cause, Some(Cause::Exited { .. } | Cause::Killed { .. } | Cause::Ended { .. }));
 
-    Standing { cause, wanted: is_down.then_some(Wanted::Down).or(is_success.then_some(Wanted::Completed)) }
+    CauseAndIntent {
+        cause,
+        wanted: is_down.then_some(Wanted::Down).or(is_success.then_some(Wanted::Completed)),
+    }
 }
 
 fn is_stopped_by_operator(row: &view::Row, state: State) -> bool {

@@ -259,7 +259,7 @@ mod tests {
         let looks = RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
         let shown = manager_details();
         let row = &crate::record::state::older::read(shown.rows[0].clone());
-        let verdict = &crate::record::condition::Verdict::new(Condition::Starting, "It is starting.");
+        let verdict = &crate::record::condition::RowCondition::new(Condition::Starting, "It is starting.");
         insta::assert_snapshot!(format_detail(&shown, Some(Status { row, verdict }), "", looks), @r#"
     ~ acs/manager: starting, 2 of 50s: "Manager Application initialized"; for 2s
 

@@ -108,7 +108,7 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::condition::{Fault, ProblemKind};
+    use crate::record::condition::{ProblemKind, RowFault};
 
     #[test]
     fn a_problem_shows_its_cause_age_consequences_next_step_and_silence() {
@@ -124,7 +124,7 @@ mod tests {
             affected: (1..=7).map(|n| format!("t/w{n}")).collect(),
             silence: Some(silence.clone()),
             ..OpenProblem::of(
-                &Fault::new("t/db", ProblemKind::Parked, true, "It is parked: exit 1.".to_owned()),
+                &RowFault::new("t/db", ProblemKind::Parked, true, "It is parked: exit 1.".to_owned()),
                 0,
             )
         };

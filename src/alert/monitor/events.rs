@@ -8,7 +8,7 @@ use woodward_engine::{Exit, Reason};
 use super::finding::{Advice, Finding, Survey};
 use super::tracker::{FAILED_FOR, Tracker};
 use crate::plan::ChildPath;
-use crate::record::condition::{CRITICAL_AFTER, Condition, Fault, ProblemKind, tree_failure_cause};
+use crate::record::condition::{CRITICAL_AFTER, Condition, ProblemKind, RowFault, tree_failure_cause};
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, range_within};
 use crate::record::kinds::EventKind;
@@ -43,7 +43,7 @@ pub(super) struct EventReader {
     /// For each dependency, the services whose failure it has excused since it last started.
     excused_by: BTreeMap<String, BTreeSet<String>>,
     /// The trees that have given up.
-    ended: BTreeMap<String, Fault>,
+    ended: BTreeMap<String, RowFault>,
     /// What cannot be written, by the kind of problem and its subject.
     unwritable: BTreeMap<(ProblemKind, String), String>,
     /// The jobs whose last run has failed, each with the description.
@@ -129,7 +129,7 @@ impl EventReader {
                 } else {
                     ProblemKind::BusyExpired
                 };
-                let fault = Fault::new(path, kind, false, format!("It was {}.", event.text));
+                let fault = RowFault::new(path, kind, false, format!("It was {}.", event.text));
                 tracker.note_event(now, self.with_deploy(fault.into()));
             }
             _ => {}
@@ -173,7 +173,7 @@ impl EventReader {
             {
                 tracker.note_event(
                     now,
-                    Fault::new(path, ProblemKind::JobMissed, false, format!("It {}.", event.text)).into(),
+                    RowFault::new(path, ProblemKind::JobMissed, false, format!("It {}.", event.text)).into(),
                 );
             }
             EventKind::JobFailed if matches!(event.event(), Event::JobFailed { stays_down: true, .. }) => {
@@ -251,8 +251,9 @@ impl EventReader {
             }
             EventKind::Starting => drop(self.ended.remove(path)),
             EventKind::TreeEnded => {
-                let fault =
-                    |cause| Fault::new(path, ProblemKind::TreeEnded, true, format!("It gave up: {cause}."));
+                let fault = |cause| {
+                    RowFault::new(path, ProblemKind::TreeEnded, true, format!("It gave up: {cause}."))
+                };
                 self.ended.extend(tree_failure_cause(event).map(|cause| (path.clone(), fault(cause))));
             }
             EventKind::HistoryLost => {
@@ -358,8 +359,9 @@ impl EventReader {
         // One problem stands for all subjects of a kind, so it must name the risk of each.
         let mut by_kind = BTreeMap::<_, Vec<&str>>::new();
         self.unwritable.iter().for_each(|((kind, _), text)| by_kind.entry(kind).or_default().push(text));
-        let unwritable =
-            by_kind.into_iter().map(|(kind, texts)| Fault::new("", kind.clone(), false, join_causes(&texts)));
+        let unwritable = by_kind
+            .into_iter()
+            .map(|(kind, texts)| RowFault::new("", kind.clone(), false, join_causes(&texts)));
         survey.faults.extend(unwritable.map(Finding::from));
     }
 }
@@ -377,7 +379,8 @@ impl Notes {
         match &self.failure {
             _ if self.is_remote || self.is_excused => None,
             Some(how) => Some(
-                Fault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {how}.")).into(),
+                RowFault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {how}."))
+                    .into(),
             ),
             None => is_soon.then(|| restarts_often(path, "it exits without an error soon after each start")),
         }
@@ -395,19 +398,19 @@ fn join_causes(texts: &[&str]) -> String {
 }
 
 fn restarts_often(path: &str, why: &str) -> Finding {
-    let fault = Fault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {why}."));
+    let fault = RowFault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {why}."));
     Finding { headline: Some(format!("{path} keeps restarting")), ..fault.into() }
 }
 
 fn crashed(path: &str, how: &str) -> Finding {
     let cause = format!("It crashed while its dependency was stopped: {how}.");
-    let fault = Fault::new(path, ProblemKind::Ended, false, cause);
+    let fault = RowFault::new(path, ProblemKind::Ended, false, cause);
 
     Finding { headline: Some(format!("{path} has crashed")), opens_after: Some(FAILED_FOR), ..fault.into() }
 }
 
 fn lost_run(path: &str, cause: &str, occasion: &str) -> Finding {
-    let fault = Fault::new(path, ProblemKind::JobFailed, false, cause.to_owned());
+    let fault = RowFault::new(path, ProblemKind::JobFailed, false, cause.to_owned());
     let command = format!("woodward start {path}");
     let text = format!("If the run is needed, repeat it {occasion}: {command}");
 
@@ -463,7 +466,7 @@ mod tests {
             }
 
             let finding =
-                reader.with_deploy(Fault::new("t/a", ProblemKind::Parked, true, String::new()).into());
+                reader.with_deploy(RowFault::new("t/a", ProblemKind::Parked, true, String::new()).into());
             assert_eq!(finding.needs_rollback, is_blamed, "{events:?}");
         }
     }

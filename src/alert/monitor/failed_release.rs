@@ -1,7 +1,7 @@
 //! The fault of a host whose next start would run a release that has failed.
 
 use super::finding::{Advice, Finding};
-use crate::record::condition::{Fault, ProblemKind};
+use crate::record::condition::{ProblemKind, RowFault};
 use crate::runtime::Handle;
 
 /// In this many milliseconds, a script or `apply -H` can restore the files without causing an alert.
@@ -20,6 +20,6 @@ pub(super) fn finding(runtime: &Handle) -> Option<Finding> {
         headline: Some(format!("A failed release of {} is still on disk", trees.join(", "))),
         advice: Some(Advice { command, text: advice.join("\n") }),
         opens_after: Some(OPENS_AFTER),
-        ..Fault::new("", ProblemKind::FailedRelease, false, causes.join(". Also: ")).into()
+        ..RowFault::new("", ProblemKind::FailedRelease, false, causes.join(". Also: ")).into()
     })
 }

@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::condition::{Condition, Fault, ProblemKind};
+use crate::record::condition::{Condition, ProblemKind, RowFault};
 use crate::record::format::is_within;
 use crate::record::problems::{OpenProblem, summary};
 
@@ -13,7 +13,7 @@ use crate::record::problems::{OpenProblem, summary};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Finding {
     #[serde(flatten)]
-    pub fault: Fault,
+    pub fault: RowFault,
     /// The headline, if the kind does not determine it.
     pub headline: Option<String>,
     /// What an operator should do, if the usual advice for the kind does not apply.
@@ -46,16 +46,16 @@ pub(crate) struct ClusterDetails {
     pub subject: String,
 }
 
-impl From<Fault> for Finding {
-    fn from(fault: Fault) -> Finding {
+impl From<RowFault> for Finding {
+    fn from(fault: RowFault) -> Finding {
         Finding { fault, headline: None, advice: None, cluster: None, opens_after: None }
     }
 }
 
 impl Deref for Finding {
-    type Target = Fault;
+    type Target = RowFault;
 
-    fn deref(&self) -> &Fault {
+    fn deref(&self) -> &RowFault {
         &self.fault
     }
 }

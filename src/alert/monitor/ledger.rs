@@ -93,7 +93,7 @@ struct Ended {
 /// What one channel has been sent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Ledger {
+pub(super) struct AlertLedger {
     /// The problems that are owed a last message, each with the label that the channel has accepted. A
     /// problem is entered before the first attempt, because an attempt that seems to fail may have arrived.
     announced: BTreeMap<String, Option<Label>>,
@@ -143,7 +143,7 @@ fn wanted(problem: &Problem, has: Option<&Label>) -> Option<Label> {
     }
 }
 
-impl Ledger {
+impl AlertLedger {
     pub(super) fn has_announced(&self, key: &str) -> bool {
         self.announced.contains_key(key)
     }

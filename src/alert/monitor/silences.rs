@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tracker::{Phase, Tracker};
 use crate::plan::ChildPath;
-use crate::record::condition::Fault;
+use crate::record::condition::RowFault;
 use crate::record::format::is_within;
 use crate::record::problems::Silence;
 
@@ -87,7 +87,7 @@ impl Silences {
 
     /// Returns the longest silence at the path of a fault or of its root cause, unless the fault has spread
     /// to a service that no silence covers.
-    pub(super) fn covering(&self, fault: &Fault) -> Option<&Silence> {
+    pub(super) fn covering(&self, fault: &RowFault) -> Option<&Silence> {
         let own = || self.above(&fault.path).chain(self.above(&fault.culprit));
         let is_known = |path| own().any(|timed| timed.known.values().any(|paths| paths.contains(path)));
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::finding::{Advice, Finding, Survey};
-use super::ledger::Ledger;
+use super::ledger::AlertLedger;
 use super::silences::Silences;
 use super::tracker::{Phase, Problem, Tracker};
-use crate::record::condition::{Fault, ProblemKind};
+use crate::record::condition::{ProblemKind, RowFault};
 use crate::record::problems::{OpenProblem, ProblemList};
 use crate::util::sort::StableSort;
 
@@ -30,7 +30,7 @@ pub(super) struct State {
     pub wall: u64,
     pub tracker: Tracker,
     /// What each channel has been sent, by its name.
-    pub ledgers: BTreeMap<String, Ledger>,
+    pub ledgers: BTreeMap<String, AlertLedger>,
     #[serde(default)]
     pub silences: Silences,
 }
@@ -83,7 +83,7 @@ impl State {
         Some(Finding {
             headline: Some(format!("Alerts cannot be delivered through {}", names.join(" and "))),
             advice: Some(Advice { command, text }),
-            ..Fault::new("", ProblemKind::ChannelFailing, false, causes.join(" ")).into()
+            ..RowFault::new("", ProblemKind::ChannelFailing, false, causes.join(" ")).into()
         })
     }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::courier::{Attempt, Courier, reports_full_disk};
 use super::events::EventReader;
 use super::finding::{Finding, Survey};
-use super::ledger::Ledger;
+use super::ledger::AlertLedger;
 use super::state::State;
 use super::store::Store;
 use super::tracker::{Problem, Tracker};
@@ -172,7 +172,7 @@ impl Task {
         let delay = if !is_complete || tracker.is_changing() || self.state.is_behind(now) {
             Some(TICK)
         } else if !self.recorded.is_empty()
-            || !ledgers.values().all(Ledger::is_idle)
+            || !ledgers.values().all(AlertLedger::is_idle)
             || self.runtime.as_ref().is_some_and(Handle::needs_survey)
         {
             Some(SLOW_TICK)

@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 
 use super::events::EventReader;
 use super::finding::{ClusterDetails, Finding, Survey};
-use super::ledger::{Item, Ledger, MAX_RETRY_DELAY, URGENT_GAP, WARNING_GAP};
+use super::ledger::{AlertLedger, Item, MAX_RETRY_DELAY, URGENT_GAP, WARNING_GAP};
 use super::message::{Context, write};
 use super::state::State;
 use super::tracker::{DEGRADED_FOR, FLAP_WINDOW, Phase};
 use crate::alert::notification::{Alert, Course, Notification};
-use crate::record::condition::{Certainty, Condition, Fault, ProblemKind};
+use crate::record::condition::{Certainty, Condition, ProblemKind, RowFault};
 use crate::record::fact::FactLine;
 use crate::record::problems::{OpenProblem, Severity, Silence};
 use crate::record::state::Cause;
@@ -22,12 +22,12 @@ const SECOND: u64 = 1000;
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 
-fn parked(path: &str) -> Fault {
-    Fault::new(path, ProblemKind::Parked, true, "It is parked: exit 1.".to_owned())
+fn parked(path: &str) -> RowFault {
+    RowFault::new(path, ProblemKind::Parked, true, "It is parked: exit 1.".to_owned())
 }
 
-fn degraded(path: &str, kind: ProblemKind) -> Fault {
-    Fault::new(path, kind, false, "It is degraded.".to_owned())
+fn degraded(path: &str, kind: ProblemKind) -> RowFault {
+    RowFault::new(path, kind, false, "It is degraded.".to_owned())
 }
 
 /// A daemon with one channel.
@@ -54,12 +54,12 @@ struct Night {
 }
 
 impl Night {
-    fn ledger(&mut self) -> &mut Ledger {
+    fn ledger(&mut self) -> &mut AlertLedger {
         self.state.ledgers.entry(CHANNEL.to_owned()).or_default()
     }
 
     /// Lets one second pass. Returns the problems of the message that was delivered, if any.
-    fn tick(&mut self, faults: &[Fault]) -> Option<Vec<Item>> {
+    fn tick(&mut self, faults: &[RowFault]) -> Option<Vec<Item>> {
         self.now += SECOND;
         let mut survey =
             Survey { faults: faults.iter().cloned().map(Finding::from).collect(), ..Survey::default() };
@@ -94,7 +94,7 @@ impl Night {
         Some(items)
     }
 
-    fn pass(&mut self, time: u64, faults: &[Fault]) {
+    fn pass(&mut self, time: u64, faults: &[RowFault]) {
         (0..time / SECOND).for_each(|_| drop(self.tick(faults)));
     }
 
@@ -122,7 +122,7 @@ impl Night {
     }
 
     fn fail_over(&mut self, group: &str) {
-        let fault = Fault::new(group, ProblemKind::GroupGiven, false, String::new());
+        let fault = RowFault::new(group, ProblemKind::GroupGiven, false, String::new());
         let headline = Some(format!("{group} moves"));
         self.ledger();
         self.state.add_event(
@@ -183,7 +183,7 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
         let mut night = Night::default();
 
         // Each service has its fault, the time when that began, and the time of its next change.
-        let mut services: Vec<(Option<Fault>, u64, u64)> = (0..SERVICES).map(|_| (None, 0, 0)).collect();
+        let mut services: Vec<(Option<RowFault>, u64, u64)> = (0..SERVICES).map(|_| (None, 0, 0)).collect();
         let mut channel_changes = random.duration();
         let mut works_since = 0;
         let mut known: BTreeMap<String, Severity> = BTreeMap::new();
@@ -217,7 +217,7 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
                     .for_each(|service| service.1 = now);
             }
 
-            let faults: Vec<Fault> = services.iter().filter_map(|(fault, ..)| fault.clone()).collect();
+            let faults: Vec<RowFault> = services.iter().filter_map(|(fault, ..)| fault.clone()).collect();
             let present = |path: &str| faults.iter().find(|fault| fault.path == path);
             if let Some(items) = night.tick(&faults) {
                 assert_eq!(items.iter().map(|item| &item.key).collect::<BTreeSet<_>>().len(), items.len());
@@ -279,7 +279,7 @@ fn short_faults_are_not_announced() {
 #[test]
 fn a_new_failure_leads_the_message_however_many_are_known() {
     let mut night = Night::default();
-    let mut faults: Vec<Fault> = (0..100).map(|n| parked(&format!("t/a{n}"))).collect();
+    let mut faults: Vec<RowFault> = (0..100).map(|n| parked(&format!("t/a{n}"))).collect();
     night.pass(5 * SECOND, &faults);
     faults.push(parked("t/db"));
     night.pass(HOUR, &faults);
@@ -384,7 +384,7 @@ fn only_a_critical_problem_is_repeated_and_a_new_daemon_keeps_the_interval() {
 #[test]
 fn a_silence_covers_what_is_rooted_in_its_path_until_it_expires() {
     let mut night = Night::default();
-    let faults = [Fault { culprit: "t/s/db".to_owned(), ..parked("t/s") }, parked("t/s/db2")];
+    let faults = [RowFault { culprit: "t/s/db".to_owned(), ..parked("t/s") }, parked("t/s/db2")];
     night.silence("t/s/db", HOUR);
     night.pass(MINUTE, &faults);
     night.restart_daemon();
@@ -424,7 +424,7 @@ fn an_acknowledged_problem_is_announced_again_only_when_it_or_its_silence_ends()
 #[test]
 fn an_acknowledgement_ends_with_its_problem_and_covers_only_what_was_down() {
     let keeps_down = |paths: &[&str]| {
-        [Fault { affected: paths.iter().map(|it| it.to_string()).collect(), ..parked("t/a") }]
+        [RowFault { affected: paths.iter().map(|it| it.to_string()).collect(), ..parked("t/a") }]
     };
     let mut night = Night::default();
     night.ledger().repeat_every = Some(10 * MINUTE);
@@ -443,13 +443,13 @@ fn an_acknowledgement_ends_with_its_problem_and_covers_only_what_was_down() {
 
 #[test]
 fn a_silence_hides_neither_a_failure_that_spreads_nor_the_exit_of_the_daemon() {
-    let gave_up = Fault { kind: ProblemKind::TreeEnded, culprit: "t/a".to_owned(), ..parked("t") };
+    let gave_up = RowFault { kind: ProblemKind::TreeEnded, culprit: "t/a".to_owned(), ..parked("t") };
 
     for (silenced, is_last, count) in [("t/a", false, 1), ("t", false, 0), ("t", true, 1), ("", true, 1)] {
         let mut night = Night { is_last, ..Night::default() };
         night.ledger();
         night.silence(silenced, HOUR);
-        night.pass(MINUTE, &[Fault { affected: vec!["t/b".to_owned()], ..gave_up.clone() }]);
+        night.pass(MINUTE, &[RowFault { affected: vec!["t/b".to_owned()], ..gave_up.clone() }]);
         assert_eq!(night.subjects(), ["t gave up"].repeat(count), "{silenced} {is_last}");
     }
 }
@@ -684,9 +684,9 @@ fn a_service_that_keeps_bringing_its_supervisor_down_is_one_problem() {
 
 #[test]
 fn a_node_that_gets_a_group_does_not_repeat_the_warning_of_its_previous_node() {
-    let is_sent = |fault: Fault, moves_at: u64| {
+    let is_sent = |fault: RowFault, moves_at: u64| {
         let mut state = State::default();
-        let mut ledger = Ledger::default();
+        let mut ledger = AlertLedger::default();
 
         (0..120).map(|second| second * SECOND).any(|now| {
             let cluster = Some(ClusterDetails { is_delegated: now < moves_at, ..ClusterDetails::default() });
@@ -737,7 +737,7 @@ fn a_problem_keeps_its_name_and_is_announced_again_only_if_it_gets_worse() {
 fn a_single_missed_check_is_not_announced() {
     let mut night = Night::default();
     let sick = degraded("t/a", ProblemKind::Sick);
-    night.pass(6 * MINUTE, &[Fault { certainty: Certainty::Tentative, ..sick.clone() }]);
+    night.pass(6 * MINUTE, &[RowFault { certainty: Certainty::Tentative, ..sick.clone() }]);
     assert_eq!(night.subjects(), [""; 0]);
 
     night.pass(SECOND, &[sick]);
@@ -747,10 +747,10 @@ fn a_single_missed_check_is_not_announced() {
 #[test]
 fn a_crash_loop_that_parks_its_supervisor_is_one_alert_and_one_recovery() {
     let mut night = Night::default();
-    night.pass(MINUTE, &[Fault { kind: ProblemKind::CrashLoop, ..parked("t/s/a") }]);
+    night.pass(MINUTE, &[RowFault { kind: ProblemKind::CrashLoop, ..parked("t/s/a") }]);
     night.pass(
         5 * MINUTE,
-        &[Fault { culprit: "t/s/a".to_owned(), affected: vec!["t/s/a".to_owned()], ..parked("t/s") }],
+        &[RowFault { culprit: "t/s/a".to_owned(), affected: vec!["t/s/a".to_owned()], ..parked("t/s") }],
     );
     night.pass(2 * MINUTE, &[]);
 
@@ -774,8 +774,8 @@ fn services_that_crash_on_a_full_disk_share_its_alert_and_its_recovery() {
     for (lacks_space, expected) in [(true, 2), (false, 5)] {
         let faults = [
             degraded("", ProblemKind::OutputLost),
-            Fault { lacks_space, ..parked("t/a") },
-            Fault { lacks_space, ..parked("t/b") },
+            RowFault { lacks_space, ..parked("t/a") },
+            RowFault { lacks_space, ..parked("t/b") },
         ];
         let mut night = Night::default();
         for open in [&faults[..2], &faults[..], &faults[1..], &faults[2..], &[]] {
@@ -787,7 +787,7 @@ fn services_that_crash_on_a_full_disk_share_its_alert_and_its_recovery() {
     }
 }
 
-fn of_cluster(fault: Fault) -> Finding {
+fn of_cluster(fault: RowFault) -> Finding {
     let details = ClusterDetails { recovery_kind: "group_active".to_owned(), ..ClusterDetails::default() };
     Finding { cluster: Some(details), opens_after: Some(3 * SECOND), ..fault.into() }
 }
@@ -795,9 +795,9 @@ fn of_cluster(fault: Fault) -> Finding {
 #[test]
 fn a_failover_group_that_gives_up_is_one_alert_and_one_recovery() {
     let mut night = Night::default();
-    night.pass(MINUTE, &[Fault { kind: ProblemKind::CrashLoop, ..parked("g/a") }]);
+    night.pass(MINUTE, &[RowFault { kind: ProblemKind::CrashLoop, ..parked("g/a") }]);
     (night.stopped, night.given_up) = (vec!["g/a"], vec!["g".to_owned()]);
-    night.cluster = vec![of_cluster(Fault { kind: ProblemKind::GroupBroken, ..parked("g") })];
+    night.cluster = vec![of_cluster(RowFault { kind: ProblemKind::GroupBroken, ..parked("g") })];
     night.pass(HOUR, &[]);
     night.cluster.clear();
     night.pass(2 * MINUTE, &[]);
@@ -812,7 +812,7 @@ fn an_outage_of_etcd_is_announced_again_only_when_a_group_is_down() {
     night.pass(15 * SECOND, &[]);
     night.state.add_event(night.now, of_cluster(degraded("", ProblemKind::TermOver)));
     night.pass(7 * SECOND, &[]);
-    night.cluster.push(of_cluster(Fault { kind: ProblemKind::GroupBroken, ..parked("g") }));
+    night.cluster.push(of_cluster(RowFault { kind: ProblemKind::GroupBroken, ..parked("g") }));
     for _ in 0..3 {
         night.pass(2 * MINUTE, &[]);
         night.cluster.pop();
@@ -830,7 +830,7 @@ fn an_outage_of_etcd_that_kills_a_group_at_once_is_one_alert_and_one_recovery() 
         night.pass(SECOND, &[]);
 
         night.state.add_event(night.now, of_cluster(degraded("", ProblemKind::TermOver)));
-        night.cluster.push(of_cluster(Fault { kind: ProblemKind::GroupBroken, ..parked("g") }));
+        night.cluster.push(of_cluster(RowFault { kind: ProblemKind::GroupBroken, ..parked("g") }));
         night.pass(lasts, &[]);
         night.cluster.clear();
         night.pass(2 * MINUTE, &[]);
@@ -842,7 +842,7 @@ fn an_outage_of_etcd_that_kills_a_group_at_once_is_one_alert_and_one_recovery() 
 #[test]
 fn problems_that_open_within_seconds_travel_together_and_so_do_their_recoveries() {
     let mut night = Night::default();
-    let faults: Vec<Fault> = (0..10).map(|n| parked(&format!("t/{n}"))).collect();
+    let faults: Vec<RowFault> = (0..10).map(|n| parked(&format!("t/{n}"))).collect();
     for count in [2, 5, 8, 10, 10, 10, 10] {
         night.tick(&faults[..count]);
     }
@@ -874,7 +874,7 @@ fn a_run_that_was_announced_as_lost_is_not_announced_again_as_failed() {
     night.ledger();
     night.state.add_event(0, degraded("t/job", ProblemKind::JobFailed).into());
     night.pass(SECOND, &[]);
-    night.pass(HOUR, &[Fault { kind: ProblemKind::JobFailed, ..parked("t/job") }]);
+    night.pass(HOUR, &[RowFault { kind: ProblemKind::JobFailed, ..parked("t/job") }]);
     night.pass(MINUTE, &[]);
 
     assert_eq!(night.severities(), ["warning", "info"]);
@@ -883,8 +883,10 @@ fn a_run_that_was_announced_as_lost_is_not_announced_again_as_failed() {
 #[test]
 fn a_reboot_does_not_shorten_the_run_that_ends_a_crash_loop() {
     let mut night = Night::default();
-    night
-        .pass(MINUTE, &[Fault { kind: ProblemKind::CrashLoop, uptime_needed: 50 * SECOND, ..parked("t/a") }]);
+    night.pass(
+        MINUTE,
+        &[RowFault { kind: ProblemKind::CrashLoop, uptime_needed: 50 * SECOND, ..parked("t/a") }],
+    );
     night.restart_daemon();
 
     night.pass(45 * SECOND, &[]);
@@ -917,7 +919,7 @@ fn a_standby_does_not_call_a_group_stopped_that_runs_elsewhere() {
     let root_cause = Some(Cause::InvalidConfiguration { detail: String::new() });
 
     for (fault, elsewhere, expected) in [
-        (Fault { root_cause, ..parked("g") }, "g", "g can be loaded again"),
+        (RowFault { root_cause, ..parked("g") }, "g", "g can be loaded again"),
         (parked("g"), "g", "g has moved to another node"),
         (parked("g"), "other", "g was stopped"),
     ] {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::finding::{Finding, Survey};
 use crate::plan::ChildPath;
-use crate::record::condition::{CRITICAL_AFTER, Certainty, Condition, Fault, PROBLEM_AFTER, ProblemKind};
+use crate::record::condition::{CRITICAL_AFTER, Certainty, Condition, PROBLEM_AFTER, ProblemKind, RowFault};
 use crate::record::format::{is_within, range_within};
 use crate::record::problems::{OpenProblem, Severity};
 use crate::record::state::STEADY_AFTER;
@@ -57,7 +57,7 @@ enum StoredSeverity {
 }
 
 impl Label {
-    pub(super) fn of(fault: &Fault) -> Label {
+    pub(super) fn of(fault: &RowFault) -> Label {
         let severity = if fault.is_failure { Severity::Critical } else { Severity::Warning };
         Label { kind: fault.kind.clone(), severity }
     }
@@ -466,7 +466,7 @@ impl Tracker {
 
     /// Returns whether a fault is part of another problem: a supervisor's restarts that are `explained`, or
     /// the failures of a service during the retries of a supervisor that has failed.
-    fn is_covered(&self, fault: &Fault, explained: &HashSet<String>) -> bool {
+    fn is_covered(&self, fault: &RowFault, explained: &HashSet<String>) -> bool {
         let above = ChildPath::new(&fault.path).ancestors().filter_map(|path| self.problems.get(path));
         let mut failed =
             above.filter(|problem| problem.is_open() && problem.label.severity == Severity::Critical);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use woodward_engine::Time;
 
 use super::finding::{Finding, Survey};
-use super::ledger::Ledger;
+use super::ledger::AlertLedger;
 use super::state::State;
 use super::tests::Random;
 use super::tracker::Phase;
@@ -174,7 +174,7 @@ struct World {
     services: [Service; 5],
     lamp_stopped: Option<u64>,
     state: State,
-    ledger: Ledger,
+    ledger: AlertLedger,
     /// The paths whose last news was that they have a problem.
     announced: Vec<String>,
     /// How often the judge has required an announcement.
@@ -329,7 +329,7 @@ fn a_service_that_does_no_work_is_announced_unless_an_excuse_names_it() {
             ],
             lamp_stopped: None,
             state: State::default(),
-            ledger: Ledger::default(),
+            ledger: AlertLedger::default(),
             announced: Vec::new(),
             demands: 0,
         };

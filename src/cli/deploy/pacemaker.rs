@@ -12,11 +12,11 @@ use crate::util::report::{Code, Failure, end, print};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    verb: PacemakerCommand,
 }
 
 #[derive(clap::Subcommand)]
-enum Verb {
+enum PacemakerCommand {
     Generate(Generate),
 }
 
@@ -44,7 +44,7 @@ struct Generate {
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
     end(match args.verb {
-        Verb::Generate(args) => generate(args),
+        PacemakerCommand::Generate(args) => generate(args),
     })
 }
 

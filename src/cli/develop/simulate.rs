@@ -2,7 +2,7 @@
 
 use super::check::read_tree_with_format;
 use crate::daemon::trees::variable;
-use crate::tools::simulate::{Fault, resolve_fault_path, run_simulation};
+use crate::tools::simulate::{SimulatedFault, resolve_fault_path, run_simulation};
 use crate::tree::Options;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
@@ -31,7 +31,7 @@ pub struct Args {
     file: PathBuf,
     /// A fault to simulate [repeatable]
     #[arg(long = "fault", value_name = "PATH[=REASON]")]
-    faults: Vec<Fault>,
+    faults: Vec<SimulatedFault>,
     /// Set a variable of the tree
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = variable)]
     vars: Vec<(String, String)>,

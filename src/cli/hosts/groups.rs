@@ -13,7 +13,7 @@ use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Part;
 use crate::control::hosts::protocol::{Group, Request, Survey};
 use crate::control::message::Problem;
-use crate::record::condition::{Condition, Verdict};
+use crate::record::condition::{Condition, RowCondition};
 use crate::record::format::printable;
 use crate::ui::page::clause;
 use crate::util::report::{Code, print_stderr};
@@ -209,7 +209,7 @@ async fn departed_group(
 ) -> Option<Group> {
     let unknown = || {
         let reason = format!("Its state is unknown, because {} does not report it.", host.name);
-        Some(Group { verdict: Verdict::new(Condition::Unknown, reason), ..earlier.clone() })
+        Some(Group { verdict: RowCondition::new(Condition::Unknown, reason), ..earlier.clone() })
     };
     let Ok((link, _)) = &host.answer else { return unknown() };
     let request = request_for(site, &["cluster", "status", "--json"]);
@@ -229,15 +229,15 @@ async fn departed_group(
 }
 
 /// Judges a group that the reporting node may no longer run.
-fn departed_verdict(report: &ClusterReport, part: &Part, is_overdue: bool) -> Verdict {
+fn departed_verdict(report: &ClusterReport, part: &Part, is_overdue: bool) -> RowCondition {
     // Until etcd has the handover, the status still describes the services that the apply has stopped.
     if part.node.as_ref() == Some(&report.sheet.node) {
-        return Verdict::new(Condition::Starting, format!("It is leaving {}.", report.sheet.node));
+        return RowCondition::new(Condition::Starting, format!("It is leaving {}.", report.sheet.node));
     }
 
     match judge_start(report, part, is_overdue) {
-        None => Verdict::new(Condition::Starting, "Its services are starting."),
-        Some(Err(why)) => Verdict::new(Condition::Failed, format!("{why}.")),
+        None => RowCondition::new(Condition::Starting, "Its services are starting."),
+        Some(Err(why)) => RowCondition::new(Condition::Failed, format!("{why}.")),
         Some(Ok(())) => report.verdict(part),
     }
 }
@@ -277,7 +277,7 @@ mod tests {
 
     /// Returns the survey of `node`, which has the group if it knows an `owner`.
     fn survey(node: &str, owner: Option<&str>) -> Survey {
-        let verdict = Verdict::new(Condition::Healthy, "It is up.");
+        let verdict = RowCondition::new(Condition::Healthy, "It is up.");
         let group = |owner| json!({ "name": "acs", "cluster": "site", "owner": owner, "verdict": verdict });
         serde_json::from_value(json!({ "node": node, "groups": Vec::from_iter(owner.map(group)) })).unwrap()
     }

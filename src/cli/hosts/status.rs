@@ -9,7 +9,7 @@ use super::site::{Site, Surveyed, exit_code, hint_for};
 use super::{drift, output, waits};
 use crate::control::hosts::link::longer_delay;
 use crate::control::hosts::protocol::Query;
-use crate::record::condition::{Condition, Verdict};
+use crate::record::condition::{Condition, RowCondition};
 use crate::record::format::{is_within, printable};
 use crate::ui::page::{colour, columns};
 use crate::ui::problems::{self, Layout};
@@ -67,12 +67,12 @@ async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, 
 }
 
 /// Returns the hosts that have something to show, the most urgent first.
-fn by_urgency(hosts: &[Surveyed]) -> Vec<(&Surveyed, Verdict)> {
+fn by_urgency(hosts: &[Surveyed]) -> Vec<(&Surveyed, RowCondition)> {
     let verdict = |host: &Surveyed| match &host.answer {
         Ok((_, survey)) => survey.verdict.clone(),
         Err(problem) => {
             let reason = problem.connection.as_deref().unwrap_or(&problem.error);
-            Some(Verdict::new(Condition::Unknown, reason.to_owned()))
+            Some(RowCondition::new(Condition::Unknown, reason.to_owned()))
         }
     };
     let mut rows: Vec<_> = hosts.iter().filter_map(|host| Some((host, verdict(host)?))).collect();
@@ -102,7 +102,7 @@ fn busy_mark(host: &Surveyed) -> String {
 fn table(site: &Site, hosts: &[Surveyed]) -> String {
     let rows = by_urgency(hosts);
     let style = Style::for_stdout();
-    let up = |verdict: &Verdict| {
+    let up = |verdict: &RowCondition| {
         let count = verdict.services.filter(|count| count.total > 0);
         count.map_or("-".to_owned(), |count| format!("{}/{}", count.up, count.total))
     };
@@ -147,7 +147,7 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
 
 fn as_json(site: &Site, hosts: &[Surveyed], query: &Query) -> Value {
     let notes = drift::all(site, hosts);
-    let object = |(host, verdict): (&Surveyed, Verdict)| {
+    let object = |(host, verdict): (&Surveyed, RowCondition)| {
         let paths = host.paths();
         let is_selected = |row: &&Value| {
             query.paths.is_empty()

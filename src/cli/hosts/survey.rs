@@ -19,7 +19,7 @@ use crate::control::offline::{self, LastKnown};
 use crate::control::places::Host;
 use crate::control::target::{self, Target, invalid_response};
 use crate::os::clock;
-use crate::record::condition::{Condition, Count, Report, Status, Verdict};
+use crate::record::condition::{Condition, Count, Report, RowCondition, Status};
 use crate::record::format::is_within;
 use crate::record::problems::ProblemList;
 use crate::runtime::view::Kind;
@@ -247,7 +247,7 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
 }
 
 /// Returns the most urgent condition of what the query selects, or `None` if it selects nothing on this host.
-fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict> {
+fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<RowCondition> {
     let paths = survey.paths();
     let is_whole = query.paths.is_empty();
     let tops: Vec<Status<'_>> = if is_whole {
@@ -257,7 +257,7 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
     };
     let selected =
         || report.iter().filter(|status| tops.iter().any(|top| is_within(&status.row.path, &top.row.path)));
-    let explain = |path: &str, verdict: &Verdict| format!("{path}: {}", clause(&verdict.reason));
+    let explain = |path: &str, verdict: &RowCondition| format!("{path}: {}", clause(&verdict.reason));
 
     let mut verdicts = Vec::new();
     if let Some(top) = tops.iter().max_by_key(|top| top.verdict.condition.urgency()) {
@@ -274,7 +274,7 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
             }
             _ => explain(&top.row.path, top.verdict),
         };
-        verdicts.push(Verdict::new(top.verdict.condition, reason));
+        verdicts.push(RowCondition::new(top.verdict.condition, reason));
     }
 
     let is_asked =
@@ -288,7 +288,7 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
                 let role = if is_owner { "" } else { "standby for " };
                 let reason = format!("{role}{}", explain(&group.name, &group.verdict));
                 verdicts.retain(|known| known.reason != reason);
-                verdicts.push(Verdict::new(group.verdict.condition, reason));
+                verdicts.push(RowCondition::new(group.verdict.condition, reason));
             }
             continue;
         }
@@ -297,7 +297,8 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
             // What the node last heard about the group may no longer be true.
             let reason = format!("{} cannot run here: {}", group.name, outage.error);
             let known = verdicts.iter().chain([&group.verdict]).any(|one| one.condition == Condition::Failed);
-            verdicts.push(Verdict::new(if known { Condition::Failed } else { Condition::Unknown }, reason));
+            verdicts
+                .push(RowCondition::new(if known { Condition::Failed } else { Condition::Unknown }, reason));
             continue;
         }
 
@@ -305,33 +306,33 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
         match &group.owner {
             // After a reboot, etcd still names this node as the owner, although the group does not run here.
             Some(_) if is_whole && survey.owns(group) && !has_tree => {
-                verdicts.push(Verdict::new(group.verdict.condition, explain(&group.name, &group.verdict)));
+                verdicts
+                    .push(RowCondition::new(group.verdict.condition, explain(&group.name, &group.verdict)));
             }
             _ if survey.owns(group) || !is_asked(group) => {}
             Some(_) if is_whole && group.verdict.condition != Condition::Healthy => {
                 let reason = format!("standby for {}", explain(&group.name, &group.verdict));
-                verdicts.push(Verdict::new(group.verdict.condition, reason));
+                verdicts.push(RowCondition::new(group.verdict.condition, reason));
             }
             Some(owner) if is_whole => {
-                verdicts.push(Verdict::new(
+                verdicts.push(RowCondition::new(
                     Condition::Healthy,
                     format!("standby for {}, which runs on {owner}", group.name),
                 ));
             }
             Some(_) => {}
-            None => {
-                verdicts.push(Verdict::new(group.verdict.condition, explain(&group.name, &group.verdict)))
-            }
+            None => verdicts
+                .push(RowCondition::new(group.verdict.condition, explain(&group.name, &group.verdict))),
         }
     }
 
     match &survey.problem {
         Some(problem) if problem.code == Code::NoDaemon.number() => {
-            verdicts.push(Verdict::new(Condition::Stopped, "woodward is not running"));
+            verdicts.push(RowCondition::new(Condition::Stopped, "woodward is not running"));
         }
-        Some(problem) => verdicts.push(Verdict::new(Condition::Unknown, problem.error.clone())),
+        Some(problem) => verdicts.push(RowCondition::new(Condition::Unknown, problem.error.clone())),
         None if is_whole && verdicts.is_empty() => {
-            verdicts.push(Verdict::new(Condition::Healthy, "no tree runs here"))
+            verdicts.push(RowCondition::new(Condition::Healthy, "no tree runs here"))
         }
         None => {}
     }
@@ -341,5 +342,5 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
     let reasons: Vec<&str> =
         verdicts.iter().filter(|one| one.condition == condition).map(|one| &*one.reason).collect();
     let services = Some(Count::for_rows(selected().map(|status| status.row)));
-    Some(Verdict { services, ..Verdict::new(condition, reasons.join("; ")) })
+    Some(RowCondition { services, ..RowCondition::new(condition, reasons.join("; ")) })
 }

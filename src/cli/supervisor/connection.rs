@@ -15,7 +15,7 @@ use super::local::Local;
 use super::remote::Remote;
 use crate::control::message::Problem;
 use crate::control::processes::{CommandError, full_name};
-use crate::control::rpc::{self, Address, Fault};
+use crate::control::rpc::{self, Address, RpcFault};
 use crate::daemon::existing::keeper_of;
 use crate::daemon::trees::absolute;
 use crate::import::supervisord::own::OwnSettings;
@@ -47,7 +47,7 @@ pub(super) struct Configured {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Verb {
+pub(super) enum SupervisorctlCommand {
     Start,
     Stop,
     Signal(i32),
@@ -156,7 +156,12 @@ impl Connection {
     }
 
     /// Sends a command for all of the `processes` that `name` selects at once.
-    pub fn command(&self, verb: Verb, name: &str, processes: &[&Process]) -> Result<Errors, Problem> {
+    pub fn command(
+        &self,
+        verb: SupervisorctlCommand,
+        name: &str,
+        processes: &[&Process],
+    ) -> Result<Errors, Problem> {
         match self {
             _ if processes.is_empty() => Ok(Errors::new()),
             Connection::Local(local) => local.command(verb, processes),
@@ -181,7 +186,7 @@ impl Connection {
     }
 
     /// Calls a method of the XML-RPC interface, for an action that the control API does not have.
-    pub fn call(&self, method: &str, arguments: &[Value]) -> Result<Result<Value, Fault>, Problem> {
+    pub fn call(&self, method: &str, arguments: &[Value]) -> Result<Result<Value, RpcFault>, Problem> {
         match self {
             Connection::Local(local) => {
                 rpc::call(&Address::Socket(local.endpoint.socket.clone()), method, arguments)

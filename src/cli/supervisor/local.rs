@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use super::connection::{Configured, Errors, Process, Verb};
+use super::connection::{Configured, Errors, Process, SupervisorctlCommand};
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::{Problem, Step};
@@ -101,13 +101,13 @@ impl Local {
     }
 
     /// Sends a command for all of these processes at once.
-    pub fn command(&self, verb: Verb, processes: &[&Process]) -> Result<Errors, Problem> {
+    pub fn command(&self, verb: SupervisorctlCommand, processes: &[&Process]) -> Result<Errors, Problem> {
         let (command, signal) = match verb {
-            Verb::Start => ("start", None),
-            Verb::Stop => ("stop", None),
+            SupervisorctlCommand::Start => ("start", None),
+            SupervisorctlCommand::Stop => ("stop", None),
             // The caller has seen that the processes are running.
-            Verb::Signal(0) => return Ok(Errors::new()),
-            Verb::Signal(number) => ("signal", Some(number)),
+            SupervisorctlCommand::Signal(0) => return Ok(Errors::new()),
+            SupervisorctlCommand::Signal(number) => ("signal", Some(number)),
         };
 
         let mut names = HashMap::new();

@@ -10,7 +10,7 @@ use super::print_line;
 use super::processes::{or_all, select, usage_error};
 use crate::control::client::{Client, routes};
 use crate::control::message::Problem;
-use crate::control::rpc::Fault;
+use crate::control::rpc::RpcFault;
 use crate::record::Line;
 use crate::util::report;
 
@@ -60,7 +60,7 @@ pub(super) fn maintail(connection: &Connection, arguments: &[&str]) -> Result<u8
 }
 
 /// Returns the text of a log file from an offset on.
-type Read<'r> = &'r dyn Fn(Value) -> Result<Result<Value, Fault>, Problem>;
+type Read<'r> = &'r dyn Fn(Value) -> Result<Result<Value, RpcFault>, Problem>;
 
 /// Prints the last `bytes` of a log file and, if it `follows`, everything that is added.
 fn print_file(name: &str, read: Read<'_>, bytes: usize, follows: bool) -> Result<u8, Problem> {

@@ -1,7 +1,7 @@
 //! The actions of `supervisorctl` that show or control processes. Where several names fail, the last one sets
 //! the exit code.
 
-use super::connection::{Connection, Process, Verb};
+use super::connection::{Connection, Process, SupervisorctlCommand};
 use super::print_line;
 use crate::control::message::Problem;
 use crate::control::processes::{CommandError, can_be_signalled, full_name, is_running, signal_number};
@@ -72,7 +72,7 @@ pub(super) fn status(connection: &Connection, names: &[&str]) -> Result<u8, Prob
 
 /// What differs between `start`, `stop` and `signal`.
 struct Command<'a> {
-    verb: Verb,
+    verb: SupervisorctlCommand,
     /// Returns whether it applies to a process in a state.
     applies: fn(&str) -> bool,
     /// The word that reports success.
@@ -144,7 +144,7 @@ pub(super) fn start(connection: &Connection, names: &[&str]) -> Result<u8, Probl
         return usage_error("start requires a process name", 2);
     }
     let command = Command {
-        verb: Verb::Start,
+        verb: SupervisorctlCommand::Start,
         applies: |state| !is_running(state),
         done: "started",
         inapplicable: ("already started", 0),
@@ -159,7 +159,7 @@ pub(super) fn stop(connection: &Connection, names: &[&str]) -> Result<u8, Proble
         return usage_error("stop requires a process name", 1);
     }
     let command = Command {
-        verb: Verb::Stop,
+        verb: SupervisorctlCommand::Stop,
         applies: is_running,
         done: "stopped",
         inapplicable: ("not running", 0),
@@ -187,7 +187,7 @@ pub(super) fn signal(connection: &Connection, arguments: &[&str]) -> Result<u8, 
         return Ok(1);
     };
     let command = Command {
-        verb: Verb::Signal(number),
+        verb: SupervisorctlCommand::Signal(number),
         applies: can_be_signalled,
         done: "signalled",
         inapplicable: ("not running", 7),

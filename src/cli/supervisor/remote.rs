@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use super::connection::{Configured, Errors, Process, Verb};
+use super::connection::{Configured, Errors, Process, SupervisorctlCommand};
 use crate::control::message::Problem;
 use crate::control::processes::{CommandError, full_name};
-use crate::control::rpc::{self, Address, Fault};
+use crate::control::rpc::{self, Address, RpcFault};
 use crate::record::typed::ProgramError;
 use crate::util::report::Code;
 
@@ -28,7 +28,7 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn command_error(fault: Fault) -> Option<CommandError> {
+fn command_error(fault: RpcFault) -> Option<CommandError> {
     match fault.code {
         SUCCESS => None,
         NO_FILE => Some(CommandError::Program(ProgramError::NotFound)),
@@ -74,17 +74,22 @@ impl Remote {
     }
 
     /// Sends a command for the `processes` that `name` selects. The server orders them by their priorities.
-    pub fn command(&self, verb: Verb, name: &str, processes: &[&Process]) -> Result<Errors, Problem> {
+    pub fn command(
+        &self,
+        verb: SupervisorctlCommand,
+        name: &str,
+        processes: &[&Process],
+    ) -> Result<Errors, Problem> {
         let (method, signal) = match verb {
-            Verb::Start => ("start", None),
-            Verb::Stop => ("stop", None),
-            Verb::Signal(number) => ("signal", Some(number.to_string())),
+            SupervisorctlCommand::Start => ("start", None),
+            SupervisorctlCommand::Stop => ("stop", None),
+            SupervisorctlCommand::Signal(number) => ("signal", Some(number.to_string())),
         };
         let (scope, name) = if name == "all" { ("AllProcesses", None) } else { ("Process", Some(name)) };
         let arguments: Vec<Value> = name.into_iter().chain(signal.as_deref()).map(Value::from).collect();
 
         let for_all = |code: i64, text: &str| {
-            let error = || command_error(Fault { code, text: text.to_owned() });
+            let error = || command_error(RpcFault { code, text: text.to_owned() });
             processes.iter().filter_map(|process| Some((process.full_name(), error()?))).collect::<Errors>()
         };
         let results = match rpc::call(&self.0, &format!("supervisor.{method}{scope}"), &arguments)? {
@@ -97,8 +102,10 @@ impl Remote {
         let mut errors = for_all(0, "its state has changed");
         for result in results {
             let name = full_name(&text(&result["group"]), &text(&result["name"]));
-            match command_error(Fault { code: number(&result["status"]), text: text(&result["description"]) })
-            {
+            match command_error(RpcFault {
+                code: number(&result["status"]),
+                text: text(&result["description"]),
+            }) {
                 Some(error) => errors.insert(name, error),
                 None => errors.remove(&name),
             };

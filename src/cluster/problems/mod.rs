@@ -70,13 +70,13 @@ pub(super) struct ClusterProblems {
 }
 
 /// How a failover group is doing, as far as this node can tell.
-enum Standing {
+enum GroupHealth {
     NoFault(Condition),
     Down(Box<Finding>),
 }
 
-fn down(finding: Finding, opens_after: u64) -> Standing {
-    Standing::Down(Box::new(after(opens_after, finding)))
+fn down(finding: Finding, opens_after: u64) -> GroupHealth {
+    GroupHealth::Down(Box::new(after(opens_after, finding)))
 }
 
 fn after(time: u64, finding: Finding) -> Finding {
@@ -293,8 +293,8 @@ impl ClusterProblems {
         survey.elsewhere.extend(is_elsewhere(view, name).then(|| name.to_string()));
 
         let condition = match self.standing(view, group) {
-            Standing::NoFault(condition) => condition,
-            Standing::Down(finding) => {
+            GroupHealth::NoFault(condition) => condition,
+            GroupHealth::Down(finding) => {
                 survey.faults.push(*finding);
                 Condition::Unknown
             }
@@ -323,7 +323,7 @@ impl ClusterProblems {
         self.failsafe.iter().find(|(name, _)| name == group).map(|(_, status)| status)
     }
 
-    fn standing(&self, view: &View, group: &Group) -> Standing {
+    fn standing(&self, view: &View, group: &Group) -> GroupHealth {
         let name = &group.name;
         let assignment = view.register.owner(name);
         let owner = assignment.map(|(_, owner)| owner);
@@ -336,16 +336,16 @@ impl ClusterProblems {
                 state.phase == Phase::Stopped && assignment.is_some_and(|(epoch, _)| epoch == state.epoch)
             });
         if is_stopped || is_retained || view.register.wish(name).is_some_and(|request| request.is_stop()) {
-            return Standing::NoFault(Condition::Stopped);
+            return GroupHealth::NoFault(Condition::Stopped);
         }
         if self.failsafe_status(name) == Some(&Status::Active) {
-            return Standing::NoFault(Condition::Healthy);
+            return GroupHealth::NoFault(Condition::Healthy);
         }
 
         if view.term.is_none() && (is_here || self.is_cut_off() || self.barred.is_some()) {
             if owner.is_some()
                 && node.is_none()
-                && let decided @ Standing::NoFault(_) = standing_without_node(view, group, owner)
+                && let decided @ GroupHealth::NoFault(_) = standing_without_node(view, group, owner)
             {
                 return decided;
             }
@@ -355,7 +355,7 @@ impl ClusterProblems {
             let hears_owner =
                 !is_here && (is_in_contact || self.failsafe_status(name) == Some(&Status::Ready));
             if hears_owner || self.barred.is_some() {
-                return Standing::NoFault(Condition::Unknown);
+                return GroupHealth::NoFault(Condition::Unknown);
             }
             let was_killed = is_here && self.has_had_lease;
             let wait = match () {
@@ -370,7 +370,7 @@ impl ClusterProblems {
 
         // A daemon that was started during a pause has a lease, but has never read the cluster state.
         if owner.is_none() && self.is_cut_off() {
-            return Standing::NoFault(Condition::Unknown);
+            return GroupHealth::NoFault(Condition::Unknown);
         }
 
         let Some(node) = node else { return standing_without_node(view, group, owner) };
@@ -381,9 +381,9 @@ impl ClusterProblems {
                 .filter(|state| assignment.is_some_and(|(epoch, _)| epoch == state.epoch));
             // The rules for rows report a start that hangs, on the node of the group.
             let is_up = state.is_some_and(|state| state.phase == Phase::Active);
-            Standing::NoFault(if is_up { Condition::Healthy } else { Condition::Starting })
+            GroupHealth::NoFault(if is_up { Condition::Healthy } else { Condition::Starting })
         } else if self.is_cut_off() || view.pause.is_some() {
-            Standing::NoFault(Condition::Unknown)
+            GroupHealth::NoFault(Condition::Unknown)
         } else {
             let cause = format!("Its node {node} sends no heartbeats, and no other node has taken it over.");
             down(texts::nowhere(name, Some(node), cause), GENERAL)
@@ -391,7 +391,7 @@ impl ClusterProblems {
     }
 }
 
-fn standing_without_node(view: &View, group: &Group, owner: Option<&Owner>) -> Standing {
+fn standing_without_node(view: &View, group: &Group, owner: Option<&Owner>) -> GroupHealth {
     let name = &group.name;
     let has_failed = |node: &Name| {
         let is_dead = *node != view.me && matches!(sight(view, node), Sight::Silent { .. } | Sight::Fenced);
@@ -402,7 +402,7 @@ fn standing_without_node(view: &View, group: &Group, owner: Option<&Owner>) -> S
     let is_decided =
         view.register.maintenance().is_some() || group.nodes.iter().all(|node| is_out_of_service(view, node));
     if is_decided && !has_failure {
-        return Standing::NoFault(Condition::Stopped);
+        return GroupHealth::NoFault(Condition::Stopped);
     }
 
     let cause = owner.map_or_else(|| "It has not been placed.".to_owned(), |owner| messages::why(&owner.why));

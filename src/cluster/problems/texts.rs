@@ -11,7 +11,7 @@ use crate::cluster::messages;
 use crate::cluster::store::etcd::inventory::Contact;
 use crate::cluster::store::etcd::{is_full, is_separate};
 use crate::cluster::survival::obstacle::Obstacle;
-use crate::record::condition::{Fault, ProblemKind};
+use crate::record::condition::{ProblemKind, RowFault};
 use crate::record::kinds::EventKind;
 use crate::record::problems::Severity::{self, Critical, Warning};
 
@@ -38,7 +38,7 @@ impl Text<'_> {
         };
 
         Finding {
-            fault: Fault::new(self.group, self.kind, self.severity == Critical, self.cause),
+            fault: RowFault::new(self.group, self.kind, self.severity == Critical, self.cause),
             headline: Some(self.headline),
             advice: Some(Advice { command, text: self.advice }),
             cluster: Some(ClusterDetails::default()),

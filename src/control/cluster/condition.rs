@@ -12,7 +12,7 @@ use super::sheet::{Part, Seen, Sheet};
 use crate::cluster::starts::Start;
 use crate::cluster::survival::{Assessment, Survival};
 use crate::record::condition::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
-use crate::record::condition::Verdict;
+use crate::record::condition::RowCondition;
 
 /// The response of `/v1/cluster`. [`Sheet`] is public and cannot gain fields, so the verdicts are kept beside
 /// it.
@@ -20,7 +20,7 @@ use crate::record::condition::Verdict;
 #[serde(try_from = "Value", into = "Value")]
 pub(crate) struct ClusterReport {
     pub sheet: Sheet,
-    verdicts: HashMap<String, Verdict>,
+    verdicts: HashMap<String, RowCondition>,
     failsafe: HashMap<String, Failsafe>,
     survival: HashMap<String, Survival>,
     starts: HashMap<String, Start>,
@@ -40,7 +40,7 @@ pub(crate) enum Failsafe {
 impl ClusterReport {
     /// Computes the verdict of each group. `published` returns the verdict of a group's owner. Owners publish
     /// none for a healthy group.
-    pub(crate) fn assess(sheet: Sheet, published: impl Fn(&str) -> Option<Verdict>) -> ClusterReport {
+    pub(crate) fn assess(sheet: Sheet, published: impl Fn(&str) -> Option<RowCondition>) -> ClusterReport {
         let verdict = |part: &Part| (part.group.clone(), assess(&sheet, part, published(&part.group)));
         ClusterReport {
             verdicts: sheet.groups.iter().map(verdict).collect(),
@@ -147,8 +147,8 @@ impl ClusterReport {
         self.failsafe.get(&part.group)
     }
 
-    pub(crate) fn verdict(&self, part: &Part) -> Verdict {
-        self.verdicts.get(&part.group).cloned().unwrap_or_else(Verdict::unknown)
+    pub(crate) fn verdict(&self, part: &Part) -> RowCondition {
+        self.verdicts.get(&part.group).cloned().unwrap_or_else(RowCondition::unknown)
     }
 }
 
@@ -186,7 +186,7 @@ impl TryFrom<Value> for ClusterReport {
         report.is_cut_off = whole["cut_off"] == true;
         // An older daemon reports no verdicts, and then the computed ones remain.
         for (at, part) in report.sheet.groups.iter().enumerate() {
-            if let Ok(verdict) = Verdict::deserialize(&whole["groups"][at]) {
+            if let Ok(verdict) = RowCondition::deserialize(&whole["groups"][at]) {
                 report.verdicts.insert(part.group.clone(), verdict);
             }
             if let Ok(survival) = Survival::deserialize(&whole["groups"][at]["survival"]) {
@@ -203,8 +203,8 @@ impl TryFrom<Value> for ClusterReport {
     }
 }
 
-pub(super) fn in_failsafe_mode(node: &str) -> Verdict {
-    Verdict::new(Degraded, format!("It is running in failsafe mode, because {node} cannot reach etcd."))
+pub(super) fn in_failsafe_mode(node: &str) -> RowCondition {
+    RowCondition::new(Degraded, format!("It is running in failsafe mode, because {node} cannot reach etcd."))
 }
 
 /// Returns whether an operator has stopped a group, and its node keeps it until etcd responds.
@@ -241,35 +241,35 @@ pub(crate) fn why_nowhere_to_go(sheet: &Sheet, part: &Part) -> Option<String> {
     Some(if reasons.is_empty() { "`nodes` lists no other node".to_owned() } else { reasons.join("; ") })
 }
 
-fn assess(sheet: &Sheet, part: &Part, published: Option<Verdict>) -> Verdict {
+fn assess(sheet: &Sheet, part: &Part, published: Option<RowCondition>) -> RowCondition {
     let Some(name) = &part.node else {
         return match () {
-            () if is_retired(sheet, part) => Verdict::new(Stopped, "No node has its tree."),
-            () if is_stopped(part) => Verdict::new(Stopped, format!("It was {}.", part.why)),
+            () if is_retired(sheet, part) => RowCondition::new(Stopped, "No node has its tree."),
+            () if is_stopped(part) => RowCondition::new(Stopped, format!("It was {}.", part.why)),
             () if sheet.engine.is_none() && sheet.revision == 0 => {
-                Verdict::new(Unknown, "etcd has not responded yet.")
+                RowCondition::new(Unknown, "etcd has not responded yet.")
             }
             () if sheet.engine.is_none() && part.by.is_none() => {
-                Verdict::new(Starting, "It has not been placed yet.")
+                RowCondition::new(Starting, "It has not been placed yet.")
             }
-            () => Verdict::new(Failed, format!("It is not running on any node: {}.", part.why)),
+            () => RowCondition::new(Failed, format!("It is not running on any node: {}.", part.why)),
         };
     };
 
     if let Some(waits) = &part.waits {
-        return Verdict::new(Failed, format!("It {waits}."));
+        return RowCondition::new(Failed, format!("It {waits}."));
     }
     let is_cut_off = *name == sheet.node && sheet.term.is_none();
     if is_cut_off || sheet.node(name).is_none_or(|node| node.state != Seen::Alive) {
-        return Verdict::new(Unknown, format!("Its node {name} sends no heartbeats."));
+        return RowCondition::new(Unknown, format!("Its node {name} sends no heartbeats."));
     }
 
     match part.phase.as_deref() {
         Some("active") => {
-            published.unwrap_or_else(|| Verdict::new(Healthy, format!("It is running on {name}.")))
+            published.unwrap_or_else(|| RowCondition::new(Healthy, format!("It is running on {name}.")))
         }
-        Some("stopping") => Verdict::new(Stopped, format!("It is being stopped on {name}.")),
-        Some("stopped") => Verdict::new(Stopped, format!("It is stopped on {name}.")),
-        _ => Verdict::new(Starting, format!("It is starting on {name}.")),
+        Some("stopping") => RowCondition::new(Stopped, format!("It is being stopped on {name}.")),
+        Some("stopped") => RowCondition::new(Stopped, format!("It is stopped on {name}.")),
+        _ => RowCondition::new(Starting, format!("It is starting on {name}.")),
     }
 }

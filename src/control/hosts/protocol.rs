@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWr
 use super::bundle::Bundle;
 use crate::control::message::Problem;
 use crate::plan::ChildPath;
-use crate::record::condition::Verdict;
+use crate::record::condition::RowCondition;
 use crate::record::problems::ProblemList;
 use crate::record::waits::OpenWait;
 use crate::util::input::limits::TOTAL_FILE_SIZE;
@@ -150,7 +150,7 @@ pub(crate) struct Survey {
     /// The result for each of the query's paths.
     pub matches: Vec<Match>,
     /// The most urgent condition among the matches, or of the whole host.
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<RowCondition>,
     /// The open problems that concern the matches, or those of the whole host.
     pub open_problems: ProblemList,
     /// The operations that wait for busy services.
@@ -189,7 +189,7 @@ pub(crate) struct Group {
     pub cluster: String,
     /// The node that runs it.
     pub owner: Option<String>,
-    pub verdict: Verdict,
+    pub verdict: RowCondition,
     /// Why this node has no lease, such as `no quorum`, with the remedy as the hint. `owner` may then be out
     /// of date.
     #[serde(default)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use base64ct::{Base64, Encoding};
 use serde_json::Value;
 
-use super::{Fault, WRONG_PASSWORD, xml};
+use super::{RpcFault, WRONG_PASSWORD, xml};
 use crate::control::message::Problem;
 use crate::util::input::limits::RPC_RESPONSE;
 use crate::util::report::Code;
@@ -104,7 +104,7 @@ pub(crate) fn call(
     address: &Address,
     method: &str,
     arguments: &[Value],
-) -> Result<Result<Value, Fault>, Problem> {
+) -> Result<Result<Value, RpcFault>, Problem> {
     let body = xml::write_call(method, arguments);
     let host = match address {
         Address::Socket(_) => "localhost".to_owned(),

@@ -12,7 +12,7 @@ use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 use super::methods::{BAD_ARGUMENTS, FAILED, NO_FILE};
-use super::{Fault, Stream, send};
+use super::{RpcFault, Stream, send};
 use crate::safe_path::{self, Accept, Entry};
 use crate::util::input::hang;
 use crate::util::input::limits::RPC_RESPONSE;
@@ -54,12 +54,12 @@ async fn read_part(
     hang::in_background("log", &[&path], read).await
 }
 
-fn fault(error: &io::Error) -> Fault {
+fn fault(error: &io::Error) -> RpcFault {
     if error.kind() == io::ErrorKind::NotFound { NO_FILE.into() } else { FAILED.with(error) }
 }
 
 /// Reads `length` bytes from `offset`. A length of 0 means the rest, and a negative offset counts from the end.
-pub(super) async fn read(file: Option<PathBuf>, offset: i64, length: i64) -> Result<Value, Fault> {
+pub(super) async fn read(file: Option<PathBuf>, offset: i64, length: i64) -> Result<Value, RpcFault> {
     let file = file.ok_or(NO_FILE)?;
     if length < 0 || offset < 0 && length != 0 {
         return Err(BAD_ARGUMENTS.into());
@@ -76,7 +76,7 @@ pub(super) async fn read(file: Option<PathBuf>, offset: i64, length: i64) -> Res
 
 /// Returns the last `length` bytes unless the log ends at `offset`, the size, and whether more than `length`
 /// bytes follow `offset`.
-pub(super) async fn tail(file: Option<PathBuf>, offset: i64, length: i64) -> Result<Value, Fault> {
+pub(super) async fn tail(file: Option<PathBuf>, offset: i64, length: i64) -> Result<Value, RpcFault> {
     let overflows = move |size: u64| i128::from(size) > i128::from(offset) + i128::from(length);
     let range = move |size: u64, _| {
         let has_news = overflows(size) || i128::from(size) > i128::from(offset);
@@ -96,7 +96,7 @@ pub(super) async fn tail(file: Option<PathBuf>, offset: i64, length: i64) -> Res
 }
 
 /// Empties a log. Its writer notices that, as it does after logrotate.
-pub(super) async fn clear(path: PathBuf) -> Result<(), Fault> {
+pub(super) async fn clear(path: PathBuf) -> Result<(), RpcFault> {
     let own = path.clone();
     let clear = move || find(&own)?.open_to_append(Accept::Regular)?.set_len(0);
 

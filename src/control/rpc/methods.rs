@@ -6,7 +6,7 @@ use std::fmt::Display;
 use serde_json::Value;
 
 use super::processes::{Action, Scope};
-use super::{Fault, Server, logs, xml};
+use super::{RpcFault, Server, logs, xml};
 use crate::control::processes::{VERSION, differences, has};
 use crate::control::server::run_blocking;
 use crate::plan::supervisord::{Level, with_program_names};
@@ -41,14 +41,14 @@ const STILL_RUNNING: FaultKind = FaultKind(91, "STILL_RUNNING");
 const CANT_REREAD: FaultKind = FaultKind(92, "CANT_REREAD");
 
 impl FaultKind {
-    pub(super) fn with(self, detail: impl Display) -> Fault {
-        Fault { code: self.0, text: format!("{}: {}", self.1, with_program_names(&detail.to_string())) }
+    pub(super) fn with(self, detail: impl Display) -> RpcFault {
+        RpcFault { code: self.0, text: format!("{}: {}", self.1, with_program_names(&detail.to_string())) }
     }
 }
 
-impl From<FaultKind> for Fault {
-    fn from(kind: FaultKind) -> Fault {
-        Fault { code: kind.0, text: kind.1.to_owned() }
+impl From<FaultKind> for RpcFault {
+    fn from(kind: FaultKind) -> RpcFault {
+        RpcFault { code: kind.0, text: kind.1.to_owned() }
     }
 }
 
@@ -124,7 +124,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    fn check(method: &str, given: &[Value]) -> Result<Arguments, Fault> {
+    fn check(method: &str, given: &[Value]) -> Result<Arguments, RpcFault> {
         let (_, signature, _) = METHODS.iter().find(|known| known.0 == method).ok_or(UNKNOWN_METHOD)?;
         let types = &signature[1..];
         if !(types.trim_end_matches('b').len()..=types.len()).contains(&given.len()) {
@@ -165,7 +165,7 @@ pub(super) struct Call<'s> {
 }
 
 impl Call<'_> {
-    pub(super) async fn run(&mut self, method: &str, given: &[Value]) -> Result<Value, Fault> {
+    pub(super) async fn run(&mut self, method: &str, given: &[Value]) -> Result<Value, RpcFault> {
         let (MULTICALL, [Value::Array(calls)]) = (method, given) else {
             return Box::pin(self.run_one(method, given)).await;
         };
@@ -192,7 +192,7 @@ impl Call<'_> {
         Ok(results.into())
     }
 
-    async fn run_one(&mut self, method: &str, given: &[Value]) -> Result<Value, Fault> {
+    async fn run_one(&mut self, method: &str, given: &[Value]) -> Result<Value, RpcFault> {
         let Arguments { texts: [name, text], numbers: [offset, length], no_wait } =
             Arguments::check(method, given)?;
         let Server { handle, tree, options, .. } = self.server;
@@ -254,13 +254,13 @@ impl Call<'_> {
     }
 
     /// Returns the groups that are in use.
-    pub(super) fn running(&self) -> Result<Listing, Fault> {
+    pub(super) fn running(&self) -> Result<Listing, RpcFault> {
         let listings = self.server.handle.program_groups().list(Some(&self.server.tree), false);
         listings.ok().and_then(|mut listings| listings.pop()).ok_or_else(|| SHUTDOWN_STATE.into())
     }
 
     /// Returns the groups that the file has now.
-    async fn in_file(&self) -> Result<Listing, Fault> {
+    async fn in_file(&self) -> Result<Listing, RpcFault> {
         let groups = self.server.handle.program_groups();
         let tree = self.server.tree.clone();
 
@@ -268,7 +268,7 @@ impl Call<'_> {
         listings.map_err(|refused| CANT_REREAD.with(refused))?.pop().ok_or_else(|| SHUTDOWN_STATE.into())
     }
 
-    async fn differences(&self) -> Result<Value, Fault> {
+    async fn differences(&self) -> Result<Value, RpcFault> {
         let in_file = self.in_file().await?;
         let running = self.running()?;
         let differences = differences(&running.groups, &in_file.groups);
@@ -279,7 +279,7 @@ impl Call<'_> {
         Ok(Value::Array(vec![Value::Array(["available", "changed", "disappeared"].map(names).into())]))
     }
 
-    async fn configuration(&self) -> Result<Value, Fault> {
+    async fn configuration(&self) -> Result<Value, RpcFault> {
         let running = self.running()?;
         // supervisord reports the last valid version of the file.
         let in_file = self.in_file().await.ok();
@@ -308,7 +308,7 @@ impl Call<'_> {
         Ok(all.into())
     }
 
-    async fn add(&self, name: String) -> Result<(), Fault> {
+    async fn add(&self, name: String) -> Result<(), RpcFault> {
         if has(&self.running()?.groups, &name) {
             return Err(ALREADY_ADDED.with(name));
         }
@@ -318,7 +318,7 @@ impl Call<'_> {
         self.change(GroupChange::Add(name)).await
     }
 
-    async fn remove(&self, name: String) -> Result<(), Fault> {
+    async fn remove(&self, name: String) -> Result<(), RpcFault> {
         let running = self.running()?;
         if !has(&running.groups, &name) {
             return Err(BAD_NAME.with(name));
@@ -329,14 +329,14 @@ impl Call<'_> {
         self.change(GroupChange::Remove(Some(name))).await
     }
 
-    async fn change(&self, change: GroupChange) -> Result<(), Fault> {
+    async fn change(&self, change: GroupChange) -> Result<(), RpcFault> {
         let groups = self.server.handle.program_groups();
         let result = groups.change(&self.server.tree, change, self.who.clone()).await;
         result.map_err(|refusal| FAILED.with(refusal.failure.message))
     }
 
     /// Checks the file, and restarts all programs in the background.
-    async fn restart(&self) -> Result<(), Fault> {
+    async fn restart(&self) -> Result<(), RpcFault> {
         let handle = self.server.handle.clone();
         let reload = handle.program_groups().reload(self.server.tree.clone(), self.who.clone()).await;
         let reload = reload.map_err(|refusal| CANT_REREAD.with(refusal.failure.message))?;
@@ -351,7 +351,7 @@ impl Call<'_> {
 }
 
 /// Runs one of the `system` methods that describe the interface.
-fn describe_methods(method: &str, name: &str) -> Result<Value, Fault> {
+fn describe_methods(method: &str, name: &str) -> Result<Value, RpcFault> {
     if method == "system.listMethods" {
         return Ok(METHODS.iter().map(|known| known.0).collect());
     }

@@ -56,13 +56,13 @@ const HOME_PAGE: &str = "This is woodward in place of supervisord. It serves sup
 
 /// The error of a method, with supervisord's code and text.
 #[derive(Debug)]
-pub(crate) struct Fault {
+pub(crate) struct RpcFault {
     pub code: i64,
     pub text: String,
 }
 
-impl From<Fault> for Value {
-    fn from(fault: Fault) -> Value {
+impl From<RpcFault> for Value {
+    fn from(fault: RpcFault) -> Value {
         methods::record([("faultCode", fault.code.into()), ("faultString", fault.text.into())])
     }
 }

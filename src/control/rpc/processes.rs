@@ -10,7 +10,7 @@ use super::methods::{
     ALREADY_STARTED, BAD_NAME, BAD_SIGNAL, Call, FAILED, NO_FILE, NOT_EXECUTABLE, NOT_RUNNING, SPAWN_ERROR,
     SUCCESS, record,
 };
-use super::{Fault, logs};
+use super::{RpcFault, logs};
 use crate::control::commands::start_or_stop;
 use crate::control::message::Step;
 use crate::control::processes::{self, CommandError, Info, age, description, local_time};
@@ -42,7 +42,11 @@ pub(super) enum Action<'a> {
 
 impl Scope<'_> {
     /// Returns the processes, and whether the scope is a single process.
-    fn select<'c>(self, mut all: Vec<Info<'c>>, allows_group: bool) -> Result<(Vec<Info<'c>>, bool), Fault> {
+    fn select<'c>(
+        self,
+        mut all: Vec<Info<'c>>,
+        allows_group: bool,
+    ) -> Result<(Vec<Info<'c>>, bool), RpcFault> {
         let (name, group, process) = match self {
             Scope::All => return Ok((all, false)),
             Scope::Group(name) => (name, name, None),
@@ -110,7 +114,7 @@ impl Call<'_> {
     }
 
     /// Returns the log of a process's `stdout` or `stderr`, after its output so far has been read.
-    pub(super) async fn log_file(&self, name: &str, channel: &str) -> Result<Option<PathBuf>, Fault> {
+    pub(super) async fn log_file(&self, name: &str, channel: &str) -> Result<Option<PathBuf>, RpcFault> {
         let listing = self.running()?;
         let (found, _) = Scope::Named(name).select(self.processes(&listing), false)?;
         let paths: Vec<String> = found.iter().map(|info| info.process.path.clone()).collect();
@@ -123,7 +127,7 @@ impl Call<'_> {
     }
 
     /// `getProcessInfo` and `getAllProcessInfo`.
-    pub(super) fn describe(&self, scope: Scope<'_>) -> Result<Value, Fault> {
+    pub(super) fn describe(&self, scope: Scope<'_>) -> Result<Value, RpcFault> {
         let listing = self.running()?;
         let (found, is_single) = scope.select(self.processes(&listing), false)?;
 
@@ -162,7 +166,7 @@ impl Call<'_> {
     }
 
     /// Returns true for a single process, and otherwise the result for each process to which the action applies.
-    pub(super) async fn act(&self, scope: Scope<'_>, action: Action<'_>) -> Result<Value, Fault> {
+    pub(super) async fn act(&self, scope: Scope<'_>, action: Action<'_>) -> Result<Value, RpcFault> {
         let listing = self.running()?;
         let allows_group = !matches!(action, Action::Input(_) | Action::ClearLogs);
         let (mut found, is_single) = scope.select(self.processes(&listing), allows_group)?;
@@ -199,7 +203,7 @@ impl Call<'_> {
                 return result.map(|()| true.into());
             }
 
-            let Fault { code, text } = result.err().unwrap_or_else(|| SUCCESS.into());
+            let RpcFault { code, text } = result.err().unwrap_or_else(|| SUCCESS.into());
             results.push(record([
                 ("name", info.process.name.as_str().into()),
                 ("group", info.group.into()),
@@ -217,7 +221,7 @@ impl Call<'_> {
         info: &Info<'_>,
         action: Action<'_>,
         lines: Option<Receiver<Bytes>>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), RpcFault> {
         let handle = &self.server.handle;
         let path = &info.process.path;
 
@@ -255,7 +259,7 @@ impl Call<'_> {
         }
     }
 
-    fn fault(&self, listing: &Listing, info: &Info<'_>, action: Action<'_>, error: CommandError) -> Fault {
+    fn fault(&self, listing: &Listing, info: &Info<'_>, action: Action<'_>, error: CommandError) -> RpcFault {
         let command = self.key(listing, info, "command").unwrap_or_default();
         let program = command.split_whitespace().next().unwrap_or_default();
 

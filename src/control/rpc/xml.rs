@@ -4,7 +4,7 @@ use base64ct::{Base64, Encoding};
 use roxmltree::{Document, Node};
 use serde_json::{Map, Value};
 
-use super::Fault;
+use super::RpcFault;
 use crate::util::input::xml::check_size;
 
 /// Returns the method and the arguments of a request, or `None` if it is malformed or nested too deeply.
@@ -15,13 +15,16 @@ pub(super) fn read_call(text: &str) -> Option<(String, Vec<Value>)> {
 }
 
 /// Returns the result in a response, or `None` if it is malformed.
-pub(super) fn read_response(text: &str) -> Option<Result<Value, Fault>> {
+pub(super) fn read_response(text: &str) -> Option<Result<Value, RpcFault>> {
     let document = parse(text)?;
     let response = document.root_element();
     let Some(fault) = child(response, "fault") else { return read_params(response)?.pop().map(Ok) };
 
     let fault = read_value(child(fault, "value")?)?;
-    Some(Err(Fault { code: fault["faultCode"].as_i64()?, text: fault["faultString"].as_str()?.to_owned() }))
+    Some(Err(RpcFault {
+        code: fault["faultCode"].as_i64()?,
+        text: fault["faultString"].as_str()?.to_owned(),
+    }))
 }
 
 /// Parses a document. One with a DTD is refused, so there are no entities to expand.
@@ -79,7 +82,7 @@ pub(super) fn write_call(method: &str, arguments: &[Value]) -> String {
     out + "</methodCall>\n"
 }
 
-pub(super) fn write_response(result: Result<Value, Fault>) -> String {
+pub(super) fn write_response(result: Result<Value, RpcFault>) -> String {
     let mut out = "<?xml version='1.0'?>\n<methodResponse>\n".to_owned();
     match result {
         Ok(value) => write_params(&mut out, &[value]),

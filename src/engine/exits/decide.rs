@@ -12,7 +12,7 @@
 //! parent handles the exit of a supervisor like that of any other child, so escalation needs no mechanism of
 //! its own.
 
-use super::restart::{self, Verdict};
+use super::restart::{self, ExitDecision};
 use crate::effect::ErrorKind;
 use crate::event::{Exit, FailedStart, PathId};
 use crate::fact::{RestartReason, What};
@@ -43,7 +43,7 @@ impl Engine {
         let ends = if plain { None } else { self.child[child_index].worker().map(|worker| &worker.ends) };
         let verdict = restart::verdict(restart, reason, exit, ends);
         if self.is_held(child_index) && !self.has_waiter(child_index, WaitKind::StartChild) {
-            self.handle_exit_while_held(child_index, early || verdict == Verdict::Restart);
+            self.handle_exit_while_held(child_index, early || verdict == ExitDecision::Restart);
             return;
         }
         if early {
@@ -56,7 +56,7 @@ impl Engine {
             return;
         }
 
-        if verdict == Verdict::LeaveDown && self.restart_if_outdated(child_index) {
+        if verdict == ExitDecision::LeaveDown && self.restart_if_outdated(child_index) {
             return;
         }
 
@@ -64,18 +64,18 @@ impl Engine {
             self.record_fact(child_index, What::ReportChildTerminated { reason });
         }
         match verdict {
-            Verdict::Restart if self.fails_trial(child_index) => self.fail_trial(child_index),
-            Verdict::LeaveDown if self.is_unproven(child_index) && !reason.is_normal() => {
+            ExitDecision::Restart if self.fails_trial(child_index) => self.fail_trial(child_index),
+            ExitDecision::LeaveDown if self.is_unproven(child_index) && !reason.is_normal() => {
                 self.fail_trial(child_index)
             }
-            Verdict::Restart => {
+            ExitDecision::Restart => {
                 self.count_and_restart(node_index, child_index);
                 if self.is_given_up(child_index) {
                     self.stop_followers(child_index);
                 }
             }
-            Verdict::Park => self.park(child_index, None),
-            Verdict::LeaveDown => self.leave_down(node_index, child_index),
+            ExitDecision::Park => self.park(child_index, None),
+            ExitDecision::LeaveDown => self.leave_down(node_index, child_index),
         }
     }
 

@@ -4,7 +4,7 @@
 //! *ready*. A child that exits between the two has failed to start, unless it is a one-shot that succeeded.
 //! An outcome that does not fit the state of its generation is ignored.
 
-use super::restart::{self, Verdict};
+use super::restart::{self, ExitDecision};
 use crate::effect::{Effect, ErrorKind};
 use crate::event::{Exit, FailedStart, Gen};
 use crate::fact::What;
@@ -416,7 +416,7 @@ impl Engine {
         {
             let restarts = || {
                 restart::verdict(self.child[child_index].summary.restart, reason, exit, ends)
-                    == Verdict::Restart
+                    == ExitDecision::Restart
                     && !self.is_held(child_index)
                     && !self.nodes[node_index].is_ending()
             };
@@ -498,7 +498,7 @@ impl Engine {
     fn prevents_restart(&self, child_index: ChildIndex, reason: Reason, exit: Exit) -> bool {
         let child = &self.child[child_index];
         child.worker().is_some_and(|worker| {
-            restart::verdict(child.item.restart, reason, exit, Some(&worker.ends)) == Verdict::Park
+            restart::verdict(child.item.restart, reason, exit, Some(&worker.ends)) == ExitDecision::Park
         })
     }
 

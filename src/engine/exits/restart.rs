@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// What to do after a child has exited unrequested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ExitDecision {
     /// Restart the child and count the restart.
     Restart,
     /// Leave the child down.
@@ -21,20 +21,20 @@ pub(crate) enum Verdict {
 /// Decides whether a child is restarted. As in OTP, a permanent child always is, a transient child is after
 /// an abnormal exit, and a temporary child never is. Beyond OTP, listed exit statuses can prevent or force a
 /// restart.
-pub(crate) fn verdict(restart: Restart, reason: Reason, exit: Exit, ends: Option<&Ends>) -> Verdict {
+pub(crate) fn verdict(restart: Restart, reason: Reason, exit: Exit, ends: Option<&Ends>) -> ExitDecision {
     if let Some(ends) = ends {
         if ends.prevent.iter().any(|s| s.matches(exit)) {
-            return Verdict::Park;
+            return ExitDecision::Park;
         }
         if ends.force.iter().any(|s| s.matches(exit)) {
-            return Verdict::Restart;
+            return ExitDecision::Restart;
         }
     }
     match restart {
-        Restart::Permanent => Verdict::Restart,
-        Restart::Transient if reason.is_normal() => Verdict::LeaveDown,
-        Restart::Transient => Verdict::Restart,
-        Restart::Temporary => Verdict::LeaveDown,
+        Restart::Permanent => ExitDecision::Restart,
+        Restart::Transient if reason.is_normal() => ExitDecision::LeaveDown,
+        Restart::Transient => ExitDecision::Restart,
+        Restart::Temporary => ExitDecision::LeaveDown,
     }
 }
 

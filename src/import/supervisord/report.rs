@@ -33,7 +33,7 @@ const SUPERVISORD_KEYS: &[(&str, &str)] = &[
 
 /// What has happened to the lines of the input. A line is identified by its location.
 #[derive(Default)]
-pub(super) struct Ledger<'a> {
+pub(super) struct LineLedger<'a> {
     converted: BTreeSet<&'a str>,
     excused: BTreeMap<&'a str, &'static str>,
     /// The names of the sections that were reported as a whole.

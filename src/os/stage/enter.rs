@@ -15,7 +15,8 @@ use nix::unistd::Pid;
 use woodward_keeper::image::Step;
 
 use super::{
-    Settings, StageError, Verdict, check, isolate, mounts, read_only, rights, scheduling, seccomp, variables,
+    Settings, StageError, StageMessage, check, isolate, mounts, read_only, rights, scheduling, seccomp,
+    variables,
 };
 use crate::util::values::quantities::show_cpus;
 
@@ -42,7 +43,7 @@ pub fn enter(args: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::from(FAILED)
 }
 
-fn send_verdict(daemon: &mut UnixStream, verdict: &Verdict) {
+fn send_verdict(daemon: &mut UnixStream, verdict: &StageMessage) {
     let mut line = serde_json::to_vec(verdict).unwrap_or_default();
     line.push(b'\n');
     // If this fails, there is nowhere else to report it.
@@ -52,7 +53,7 @@ fn send_verdict(daemon: &mut UnixStream, verdict: &Verdict) {
 /// Restricts this process to `cpus`. Linux silently drops the CPUs that are offline or outside the cgroup's
 /// cpuset as long as one remains, so the result is read back.
 fn set_cpu_affinity(cpus: &[usize]) -> Result<(), StageError> {
-    let failed = |what: String, errno: Errno| StageError(Verdict::Own(what, errno as i32));
+    let failed = |what: String, errno: Errno| StageError(StageMessage::Own(what, errno as i32));
     let this = Pid::from_raw(0);
     let mut wanted = CpuSet::new();
     let set =
@@ -170,7 +171,7 @@ fn set_up_and_exec(
     let restored = settings.has_hidden_variables.then(variables::restored);
     let environment = restored.as_deref().map(to_pointers);
 
-    send_verdict(daemon, &Verdict::Leaving);
+    send_verdict(daemon, &StageMessage::Leaving);
     // Install the filter last, because it blocks calls that earlier steps need.
     if settings.seccomp {
         seccomp::install()?;

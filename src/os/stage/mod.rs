@@ -11,7 +11,7 @@
 //! Only starts that need this setup go through the stage. The exec of the service closes the stage's socket,
 //! and the daemon interprets what it has read by then:
 //!
-//! * [`Verdict::Leaving`] and nothing else: the service is running.
+//! * [`StageMessage::Leaving`] and nothing else: the service is running.
 //! * Any other verdict: the start has failed, for that reason.
 //! * Nothing: the process was killed during the setup.
 
@@ -131,7 +131,7 @@ impl Settings {
 
 /// A message from the stage to the daemon, sent as one line of JSON.
 #[derive(Debug, Serialize, Deserialize)]
-enum Verdict {
+enum StageMessage {
     /// The setup is complete, and the service is executed next.
     Leaving,
     /// A standard start step failed. Contains the step's number and the errno.
@@ -254,11 +254,11 @@ fn parse_outcome(text: &str) -> Outcome {
     let mut outcome = Outcome::Died;
     for line in text.lines() {
         outcome = match serde_json::from_str(line) {
-            Ok(Verdict::Leaving) => Outcome::Executed,
-            Ok(Verdict::Step(step, errno)) => {
+            Ok(StageMessage::Leaving) => Outcome::Executed,
+            Ok(StageMessage::Step(step, errno)) => {
                 return Outcome::Failed(Box::new(move |attempt| program::start_error(attempt, step, errno)));
             }
-            Ok(Verdict::Own(step, errno)) => {
+            Ok(StageMessage::Own(step, errno)) => {
                 return Outcome::Failed(Box::new(move |_| SpawnError::Step {
                     step: step.clone(),
                     source: io::Error::from_raw_os_error(errno),
@@ -271,16 +271,16 @@ fn parse_outcome(text: &str) -> Outcome {
 }
 
 /// The error that aborts the stage.
-struct StageError(Verdict);
+struct StageError(StageMessage);
 
 impl StageError {
     fn custom(what: impl Into<String>) -> impl FnOnce(io::Error) -> StageError {
         let what = what.into();
-        move |error| StageError(Verdict::Own(what, error.raw_os_error().unwrap_or(libc::EIO)))
+        move |error| StageError(StageMessage::Own(what, error.raw_os_error().unwrap_or(libc::EIO)))
     }
 
     fn at_step(step: Step) -> impl FnOnce(io::Error) -> StageError {
-        move |error| StageError(Verdict::Step(step as u8, error.raw_os_error().unwrap_or(libc::EIO)))
+        move |error| StageError(StageMessage::Step(step as u8, error.raw_os_error().unwrap_or(libc::EIO)))
     }
 }
 

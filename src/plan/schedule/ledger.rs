@@ -40,7 +40,7 @@ pub(crate) enum Decision {
 /// The progress of one job through its due times.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Ledger {
+pub(crate) struct JobLedger {
     /// All due times up to this instant are settled.
     pub(crate) settled: i64,
     /// The due time of the last run. It is not run again even if the clock is corrected.
@@ -52,10 +52,10 @@ pub(crate) struct Ledger {
     obstacle: Option<String>,
 }
 
-impl Ledger {
+impl JobLedger {
     /// Returns the ledger of a job that has no due times up to `now`.
-    pub(crate) fn starting_at(now: i64) -> Ledger {
-        Ledger { settled: now, ..Ledger::default() }
+    pub(crate) fn starting_at(now: i64) -> JobLedger {
+        JobLedger { settled: now, ..JobLedger::default() }
     }
 
     /// Returns the first due time that is not settled. It may be in the past.

@@ -1,6 +1,6 @@
 //! Tests of the calendar and the ledger, with a virtual clock.
 
-use super::ledger::{Availability, Decision, Ledger};
+use super::ledger::{Availability, Decision, JobLedger};
 use super::*;
 
 fn time(text: &str) -> i64 {
@@ -25,7 +25,7 @@ fn check(schedule: &Schedule, after: &str, expected: &[&str]) {
     assert_eq!(found.collect::<Vec<_>>(), expected);
 }
 
-fn advance(ledger: &mut Ledger, schedule: &Schedule, now: i64, job: Availability) -> Vec<Decision> {
+fn advance(ledger: &mut JobLedger, schedule: &Schedule, now: i64, job: Availability) -> Vec<Decision> {
     ledger.advance(schedule, now, &job, "away")
 }
 
@@ -109,7 +109,7 @@ fn an_invalid_expression_is_explained() {
 #[test]
 fn an_early_timer_or_a_clock_that_is_set_back_causes_no_second_run() {
     let schedule = every(3600);
-    let mut ledger = Ledger::starting_at(100_000);
+    let mut ledger = JobLedger::starting_at(100_000);
     let mut runs = Vec::new();
     // The clock goes back by a second, by two hours, and by a day.
     for now in
@@ -123,7 +123,7 @@ fn an_early_timer_or_a_clock_that_is_set_back_causes_no_second_run() {
 #[test]
 fn a_clock_that_is_set_forward_causes_no_burst_and_its_correction_no_silence() {
     let schedule = every(60);
-    let mut ledger = Ledger::starting_at(0);
+    let mut ledger = JobLedger::starting_at(0);
     let decades = 60 * 30_000_000;
     let decisions = advance(&mut ledger, &schedule, decades + 5, Availability::Ready);
     assert_eq!(decisions, [missed(60, decades - 60, "away"), Decision::Run(decades)]);
@@ -137,7 +137,7 @@ fn a_missed_time_runs_once_within_late_and_is_reported_otherwise() {
     let schedule = Schedule { late: Some(Duration::from_secs(6 * 3600)), ..at("03:00", "UTC") };
     let due = time("2026-01-02T03:00:00Z");
     let after_downtime =
-        |now| advance(&mut Ledger::starting_at(due - 9), &schedule, now, Availability::Ready);
+        |now| advance(&mut JobLedger::starting_at(due - 9), &schedule, now, Availability::Ready);
     assert_eq!(after_downtime(due + 6 * 3600), [Decision::Run(due)]);
     assert_eq!(after_downtime(due + 6 * 3600 + 1), [missed(due, due, "away")]);
     assert_eq!(
@@ -146,7 +146,7 @@ fn a_missed_time_runs_once_within_late_and_is_reported_otherwise() {
     );
 
     let blocked = || Availability::Blocked("db".to_owned());
-    let mut ledger = Ledger::starting_at(due - 9);
+    let mut ledger = JobLedger::starting_at(due - 9);
     assert_eq!(advance(&mut ledger, &schedule, due, blocked()), []);
     assert_eq!(advance(&mut ledger.clone(), &schedule, due + 99, Availability::Ready), [Decision::Run(due)]);
     assert_eq!(advance(&mut ledger, &schedule, due + 7 * 3600, blocked()), [missed(due, due, "db")]);
@@ -158,7 +158,7 @@ fn a_missed_time_runs_once_within_late_and_is_reported_otherwise() {
 fn overlap_skips_waits_or_replaces() {
     let play = |overlap| {
         let schedule = Schedule { overlap, ..every(600) };
-        let mut ledger = Ledger::starting_at(0);
+        let mut ledger = JobLedger::starting_at(0);
         let running = [600, 601, 1200].map(|now| advance(&mut ledger, &schedule, now, Availability::Running));
         [running.concat(), advance(&mut ledger, &schedule, 1500, Availability::Ready)].concat()
     };

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::condition::{Fault, ProblemKind, Report};
+use crate::record::condition::{ProblemKind, Report, RowFault};
 use crate::record::format::is_within;
 use crate::record::state::Cause;
 use crate::util::sort::StableSort;
@@ -145,7 +145,7 @@ pub(crate) struct OpenProblem {
 impl OpenProblem {
     /// Returns the problem for a fault that began at `since`. A client uses this where no daemon keeps a
     /// list.
-    pub(crate) fn of(fault: &Fault, since: u64) -> OpenProblem {
+    pub(crate) fn of(fault: &RowFault, since: u64) -> OpenProblem {
         OpenProblem {
             path: fault.path.clone(),
             kind: fault.kind.clone(),
@@ -168,7 +168,7 @@ impl OpenProblem {
 }
 
 /// Returns the headline of a fault.
-pub(crate) fn summary(fault: &Fault) -> String {
+pub(crate) fn summary(fault: &RowFault) -> String {
     let what = match &fault.kind {
         kind if fault.path.is_empty() => {
             return kind.event().map_or(kind.name(), |event| event.subject).to_owned();

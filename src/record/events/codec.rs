@@ -13,7 +13,7 @@ use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::older;
 use super::typed::{
-    End, Event, LastLines, Marks, ProgramError, Restart, RevisionCause, RevisionState, Standing,
+    CauseAndIntent, End, Event, LastLines, Marks, ProgramError, Restart, RevisionCause, RevisionState,
     StartFailure, TreeOutcome,
 };
 use crate::record::condition::ProblemKind;
@@ -91,7 +91,7 @@ impl FactLine {
     }
 
     /// Records the standing that the event gives its child, unless the event says the same already.
-    pub(crate) fn add_standing(&mut self, Standing { cause, wanted }: Standing) {
+    pub(crate) fn add_standing(&mut self, CauseAndIntent { cause, wanted }: CauseAndIntent) {
         if cause.is_none() || wanted.is_some() || cause != stated_cause(&Event::decode(self)) {
             OrNull(cause).write(&mut self.fields, STATE_CAUSE);
             wanted.write(&mut self.fields, WANTED);
@@ -104,9 +104,9 @@ impl FactLine {
 
     /// Returns the standing that the event gives its child, or `None` if the child keeps the one that it got
     /// in the incident `previous`.
-    pub(crate) fn standing(&self, previous: u64) -> Option<Standing> {
+    pub(crate) fn standing(&self, previous: u64) -> Option<CauseAndIntent> {
         if self.has_standing() {
-            return Some(Standing {
+            return Some(CauseAndIntent {
                 cause: Field::read(self, STATE_CAUSE),
                 wanted: Field::read(self, WANTED),
             });
@@ -115,19 +115,19 @@ impl FactLine {
         let event = self.event();
         let cause = stated_cause(&event).or_else(|| older::cause(&event, self));
         match event {
-            _ if cause.is_some() => Some(Standing { cause, wanted: None }),
+            _ if cause.is_some() => Some(CauseAndIntent { cause, wanted: None }),
             // A requested exit keeps the cause of its request, and ends that of an earlier incident.
-            Event::Ended { .. } if self.incident != previous => Some(Standing::default()),
+            Event::Ended { .. } if self.incident != previous => Some(CauseAndIntent::default()),
             Event::Plain(EventKind::StoppedByHand) => {
                 let cause = Cause::Stopped { operator: self.operator(), saved: false };
-                Some(Standing { cause: Some(cause), wanted: Some(Wanted::Down) })
+                Some(CauseAndIntent { cause: Some(cause), wanted: Some(Wanted::Down) })
             }
             _ => None,
         }
     }
 }
 
-/// The fields of a [`Standing`].
+/// The fields of a [`CauseAndIntent`].
 const STATE_CAUSE: &str = "state_cause";
 const WANTED: &str = "wanted";
 
@@ -530,7 +530,7 @@ mod tests {
             (Some(limit), None, true),
             (None, None, true),
         ] {
-            let standing = Standing { cause, wanted };
+            let standing = CauseAndIntent { cause, wanted };
             let mut line = line(ended(Exit::Code(3), Reason::Crash));
             line.add_standing(standing.clone());
 

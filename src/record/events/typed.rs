@@ -276,7 +276,7 @@ pub(crate) enum RevisionCause {
 
 /// Why a child is in its state after an event, and what is wanted of it, as the daemon has decided.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Standing {
+pub(crate) struct CauseAndIntent {
     pub cause: Option<Cause>,
     /// It is `None` if that follows from the child's kind and state.
     pub wanted: Option<Wanted>,

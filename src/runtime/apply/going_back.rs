@@ -8,7 +8,7 @@ use crate::plan::Plan;
 use crate::record::fact::FactLine;
 use crate::record::typed::Notice;
 use crate::runtime::applied::{Applied, Source};
-use crate::runtime::changes::machine::{Cause, Ledger, Revision, Undo};
+use crate::runtime::changes::machine::{Cause, Revision, RevisionLedger, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Revisions, notice};
 use crate::runtime::set;
@@ -17,7 +17,11 @@ use crate::util::input;
 use crate::util::report::{Code, Failure};
 use crate::util::values::shell_quote;
 
-fn rollback_target<'l>(ledger: &'l Ledger, tree: &str, to: Option<u64>) -> Result<&'l Revision, Failure> {
+fn rollback_target<'l>(
+    ledger: &'l RevisionLedger,
+    tree: &str,
+    to: Option<u64>,
+) -> Result<&'l Revision, Failure> {
     let why = match (to, to.map_or_else(|| ledger.rollback_target(), |number| ledger.get(number))) {
         (_, Some(target)) if target.took_effect() => return Ok(target),
         // Its migration has not succeeded, and a rollback would skip it.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::machine::{Ledger, Machine, Revision, Stage};
+use super::machine::{Machine, Revision, RevisionLedger, Stage};
 use super::store::Snapshot;
 use super::{Changes, Listed, Revisions, notice};
 use crate::os::clock;
@@ -120,7 +120,7 @@ fn check_links(plan: &Plan) -> Result<(), Failure> {
 
 impl Revisions {
     /// Returns a failed release that a boot has started, while the files of the last live revision are missing.
-    fn find_started_release(&self, tree: &str, ledger: &Ledger) -> Option<FailedRelease> {
+    fn find_started_release(&self, tree: &str, ledger: &RevisionLedger) -> Option<FailedRelease> {
         let number = ledger.abandoned_but_started()?.number;
         let live = ledger.last_live()?;
         let snapshot = self.store().read_snapshot(tree, &live.configuration.identity).ok()?;
@@ -238,7 +238,8 @@ impl Changes {
 
     /// Returns the failed release on disk, and whether the tree had none before.
     async fn update_failed_release(&self, tree: &str) -> (Option<FailedRelease>, bool) {
-        let has_any = |it: &Ledger| !it.abandoned().is_empty() || it.abandoned_but_started().is_some();
+        let has_any =
+            |it: &RevisionLedger| !it.abandoned().is_empty() || it.abandoned_but_started().is_some();
         let has_abandoned = self.revisions.stored().ledgers.get(tree).is_some_and(has_any);
         let mut found = None;
         if has_abandoned {

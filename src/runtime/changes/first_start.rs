@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Changes;
-use super::machine::{Cause, Event, Fault, Machine, Subject, Verdict};
+use super::machine::{Cause, ChangeFault, ChangeResult, Event, Machine, Subject};
 use super::watch::{interrupted, tree_down};
 use crate::record::state::{self, Moment};
 use crate::runtime::verdict::{self, Goal, Judge, Phase, Proof, Retries};
@@ -24,7 +24,7 @@ impl Changes {
     }
 
     /// Waits for the verdict on the start of a tree. Returns `None` if no verdict is needed any more.
-    pub(super) async fn watch_first_start(&self, tree: &str, subject: Subject) -> Option<Verdict> {
+    pub(super) async fn watch_first_start(&self, tree: &str, subject: Subject) -> Option<ChangeResult> {
         if self.is_failover_group(tree) {
             return Some(Ok(()));
         }
@@ -55,7 +55,7 @@ impl Changes {
 
             match verdict {
                 verdict::Verdict::Met => break Some(Ok(())),
-                verdict::Verdict::Failed(unmet) => break Some(Err(Fault::from(&*unmet))),
+                verdict::Verdict::Failed(unmet) => break Some(Err(ChangeFault::from(&*unmet))),
                 verdict::Verdict::Pending { .. } => self.runtime.sleep(wake).await,
             }
         };

@@ -47,7 +47,8 @@ pub(crate) use deferral::SavedChange;
 pub(crate) use following::{Following, Update};
 pub(crate) use list::{Listed, stored_revisions};
 use machine::{
-    Cause, Change, Configuration, Effect, Event, Fault, Machine, Order, Origin, Phase, Role, Subject, Undo,
+    Cause, Change, ChangeFault, Configuration, Effect, Event, Machine, Order, Origin, Phase, Role, Subject,
+    Undo,
 };
 pub(crate) use report::{Outcome, Refusal};
 pub(crate) use revisions::Revisions;
@@ -253,7 +254,7 @@ impl Changes {
         // `supervisord` names its `AUTO` log files differently at each start, so its revisions always differ.
         let drop_in = self.runtime.program_groups().drop_in_tree();
         for (tree, running) in trees.iter().filter(|(tree, _)| drop_in.as_ref() != Some(tree)) {
-            let last = machine.ledgers.get(tree).and_then(machine::Ledger::last_live);
+            let last = machine.ledgers.get(tree).and_then(machine::RevisionLedger::last_live);
             let last = last.filter(|last| is_cold && last.configuration.identity != running.identity);
             let is_restorable = |last: &&machine::Revision| {
                 let stored = self.revisions.store().read_snapshot(tree, &last.configuration.identity);
@@ -484,7 +485,7 @@ impl Changes {
         // No client follows an automatic rollback, so its hint would be lost.
         let is_automatic = self.revisions.stored().change(id).is_some_and(|change| change.reverts.is_some());
         error.extend(hint.iter().filter(|_| is_automatic).map(|hint| format!("; {hint}")));
-        let fault = Fault::Refused { code: code.number(), error };
+        let fault = ChangeFault::Refused { code: code.number(), error };
         self.progress.with_pending(id, |pending| pending.refusal = Some(refusal));
         self.progress.notify_apply_finished();
         self.feed(Event::Refused { id, fault, invalid }).await;
@@ -512,14 +513,14 @@ impl Changes {
         };
         let what = what.unwrap_or_else(|| "the apply to finish".to_owned());
         let why = format!("timed out after {} waiting for {what}", span(Duration::from_millis(timeout)));
-        self.feed(Event::Expired { id, fault: Fault::TimedOut(why) }).await;
+        self.feed(Event::Expired { id, fault: ChangeFault::TimedOut(why) }).await;
     }
 
     /// Saves the variables of a change that has succeeded, and reports its outcome.
     async fn finish(&self, change: &Change, pending: Pending, machine: &Machine) {
         let who = Who { by: change.order.origin.by.clone(), text: change.order.origin.message.clone() };
         let mut result: Result<Vec<Outcome>, Refusal> = match (&change.refusal, pending.refusal) {
-            (Some(Fault::Refused { .. }), Some(refusal)) => Err(refusal),
+            (Some(ChangeFault::Refused { .. }), Some(refusal)) => Err(refusal),
             (Some(fault), _) => Err(report::refusal(fault).into()),
             (None, _) => Ok(change.parts.iter().map(|part| self.outcome(change, part, machine)).collect()),
         };

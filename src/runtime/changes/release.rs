@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use woodward_engine::cluster::release::Release;
 
-use super::machine::{Cause, Ledger, Revision};
+use super::machine::{Cause, Revision, RevisionLedger};
 use crate::runtime::Handle;
 use crate::runtime::applied::Applied;
 use crate::util::values::fnv1a;
@@ -95,7 +95,7 @@ fn fingerprint(text: &str) -> u32 {
 
 /// Returns when an operator last asked for the configuration in effect. A boot or an automatic change does
 /// not make a release newer.
-fn deployed(ledger: &Ledger) -> Option<u64> {
+fn deployed(ledger: &RevisionLedger) -> Option<u64> {
     let revisions = || ledger.before(u64::MAX).filter(|revision| revision.origin.by != BY_THE_CLUSTER);
     let is_requested = |revision: &Revision| {
         !matches!(revision.configuration.cause, Cause::Run | Cause::Found)

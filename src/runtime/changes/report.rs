@@ -1,7 +1,7 @@
 //! Puts the outcomes of changes into words.
 
 use super::Changes;
-use super::machine::{Cause, Change, Fault, Machine, Part, Revision, Role, Stage};
+use super::machine::{Cause, Change, ChangeFault, Machine, Part, Revision, Role, Stage};
 use super::store::digest_of;
 use crate::os::clock;
 use crate::record::fact::FactLine;
@@ -72,33 +72,33 @@ impl From<Refused> for Refusal {
 }
 
 /// Returns the exit code of a command whose change has this fault.
-pub(super) fn code_of(fault: &Fault) -> Code {
+pub(super) fn code_of(fault: &ChangeFault) -> Code {
     match fault {
-        Fault::Refused { code, .. } => {
+        ChangeFault::Refused { code, .. } => {
             let known = [Code::Usage, Code::TryAgain, Code::Config];
             known.into_iter().find(|known| known.number() == *code).unwrap_or(Code::Failed)
         }
-        Fault::NotUp { .. } | Fault::TreeDown(_) => Code::Failed,
-        Fault::TimedOut(_) | Fault::Superseded | Fault::Interrupted(_) => Code::TryAgain,
+        ChangeFault::NotUp { .. } | ChangeFault::TreeDown(_) => Code::Failed,
+        ChangeFault::TimedOut(_) | ChangeFault::Superseded | ChangeFault::Interrupted(_) => Code::TryAgain,
     }
 }
 
 /// Describes a fault in words that stay true.
-pub(super) fn describe(fault: &Fault) -> &str {
+pub(super) fn describe(fault: &ChangeFault) -> &str {
     match fault {
-        Fault::Refused { error: text, .. }
-        | Fault::NotUp { history: text, .. }
-        | Fault::TreeDown(text)
-        | Fault::TimedOut(text)
-        | Fault::Interrupted(text) => text,
-        Fault::Superseded => "a later change superseded it",
+        ChangeFault::Refused { error: text, .. }
+        | ChangeFault::NotUp { history: text, .. }
+        | ChangeFault::TreeDown(text)
+        | ChangeFault::TimedOut(text)
+        | ChangeFault::Interrupted(text) => text,
+        ChangeFault::Superseded => "a later change superseded it",
     }
 }
 
 /// Returns the error for a change that did not take effect.
-pub(super) fn refusal(fault: &Fault) -> Failure {
+pub(super) fn refusal(fault: &ChangeFault) -> Failure {
     match fault {
-        Fault::Refused { error, .. } => Failure::new(code_of(fault), error),
+        ChangeFault::Refused { error, .. } => Failure::new(code_of(fault), error),
         _ => Failure::new(
             code_of(fault),
             format!("cannot apply: {}, and nothing was changed", describe(fault)),
@@ -107,13 +107,13 @@ pub(super) fn refusal(fault: &Fault) -> Failure {
 }
 
 /// Returns the error for a change that took effect and did not succeed.
-fn failure(tree: &str, fault: &Fault) -> Failure {
+fn failure(tree: &str, fault: &ChangeFault) -> Failure {
     let not_up = |why: &str| Failure::new(Code::Failed, format!("applied, but not up: {why}"));
     match fault {
-        Fault::NotUp { why, path, .. } => {
+        ChangeFault::NotUp { why, path, .. } => {
             not_up(why).hint(format!("find the cause with woodward why {path}"))
         }
-        Fault::TreeDown(why) => not_up(why).hint(format!("start it with woodward start {tree}")),
+        ChangeFault::TreeDown(why) => not_up(why).hint(format!("start it with woodward start {tree}")),
         _ => Failure::new(code_of(fault), format!("cannot finish applying {tree}: {}", describe(fault)))
             .hint(format!("check the result with woodward revisions {tree}")),
     }
@@ -172,17 +172,19 @@ impl Changes {
             revision.is_some_and(|it| matches!(it.configuration.cause, Cause::Undo | Cause::Rollback));
         let can_go_back = machine.ledgers.get(tree).is_some_and(|ledger| ledger.rollback_target().is_some());
 
-        let explain = |fault: Fault| {
+        let explain = |fault: ChangeFault| {
             let mut failure = failure(tree, &fault);
             match &part.reverted {
                 Some(Ok(())) => {
-                    if let Fault::NotUp { history, path, .. } = &fault {
+                    if let ChangeFault::NotUp { history, path, .. } = &fault {
                         failure.message = format!("cannot apply: {history}");
                         failure.hint = Some(self.hint_after_rollback(path));
                     }
                     failure.message.push_str("; rolled back to the previous configuration");
                 }
-                Some(Err(Fault::Superseded)) => failure.message.push_str("; a later change has replaced it"),
+                Some(Err(ChangeFault::Superseded)) => {
+                    failure.message.push_str("; a later change has replaced it")
+                }
                 Some(Err(also)) => {
                     failure.message.push_str(&format!("\nthe rollback failed too: {}", describe(also)))
                 }

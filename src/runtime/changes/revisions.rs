@@ -10,7 +10,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use super::failed_release::FailedReleases;
 #[cfg(feature = "full")]
 use super::machine::Cause;
-use super::machine::{Ledger, Machine};
+use super::machine::{Machine, RevisionLedger};
 use super::new_code::Comparisons;
 use super::store::{Snapshot, Store};
 use crate::runtime::applied::Applied;
@@ -120,7 +120,7 @@ fn read_machine(store: &Store, snapshots: &[Snapshot], is_continued: bool) -> Ma
     }
 
     for tree in snapshots.iter().map(|snapshot| &snapshot.source.id) {
-        let known = machine.ledgers.get(tree).map_or(0, Ledger::last_number);
+        let known = machine.ledgers.get(tree).map_or(0, RevisionLedger::last_number);
         // A daemon that follows another must not wait for a disk.
         if known == 0 || !is_continued {
             let newer = store.read_ledger(tree).filter(|ledger| ledger.last_number() > known);

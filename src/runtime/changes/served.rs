@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Changes;
-use super::machine::{Cause, Event, Fault, Ledger, Machine, Revision, Stage};
+use super::machine::{Cause, ChangeFault, Event, Machine, Revision, RevisionLedger, Stage};
 use crate::record::format::is_within;
 use crate::record::state::{ChildState, Moment, STEADY_AFTER};
 use crate::record::view::{Kind, State};
@@ -19,14 +19,14 @@ const RECOVERY_TIME: Duration = Duration::from_secs(5);
 const TRIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the revision in effect if it has failed or is in a crash loop, and has not recovered.
-fn failed(ledger: &Ledger) -> Option<&Revision> {
+fn failed(ledger: &RevisionLedger) -> Option<&Revision> {
     let current = ledger.current()?;
     (!current.has_served() && (current.stage == Stage::Failed || current.crash_loop.is_some()))
         .then_some(current)
 }
 
 /// Returns the revision in effect if it counts as having served.
-fn serving(ledger: &Ledger) -> Option<&Revision> {
+fn serving(ledger: &RevisionLedger) -> Option<&Revision> {
     ledger.current().filter(|current| current.has_served())
 }
 
@@ -148,7 +148,7 @@ impl Changes {
     async fn serving_processes(&self, tree: &str, revision: &Revision) -> Option<Vec<u64>> {
         let mut scopes = self.runtime.unfinished_paths(tree).await?;
         scopes.push(match (&revision.crash_loop, &revision.fault) {
-            (Some(path), _) | (None, Some(Fault::NotUp { path, .. })) => path.clone(),
+            (Some(path), _) | (None, Some(ChangeFault::NotUp { path, .. })) => path.clone(),
             _ => tree.to_owned(),
         });
 

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::machine::{Ledger, Machine};
+use super::machine::{Machine, RevisionLedger};
 #[cfg(feature = "full")]
 use crate::runtime::applied::Source;
 use crate::runtime::durable::{self, Content, Data, Durable};
@@ -133,7 +133,7 @@ fn snapshot_file(directory: &Path, identity: &str) -> PathBuf {
     directory.join(format!("{identity}.json"))
 }
 
-fn identities(ledger: &Ledger) -> BTreeSet<String> {
+fn identities(ledger: &RevisionLedger) -> BTreeSet<String> {
     ledger.revisions.iter().map(|revision| revision.configuration.identity.clone()).collect()
 }
 
@@ -193,7 +193,7 @@ impl Store {
     }
 
     /// Reads the revisions of a tree from the state directory. It blocks on the file system.
-    pub(super) fn read_ledger(&self, tree: &str) -> Option<Ledger> {
+    pub(super) fn read_ledger(&self, tree: &str) -> Option<RevisionLedger> {
         let file = self.in_state(tree)?.join(INDEX);
         let ledger = match &self.durable {
             Some(durable) => durable.read(&Data::Revisions(tree.to_owned()), &file)?,
@@ -209,7 +209,7 @@ impl Store {
     }
 
     /// Like [`Store::read_ledger`], but on another thread.
-    pub(super) async fn recall_ledger(&self, tree: &str) -> Option<Ledger> {
+    pub(super) async fn recall_ledger(&self, tree: &str) -> Option<RevisionLedger> {
         let store = self.clone();
         let tree = tree.to_owned();
         hang::in_background("recall", &[], move || store.read_ledger(&tree)).await
@@ -235,9 +235,9 @@ impl Store {
         snapshots: Vec<Snapshot>,
     ) -> Vec<(String, String)> {
         let Some(durable) = &self.durable else { return Vec::new() };
-        let is_news = |tree: &str, ledger: &Ledger| {
+        let is_news = |tree: &str, ledger: &RevisionLedger| {
             self.error(tree).is_none()
-                || before.ledgers.get(tree).map(Ledger::last_number) != Some(ledger.last_number())
+                || before.ledgers.get(tree).map(RevisionLedger::last_number) != Some(ledger.last_number())
         };
         let changed = machine.ledgers.iter().filter(|(tree, new)| before.ledgers.get(*tree) != Some(*new));
         let changed: Vec<_> = changed.map(|(tree, ledger)| (tree, ledger, is_news(tree, ledger))).collect();
@@ -269,7 +269,7 @@ impl Store {
     }
 
     /// Has the revisions of a tree written to the state directory. `new` has the files of new revisions.
-    fn put_tree(&self, durable: &Durable, tree: &str, ledger: &Ledger, new: &[Snapshot]) {
+    fn put_tree(&self, durable: &Durable, tree: &str, ledger: &RevisionLedger, new: &[Snapshot]) {
         let Some(directory) = self.in_state(tree) else { return };
         let data = Data::Revisions(tree.to_owned());
         let named = identities(ledger);
@@ -309,13 +309,13 @@ impl Store {
 
     /// Deletes the revisions of a removed tree from the state directory, unless another daemon has run the
     /// tree since.
-    async fn delete_tree(&self, durable: &Durable, tree: &str, ledger: &Ledger) {
+    async fn delete_tree(&self, durable: &Durable, tree: &str, ledger: &RevisionLedger) {
         self.on_disk.locked().remove(tree);
         let Some(directory) = self.in_state(tree) else { return };
         let index = directory.join(INDEX);
         let read = {
             let index = index.clone();
-            move || read_json::<Ledger>(&index).ok()
+            move || read_json::<RevisionLedger>(&index).ok()
         };
         let stored = tokio::time::timeout(READ_TIMEOUT, hang::in_background("recall", &[], read)).await;
         if stored.ok().flatten().as_ref() != Some(ledger) {

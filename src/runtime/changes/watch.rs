@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
-use super::machine::{Cause, Event, Fault, Machine, Subject, Verdict};
+use super::machine::{Cause, ChangeFault, ChangeResult, Event, Machine, Subject};
 use super::{Changes, Update};
 use crate::record::Line;
 use crate::record::kinds::EventKind;
@@ -49,13 +49,17 @@ impl Watch {
     }
 }
 
-pub(super) fn interrupted(why: &str) -> Option<Verdict> {
-    Some(Err(Fault::Interrupted(why.to_owned())))
+pub(super) fn interrupted(why: &str) -> Option<ChangeResult> {
+    Some(Err(ChangeFault::Interrupted(why.to_owned())))
 }
 
-impl From<&Unmet> for Fault {
-    fn from(unmet: &Unmet) -> Fault {
-        Fault::NotUp { why: unmet.describe(""), history: unmet.history(), path: unmet.cause.path.clone() }
+impl From<&Unmet> for ChangeFault {
+    fn from(unmet: &Unmet) -> ChangeFault {
+        ChangeFault::NotUp {
+            why: unmet.describe(""),
+            history: unmet.history(),
+            path: unmet.cause.path.clone(),
+        }
     }
 }
 
@@ -114,7 +118,7 @@ impl Changes {
             };
             let why =
                 format!("the daemon was replaced during the deploy, and {tree} did not run here afterwards");
-            let fault = Fault::NotUp { why: why.clone(), history: why, path: tree.clone() };
+            let fault = ChangeFault::NotUp { why: why.clone(), history: why, path: tree.clone() };
             for revision in ledger.revisions.iter().filter(|revision| revision.is_under_way()) {
                 if !matches!(revision.configuration.cause, Cause::Run | Cause::Found) {
                     let subject = Subject::Revision(revision.number);
@@ -175,7 +179,7 @@ impl Changes {
     }
 
     /// Waits for the verdict on a change. Returns `None` if no verdict is needed any more.
-    async fn watch_change(&self, watch: Watch) -> Option<Verdict> {
+    async fn watch_change(&self, watch: Watch) -> Option<ChangeResult> {
         let mut judge = self.judge_of(&watch);
         let Watch { subject, reload: Reload { forecast, mut done }, includes_unfinished, .. } = watch;
         let tree = &forecast.tree;
@@ -227,7 +231,7 @@ impl Changes {
                     // A rollback may remove the service together with its output.
                     let lines = self.last_lines(&unmet.cause.path, unmet.generation()).await;
                     self.notify_followers(tree, subject, || Update::Output(tree.clone(), lines.clone()));
-                    return Some(Err(Fault::from(&*unmet)));
+                    return Some(Err(ChangeFault::from(&*unmet)));
                 }
                 verdict::Verdict::Met => {
                     // The children of a supervisor that an earlier change added are known once it has
@@ -243,7 +247,7 @@ impl Changes {
                             self.notify_followers(tree, subject, || Update::Event(port.notice()))
                         }),
                         Err((path, why)) => {
-                            return Some(Err(Fault::NotUp { history: why.clone(), why, path }));
+                            return Some(Err(ChangeFault::NotUp { history: why.clone(), why, path }));
                         }
                     }
                     return Some(root.filter(|_| !is_group).as_ref().and_then(tree_down).map_or(Ok(()), Err));
@@ -288,7 +292,7 @@ impl Changes {
 }
 
 /// Returns the fault of a tree that is down although no operator has stopped it.
-pub(super) fn tree_down(root: &ChildState) -> Option<Fault> {
+pub(super) fn tree_down(root: &ChildState) -> Option<ChangeFault> {
     let is_down = matches!(root.state, State::Parked | State::Stopped) && !root.is_stopped_by_operator();
-    is_down.then(|| Fault::TreeDown(describe(root)))
+    is_down.then(|| ChangeFault::TreeDown(describe(root)))
 }

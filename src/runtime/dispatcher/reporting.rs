@@ -19,7 +19,7 @@ use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
 use crate::record::state::Cause;
-use crate::record::typed::{Marks, Standing};
+use crate::record::typed::{CauseAndIntent, Marks};
 use crate::runtime::running_plan::RunningPlan;
 use crate::util::secrets::hide;
 
@@ -274,7 +274,7 @@ impl Dispatcher {
     }
 
     /// Returns the standing that the view gives a child after a fact, if the fact may have changed it.
-    fn new_standing(&mut self, what: What, path: &str, row: Option<&Row>) -> Option<Standing> {
+    fn new_standing(&mut self, what: What, path: &str, row: Option<&Row>) -> Option<CauseAndIntent> {
         let has_new_cause = self.annotations.take_unrecorded(path);
 
         let is_end_of_run = matches!(what, What::Done | What::Ended { .. } | What::StartFailed { .. })
@@ -305,7 +305,7 @@ impl Dispatcher {
         self.record.fact(line);
     }
 
-    fn current_standing(&self, path: &str, row: Option<&Row>) -> Standing {
+    fn current_standing(&self, path: &str, row: Option<&Row>) -> CauseAndIntent {
         let mut standing = self.annotations.standing(path, row, &self.table);
         if let Some(Cause::Stopped { .. }) = standing.cause {
             standing.cause = self.saved.stop_cause(path).or(standing.cause);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::plan::schedule::Schedule;
-use crate::plan::schedule::ledger::{Availability, Ledger};
+use crate::plan::schedule::ledger::{Availability, JobLedger};
 use crate::runtime::inbox::Inbox;
 use crate::util::task::spawn;
 
@@ -67,7 +67,7 @@ impl SharedProgress {
         &mut self,
         link: &Link<'_>,
         schedule: &Schedule,
-        ledger: &mut Ledger,
+        ledger: &mut JobLedger,
         is_new: &mut bool,
         now: i64,
         local: Availability,
@@ -119,7 +119,7 @@ impl SharedProgress {
         });
     }
 
-    fn receive(&mut self, ledger: &mut Ledger, is_new: &mut bool, now: i64) {
+    fn receive(&mut self, ledger: &mut JobLedger, is_new: &mut bool, now: i64) {
         let answer = match self.request.as_mut().map(oneshot::Receiver::try_recv) {
             None | Some(Err(TryRecvError::Empty)) => return,
             Some(Err(TryRecvError::Closed)) => Err("the request to etcd was lost".to_owned()),

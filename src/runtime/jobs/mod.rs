@@ -28,7 +28,7 @@ use super::running_plan::RunningPlan;
 use super::view::State;
 use crate::plan::ChildPath;
 use crate::plan::schedule::Schedule;
-use crate::plan::schedule::ledger::{Availability, Decision, Ledger};
+use crate::plan::schedule::ledger::{Availability, Decision, JobLedger};
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
@@ -275,14 +275,14 @@ impl Jobs {
     }
 
     /// Returns the standing of a job after a run, which is that of the run's result.
-    pub(super) fn standing(&self, path: &str) -> Option<typed::Standing> {
+    pub(super) fn standing(&self, path: &str) -> Option<typed::CauseAndIntent> {
         let cause = match self.by_path.get(path)?.saved.last_run.as_ref()? {
             LastRun::Failed { cause } => Some(cause.clone()),
             LastRun::Succeeded => None,
             LastRun::Stopped => return None,
         };
 
-        Some(typed::Standing { cause, wanted: Some(Wanted::Idle) })
+        Some(typed::CauseAndIntent { cause, wanted: Some(Wanted::Idle) })
     }
 
     /// Adds the schedule, the last result or miss, and the next due time to the row of a job that is idle or
@@ -360,7 +360,7 @@ impl Job {
     fn new(schedule: &Arc<Schedule>, saved: Option<SavedJob>, now: i64) -> Job {
         let saved = saved.unwrap_or_else(|| SavedJob {
             schedule: schedule.to_string(),
-            ledger: Ledger::starting_at(now),
+            ledger: JobLedger::starting_at(now),
             is_new: true,
             ..SavedJob::default()
         });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::plan::schedule::ledger::Ledger;
+use crate::plan::schedule::ledger::JobLedger;
 use crate::plan::schedule::stable_hash;
 use crate::record::other_histories;
 use crate::record::state::{LastRun, older};
@@ -24,7 +24,7 @@ const DIRECTORY: &str = "jobs";
 pub(super) struct SavedJob {
     /// The description of the schedule that `ledger` belongs to.
     pub(super) schedule: String,
-    pub(super) ledger: Ledger,
+    pub(super) ledger: JobLedger,
     pub(super) last_run: Option<LastRun>,
     /// When a run last succeeded, in milliseconds since 1970.
     pub(super) last_success: Option<u64>,

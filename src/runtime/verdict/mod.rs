@@ -103,7 +103,7 @@ pub(crate) enum Phase {
 }
 
 /// The standing of one affected child that is not yet as requested.
-enum Standing<'a> {
+enum ChildProgress<'a> {
     Awaits(&'a ChildState),
     Fails(&'a ChildState, Shortfall),
     Excused,
@@ -279,13 +279,13 @@ impl Judge {
         let mut failures = Vec::new();
         for child in open {
             match self.standing(child, &roots) {
-                Standing::Awaits(cause) => awaited = awaited.or(Some(cause)),
-                Standing::Fails(cause, shortfall)
+                ChildProgress::Awaits(cause) => awaited = awaited.or(Some(cause)),
+                ChildProgress::Fails(cause, shortfall)
                     if is_carried_out || self.is_certain_early(child, shortfall) =>
                 {
                     failures.push((child, cause, shortfall));
                 }
-                Standing::Fails(..) | Standing::Excused => {}
+                ChildProgress::Fails(..) | ChildProgress::Excused => {}
             }
         }
 
@@ -318,16 +318,16 @@ impl Judge {
         }
     }
 
-    fn standing<'a>(&self, child: &'a ChildState, roots: &'a Roots<'_>) -> Standing<'a> {
+    fn standing<'a>(&self, child: &'a ChildState, roots: &'a Roots<'_>) -> ChildProgress<'a> {
         let retries = self.goal.retries;
         match (child.state, self.short_run(child)) {
             (State::Backoff, _) if retries == Retries::None => {
-                return Standing::Fails(child, Shortfall::Down);
+                return ChildProgress::Fails(child, Shortfall::Down);
             }
             (State::Up | State::Starting | State::Backoff, Some(short)) => {
-                return Standing::Fails(child, short);
+                return ChildProgress::Fails(child, short);
             }
-            (State::Up, None) => return Standing::Fails(child, Shortfall::NotReplaced),
+            (State::Up, None) => return ChildProgress::Fails(child, Shortfall::NotReplaced),
             _ => {}
         }
 
@@ -349,11 +349,11 @@ impl Judge {
         };
 
         if comes_up {
-            Standing::Awaits(cause)
+            ChildProgress::Awaits(cause)
         } else if self.goal.excuses_decisions && (hold.is_some() || is_wanted_down(cause, roots)) {
-            Standing::Excused
+            ChildProgress::Excused
         } else {
-            Standing::Fails(cause, Shortfall::Down)
+            ChildProgress::Fails(cause, Shortfall::Down)
         }
     }
 }

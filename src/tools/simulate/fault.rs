@@ -9,7 +9,7 @@ use crate::util::values::quantities;
 
 /// A fault to simulate in one service.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Fault {
+pub struct SimulatedFault {
     /// The path as the user wrote it, until it is resolved to the full path.
     pub path: String,
     /// The kind of fault.
@@ -52,10 +52,10 @@ impl FaultKind {
 const REASONS: &str =
     "crash, normal, kill, exit:N, signal:NAME, fails_to_start, hangs_in_start or hangs_in_stop";
 
-impl FromStr for Fault {
+impl FromStr for SimulatedFault {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Fault, String> {
+    fn from_str(text: &str) -> Result<SimulatedFault, String> {
         let (rest, at) = match text.rsplit_once('@') {
             // An ID may end in `@0`, so only a suffix with a unit counts as a time.
             Some((rest, time)) if time.ends_with(char::is_alphabetic) => match quantities::duration(time) {
@@ -73,7 +73,7 @@ impl FromStr for Fault {
             None => (rest, Some(1)),
         };
         let (path, reason) = rest.split_once('=').unwrap_or((rest, "crash"));
-        Ok(Fault { path: path.to_owned(), reason: reason.parse()?, times, at })
+        Ok(SimulatedFault { path: path.to_owned(), reason: reason.parse()?, times, at })
     }
 }
 
@@ -107,9 +107,9 @@ mod tests {
     #[test]
     fn a_fault_is_parsed_into_path_reason_count_and_time() {
         let check = |text: &str, reason, times, at: Option<u64>| {
-            let fault: Fault = text.parse().unwrap();
+            let fault: SimulatedFault = text.parse().unwrap();
             let at = at.map(Duration::from_secs);
-            assert_eq!(fault, Fault { path: "a/b".to_owned(), reason, times, at }, "{text}");
+            assert_eq!(fault, SimulatedFault { path: "a/b".to_owned(), reason, times, at }, "{text}");
         };
         check("a/b", FaultKind::Exits(Exit::Code(1)), Some(1), None);
         check("a/b=kill*6@90s", FaultKind::Exits(Exit::Signal(9)), Some(6), Some(90));
@@ -118,7 +118,7 @@ mod tests {
         check("a/b*2", FaultKind::Exits(Exit::Code(1)), Some(2), None);
         check("a/b=hangs_in_stop@0ms", FaultKind::HangsInStop, Some(1), Some(0));
         for text in ["a=burns", "a=exit:999", "a=crash*0", "a*x", "a=signal:TREM"] {
-            assert!(text.parse::<Fault>().is_err(), "{text}");
+            assert!(text.parse::<SimulatedFault>().is_err(), "{text}");
         }
     }
 }

@@ -19,15 +19,15 @@ use crate::record::format;
 use crate::record::kinds::EventKind;
 use crate::ui::style::{WIDTH, blanks, width, wrap};
 use crate::util::report::Failure;
-pub(crate) use fault::Fault;
 use fault::FaultKind;
+pub(crate) use fault::SimulatedFault;
 use world::World;
 
 /// Replaces the fault's path with the full path of the service that it names.
-pub(crate) fn resolve_fault_path(plan: &Plan, fault: Fault) -> Result<Fault, Failure> {
+pub(crate) fn resolve_fault_path(plan: &Plan, fault: SimulatedFault) -> Result<SimulatedFault, Failure> {
     let paths = || plan.workers.iter().map(|worker| worker.path.as_str());
     match resolve::candidates(&fault.path, paths())[..] {
-        [path] => Ok(Fault { path: path.to_owned(), ..fault }),
+        [path] => Ok(SimulatedFault { path: path.to_owned(), ..fault }),
         [] => {
             let failure =
                 Failure::usage(format!("cannot simulate {}: the tree has no such service", fault.path));
@@ -44,13 +44,13 @@ pub(crate) fn resolve_fault_path(plan: &Plan, fault: Fault) -> Result<Fault, Fai
 }
 
 /// Runs the simulation and returns its output.
-pub(crate) fn run_simulation(plan: &Plan, faults: Vec<Fault>, json: bool) -> String {
+pub(crate) fn run_simulation(plan: &Plan, faults: Vec<SimulatedFault>, json: bool) -> String {
     let mut telling = Transcript { plan, json, text: String::new(), lines: 0 };
     let mut world = World::new(plan);
     let stops = faults.is_empty() || faults.iter().any(|fault| fault.reason == FaultKind::HangsInStop);
     let mut rests = true;
 
-    let (before, later): (Vec<Fault>, Vec<Fault>) = faults
+    let (before, later): (Vec<SimulatedFault>, Vec<SimulatedFault>) = faults
         .into_iter()
         .partition(|fault| fault.reason.affects_start() && fault.at == Some(Duration::ZERO));
     for fault in before {

@@ -6,8 +6,8 @@
 //! | Stop | Exits with 0 after 20 ms. |
 //! | Kill | Killed by SIGKILL after 1 ms. |
 //!
-//! A [`Fault`] changes the behavior of one service. Input events are delivered before deadlines that are due
-//! at the same time.
+//! A [`SimulatedFault`] changes the behavior of one service. Input events are delivered before deadlines that
+//! are due at the same time.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use woodward_engine::{
     Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, PathId, Reason, ReqId, Time, Verb,
 };
 
-use super::fault::{Fault, FaultKind};
+use super::fault::{FaultKind, SimulatedFault};
 use crate::plan::{Plan, WorkerPlan};
 use crate::record::external;
 use crate::record::fact::{Extras, FactContext, FactLine};
@@ -93,7 +93,7 @@ impl<'p> World<'p> {
     }
 
     /// Injects a fault. Returns `false` if it requires a running service and the service is not running.
-    pub fn inject(&mut self, fault: &Fault) -> bool {
+    pub fn inject(&mut self, fault: &SimulatedFault) -> bool {
         let row = self.engine.find(&fault.path).and_then(|path| self.engine.row(path));
         let running =
             row.filter(|row| matches!(row.state, State::Up | State::Starting)).map(|row| row.generation);

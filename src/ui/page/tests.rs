@@ -1,5 +1,5 @@
 use super::*;
-use crate::record::condition::{Fault, Report};
+use crate::record::condition::{Report, RowFault};
 use crate::record::state::older;
 use crate::runtime::view::{Limit, Row};
 
@@ -272,7 +272,7 @@ fn the_heading_does_not_count_a_running_service_that_a_problem_lists_as_down() {
         service("t/a", State::Up, 1, 60),
         service("t/b", State::Up, 2, 60),
     ];
-    let fault = Fault::new("t/a", ProblemKind::Down, true, String::new());
+    let fault = RowFault::new("t/a", ProblemKind::Down, true, String::new());
     let text = page(&Page {
         problems: &[OpenProblem::of(&fault, 0)],
         rows: &typed(&rows),

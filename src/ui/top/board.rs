@@ -8,7 +8,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use crate::plan::ChildPath;
 use crate::record::Line;
-use crate::record::condition::{Condition, Status, Verdict};
+use crate::record::condition::{Condition, RowCondition, Status};
 use crate::record::format::{is_within, leaf, parent};
 use crate::record::problems::OpenProblem;
 use crate::record::state::ChildState;
@@ -44,7 +44,7 @@ q             quit";
 #[derive(Clone, Debug)]
 pub struct ChildRow {
     pub row: ChildState,
-    pub verdict: Verdict,
+    pub verdict: RowCondition,
     /// The CPU usage in percent of one CPU, or `None` if it is not known yet.
     pub cpu: Option<f64>,
     /// The memory usage, in bytes.
@@ -58,7 +58,7 @@ impl ChildRow {
 
     /// Returns the same child after its daemon has stopped answering.
     pub fn into_unknown(self) -> ChildRow {
-        ChildRow { verdict: Verdict::unknown(), ..self }
+        ChildRow { verdict: RowCondition::unknown(), ..self }
     }
 }
 
@@ -401,7 +401,7 @@ mod tests {
     fn board() -> Board {
         let child = |path: &str, kind, cpu| ChildRow {
             row: ChildState::new(crate::record::view::Row { kind, ..blank(path) }),
-            verdict: Verdict::unknown(),
+            verdict: RowCondition::unknown(),
             cpu: Some(cpu),
             memory: None,
         };
@@ -439,7 +439,7 @@ mod tests {
         let mut board = board();
         let other = ChildRow {
             row: ChildState::new(blank("other/a")),
-            verdict: Verdict::unknown(),
+            verdict: RowCondition::unknown(),
             cpu: None,
             memory: None,
         };

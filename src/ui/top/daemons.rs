@@ -15,7 +15,7 @@ use crate::control::message::Problem;
 use crate::control::offline::{self, LastKnown};
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
-use crate::record::condition::{Fault, Report, Status};
+use crate::record::condition::{Report, RowFault, Status};
 use crate::record::problems::{OpenProblem, ProblemList};
 use crate::util::report::Code;
 use crate::util::task::spawn;
@@ -57,7 +57,7 @@ impl DaemonState {
         } else if self.problem.is_none() {
             let trees = self.children.iter().map(|child| &child.row.path).filter(|path| !path.contains('/'));
             self.open_problems.problems =
-                trees.map(|tree| OpenProblem::of(&Fault::unsupervised(tree), clock::wall())).collect();
+                trees.map(|tree| OpenProblem::of(&RowFault::unsupervised(tree), clock::wall())).collect();
         }
 
         self.problem = Some(problem);

@@ -292,7 +292,7 @@ mod tests {
 
     use super::*;
     use crate::control::offline::blank;
-    use crate::record::condition::{Fault, ProblemKind, Verdict};
+    use crate::record::condition::{ProblemKind, RowCondition, RowFault};
     use crate::record::problems::OpenProblem;
     use crate::record::state::ChildState;
 
@@ -302,7 +302,7 @@ mod tests {
         board.update(
             vec![ChildRow {
                 row: ChildState::new(blank("t/a")),
-                verdict: Verdict::unknown(),
+                verdict: RowCondition::unknown(),
                 cpu: None,
                 memory: None,
             }],
@@ -320,7 +320,7 @@ mod tests {
     fn child(path: &str, condition: Condition) -> ChildRow {
         ChildRow {
             row: ChildState::new(blank(path)),
-            verdict: Verdict { condition, ..Verdict::unknown() },
+            verdict: RowCondition { condition, ..RowCondition::unknown() },
             cpu: None,
             memory: None,
         }
@@ -343,7 +343,7 @@ mod tests {
         let mut board = Board::new(true);
         board.update((0..1000).map(|n| child(&format!("t/s{n}"), condition(n))).collect(), None);
         let parked = |path| {
-            OpenProblem::of(&Fault::new(path, ProblemKind::Parked, true, "It is parked.".to_owned()), 0)
+            OpenProblem::of(&RowFault::new(path, ProblemKind::Parked, true, "It is parked.".to_owned()), 0)
         };
         board.problems = vec![parked("t/s399"), parked("t/s799")];
         let shown = screen(&board, 80, 24);
@@ -360,7 +360,7 @@ mod tests {
             board.update(
                 vec![ChildRow {
                     row: ChildState::new(blank("größe/mount")),
-                    verdict: Verdict::unknown(),
+                    verdict: RowCondition::unknown(),
                     cpu: None,
                     memory: None,
                 }],

@@ -8,7 +8,7 @@ use crate::cluster::store::StoreError;
 
 /// The reason why a request to a member failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct MemberFault {
     /// Whether the member may have applied the request. If false, it certainly did not.
     pub maybe_applied: bool,
     /// Whether the member responded with a refusal, as opposed to being unreachable.
@@ -17,18 +17,18 @@ pub(super) struct Fault {
     pub why: String,
 }
 
-impl Fault {
-    pub(super) fn unreachable(maybe_applied: bool, why: impl Into<String>) -> Fault {
-        Fault { maybe_applied, refused: false, why: why.into() }
+impl MemberFault {
+    pub(super) fn unreachable(maybe_applied: bool, why: impl Into<String>) -> MemberFault {
+        MemberFault { maybe_applied, refused: false, why: why.into() }
     }
 
-    pub(super) fn refused(maybe_applied: bool, why: impl Into<String>) -> Fault {
-        Fault { maybe_applied, refused: true, why: why.into() }
+    pub(super) fn refused(maybe_applied: bool, why: impl Into<String>) -> MemberFault {
+        MemberFault { maybe_applied, refused: true, why: why.into() }
     }
 
     /// Returns whether this fault is worth logging after `before`. An unreachable member alternates between
     /// several errors, which count as one.
-    pub(super) fn differs_from(&self, before: Option<&Fault>) -> bool {
+    pub(super) fn differs_from(&self, before: Option<&MemberFault>) -> bool {
         before.is_none_or(|before| before.refused != self.refused || (self.refused && before.why != self.why))
     }
 
@@ -43,13 +43,13 @@ impl Fault {
 /// A failed request: either an error response from etcd, or any other fault.
 pub(super) enum RequestError {
     Etcd(ErrorResponse),
-    Fault(Fault),
+    Fault(MemberFault),
 }
 
 impl RequestError {
-    pub(super) fn into_fault(self) -> Fault {
+    pub(super) fn into_fault(self) -> MemberFault {
         match self {
-            RequestError::Etcd(problem) => Fault {
+            RequestError::Etcd(problem) => MemberFault {
                 maybe_applied: !problem.is_definite(),
                 refused: !problem.is_transient(),
                 why: problem.describe(),
@@ -59,18 +59,18 @@ impl RequestError {
     }
 }
 
-pub(super) fn invalid_response(maybe_applied: bool, error: &serde_json::Error) -> Fault {
-    Fault::refused(maybe_applied, format!("invalid response: {error}"))
+pub(super) fn invalid_response(maybe_applied: bool, error: &serde_json::Error) -> MemberFault {
+    MemberFault::refused(maybe_applied, format!("invalid response: {error}"))
 }
 
 pub(super) fn classify_error(status: StatusCode, body: &[u8]) -> RequestError {
     match ErrorResponse::parse(body) {
         Some(problem) if !problem.message.is_empty() => RequestError::Etcd(problem),
-        _ if status == StatusCode::NOT_FOUND => RequestError::Fault(Fault::refused(
+        _ if status == StatusCode::NOT_FOUND => RequestError::Fault(MemberFault::refused(
             false,
             "it has no /v3 gateway: etcd 3.4 or newer is needed, with --enable-grpc-gateway",
         )),
-        _ => RequestError::Fault(Fault::refused(
+        _ => RequestError::Fault(MemberFault::refused(
             true,
             format!("it responds with {status}{}", describe_plain_body(body)),
         )),

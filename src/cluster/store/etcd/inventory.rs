@@ -10,7 +10,7 @@ use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::fault::Fault;
+use super::fault::MemberFault;
 use super::gateway::{self, SEPARATE, Unchecked};
 use super::member::Member;
 use super::{DEFAULT_PORT, Etcd, Shared};
@@ -219,19 +219,20 @@ impl Shared {
         &self,
         members: &[Arc<Member>],
         until: Instant,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), MemberFault> {
         for (at, member) in members.iter().enumerate() {
             let Some(twin) = members[..at].iter().find(|other| other.id() == member.id()) else { continue };
 
             let lists = tokio::join!(list_voters(member, until), list_voters(twin, until));
             match lists {
                 (Some(one), Some(other)) if one != other => {
-                    let fault = Fault::refused(false, format!("{SEPARATE}: each was first started alone"));
+                    let fault =
+                        MemberFault::refused(false, format!("{SEPARATE}: each was first started alone"));
                     self.members.iter().for_each(|member| member.note_fault(&fault));
                     return Err(fault);
                 }
                 (Some(_), None) | (None, Some(_)) => {
-                    return Err(Fault::unreachable(false, "it does not list its members"));
+                    return Err(MemberFault::unreachable(false, "it does not list its members"));
                 }
                 _ => {}
             }

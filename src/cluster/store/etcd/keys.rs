@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::Etcd;
-use super::fault::Fault;
+use super::fault::MemberFault;
 use super::gateway::{
     self, ChangeKind, HasHeader, KeyValue, RangeResponse, TxnResponse, Unchecked, WatchLine, base64,
 };
@@ -204,7 +204,7 @@ impl Etcd {
         };
 
         member.mark_slow();
-        Fault::unreachable(false, why).into_store_error(&member)
+        MemberFault::unreachable(false, why).into_store_error(&member)
     }
 
     /// Like [`Etcd::request_in_turn`], but accepts an etcd cluster that has been replaced.

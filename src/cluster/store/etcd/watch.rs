@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use woodward_engine::cluster::{Key, Value};
 
 use super::Shared;
-use super::fault::Fault;
+use super::fault::MemberFault;
 use super::gateway::{self, Batch, ChangeKind, RevisionOffset, WatchLine};
 use super::member::Member;
 use crate::cluster::store::Watched;
@@ -44,7 +44,7 @@ enum StreamEnd {
     /// Changes were missed.
     Lost,
     /// This member has failed.
-    Fault(Fault),
+    Fault(MemberFault),
 }
 
 /// Sends all changes after the revision `after` to `news`, until the receiver is dropped or changes are
@@ -76,7 +76,7 @@ pub(super) async fn run(
         let end = if shared.ensure_identified().await.is_ok() {
             follow(&shared, &member, base, part.as_ref(), &mut last_forwarded, &news).await
         } else {
-            StreamEnd::Fault(Fault::unreachable(false, "its cluster ID is unknown"))
+            StreamEnd::Fault(MemberFault::unreachable(false, "its cluster ID is unknown"))
         };
         match end {
             StreamEnd::ReceiverClosed => return,
@@ -142,7 +142,7 @@ async fn follow(
             () = sleep_until(look), if part.is_none() => {
                 look = Instant::now() + lag;
                 if owed > *last_forwarded {
-                    return StreamEnd::Fault(Fault::unreachable(false, "its watch does not report what changed"));
+                    return StreamEnd::Fault(MemberFault::unreachable(false, "its watch does not report what changed"));
                 }
                 owed = shared.common.last_written.load(Ordering::Relaxed);
                 if heard.max(asked).elapsed() >= timeout {
@@ -150,7 +150,7 @@ async fn follow(
                     match shared.range(gateway::revision(&shared.prefix)).await {
                         Ok(now) if now.header.revision < *last_forwarded => return StreamEnd::Lost,
                         Ok(now) if now.header.revision > *last_forwarded => {
-                            return StreamEnd::Fault(Fault::unreachable(false, "its watch is silent although the revision has advanced"));
+                            return StreamEnd::Fault(MemberFault::unreachable(false, "its watch is silent although the revision has advanced"));
                         }
                         // There is no change, or no member responds, so switching members would not help.
                         Ok(_) | Err(_) => {}
@@ -163,12 +163,12 @@ async fn follow(
         let data = match frame {
             Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             Some(Err(error)) => {
-                return StreamEnd::Fault(Fault::unreachable(
+                return StreamEnd::Fault(MemberFault::unreachable(
                     false,
                     format!("its watch was interrupted: {error}"),
                 ));
             }
-            None => return StreamEnd::Fault(Fault::unreachable(false, "its watch was closed")),
+            None => return StreamEnd::Fault(MemberFault::unreachable(false, "its watch was closed")),
         };
         rest.extend_from_slice(&data);
 
@@ -176,7 +176,7 @@ async fn follow(
             let line: Vec<u8> = rest.drain(..=end).collect();
             match serde_json::from_slice::<WatchLine>(&line) {
                 Ok(WatchLine { error: Some(problem), .. }) => {
-                    return StreamEnd::Fault(Fault::refused(false, problem.describe()));
+                    return StreamEnd::Fault(MemberFault::refused(false, problem.describe()));
                 }
                 Ok(WatchLine { result: Some(batch), .. }) => {
                     if let Some(end) =
@@ -187,7 +187,7 @@ async fn follow(
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    return StreamEnd::Fault(Fault::refused(
+                    return StreamEnd::Fault(MemberFault::refused(
                         false,
                         format!("invalid watch response: {error}"),
                     ));
@@ -198,7 +198,10 @@ async fn follow(
         }
 
         if rest.len() > MAX_LINE {
-            return StreamEnd::Fault(Fault::refused(false, "invalid watch response: unterminated line"));
+            return StreamEnd::Fault(MemberFault::refused(
+                false,
+                "invalid watch response: unterminated line",
+            ));
         }
     }
 }
@@ -214,7 +217,7 @@ fn deliver_batch(
     news: &UnboundedSender<Watched>,
 ) -> Option<StreamEnd> {
     if let Err(why) = shared.common.check_header(&batch.header) {
-        return Some(StreamEnd::Fault(Fault::refused(false, why)));
+        return Some(StreamEnd::Fault(MemberFault::refused(false, why)));
     }
     if batch.compact_revision > 0 {
         return Some(StreamEnd::Lost);
@@ -222,7 +225,7 @@ fn deliver_batch(
     if batch.canceled {
         member.forget_login();
         let why = if batch.cancel_reason.is_empty() { "no reason given" } else { &batch.cancel_reason };
-        return Some(StreamEnd::Fault(Fault::refused(false, format!("it cancelled the watch: {why}"))));
+        return Some(StreamEnd::Fault(MemberFault::refused(false, format!("it cancelled the watch: {why}"))));
     }
 
     split.extend(batch.events);

@@ -29,7 +29,7 @@ const TOGETHER: Duration = Duration::from_secs(15);
 /// Something that is wrong with one row, or with the host if the path is empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Fault {
+pub(crate) struct RowFault {
     pub path: String,
     pub kind: ProblemKind,
     /// Whether it is critical: the child has failed or keeps failing, or has been down for [`CRITICAL_AFTER`].
@@ -70,18 +70,25 @@ pub(crate) enum Certainty {
     Lasting,
 }
 
-impl Fault {
-    pub(crate) fn new(path: &str, kind: ProblemKind, is_failure: bool, cause: String) -> Fault {
-        Fault { path: path.to_owned(), kind, is_failure, cause, culprit: path.to_owned(), ..Fault::default() }
+impl RowFault {
+    pub(crate) fn new(path: &str, kind: ProblemKind, is_failure: bool, cause: String) -> RowFault {
+        RowFault {
+            path: path.to_owned(),
+            kind,
+            is_failure,
+            cause,
+            culprit: path.to_owned(),
+            ..RowFault::default()
+        }
     }
 
     /// Returns the fault of a tree whose woodward has died or does not answer.
-    pub(crate) fn unsupervised(tree: &str) -> Fault {
+    pub(crate) fn unsupervised(tree: &str) -> RowFault {
         let cause = "Its woodward has died or does not answer, so nothing supervises it.".to_owned();
 
-        Fault {
+        RowFault {
             next_step: format!("woodward status {tree}"),
-            ..Fault::new(tree, ProblemKind::Unsupervised, true, cause)
+            ..RowFault::new(tree, ProblemKind::Unsupervised, true, cause)
         }
     }
 }
@@ -149,7 +156,7 @@ impl Suspect<'_> {
 
 impl Forest<'_> {
     /// Returns one fault for each root cause that is not planned.
-    pub(super) fn faults(&self, rules: &[Rule]) -> Vec<Fault> {
+    pub(super) fn faults(&self, rules: &[Rule]) -> Vec<RowFault> {
         let mut followers: HashMap<usize, Vec<&ChildState>> = HashMap::new();
         for (at, &root) in self.roots.iter().enumerate().filter(|&(at, &root)| at != root) {
             followers.entry(root).or_default().push(&self.nodes[at].row);
@@ -176,7 +183,7 @@ impl Forest<'_> {
         let times: Vec<Duration> =
             roots.iter().map(|at| self.time_root_down(*at, followers_of(at))).collect();
 
-        let mut faults: Vec<Fault> = Vec::new();
+        let mut faults: Vec<RowFault> = Vec::new();
         let mut by_path = HashMap::new();
         for (at, down) in roots.iter().zip(with_shared_times(&times)) {
             let Some(fault) = self.fault(*at, followers_of(at), rules, down) else { continue };
@@ -251,7 +258,7 @@ impl Forest<'_> {
         followers: &[&ChildState],
         rules: &[Rule],
         (down, shared): (Duration, Duration),
-    ) -> Option<Fault> {
+    ) -> Option<RowFault> {
         let child = &*self.nodes[at].row;
         let verdict = &self.verdicts[at];
         let mut above = std::iter::successors(self.nodes[at].parent, |&at| self.nodes[at].parent);
@@ -300,7 +307,7 @@ impl Forest<'_> {
         let is_culprits_outage =
             verdict.condition != Failed && self.time_culprit_down(at) >= Some(PROBLEM_AFTER);
         let is_affected = |other: &&&ChildState| other.kind != Kind::Supervisor && other.path != root.path;
-        Some(Fault {
+        Some(RowFault {
             path: if is_culprits_outage { root.path.clone() } else { child.path.clone() },
             kind,
             is_failure: has_failed || child.keeps_failing(self.now) || shared >= CRITICAL_AFTER,

@@ -6,7 +6,7 @@ use woodward_engine::Time;
 
 use super::fault::{Rule, SPECIFIC_RULES};
 use super::rules::Forest;
-use super::{Condition, Conditions, Fault, Report};
+use super::{Condition, Conditions, Report, RowFault};
 use crate::record::state::{Cause, ChildState, Delayed, JobState, LastRun, Moment, Proof, RootCause, Wanted};
 use crate::record::view::State::{self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting};
 use crate::record::view::{HealthRecord, Held, Kind, Row, blank};
@@ -72,11 +72,11 @@ fn at(second: u64) -> Moment {
     Moment { monotonic: Time(second * 1000), wall: 1_795_230_800_000 }
 }
 
-fn faults_by(rules: &[Rule], tree: &[ChildState], second: u64) -> Vec<Fault> {
+fn faults_by(rules: &[Rule], tree: &[ChildState], second: u64) -> Vec<RowFault> {
     Forest::new(tree.iter().map(Cow::Borrowed), at(second)).faults(rules)
 }
 
-fn faults(tree: &[ChildState], second: u64) -> Vec<Fault> {
+fn faults(tree: &[ChildState], second: u64) -> Vec<RowFault> {
     faults_by(&SPECIFIC_RULES, tree, second)
 }
 

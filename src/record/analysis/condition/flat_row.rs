@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Condition, Count, ExternalStatus, Verdict, plain_verdict};
+use super::{Condition, Count, ExternalStatus, RowCondition, plain_verdict};
 use crate::record::state::{Cause, ChildState, Delayed, JobState, RootCause, Wanted, older};
 use crate::record::view::{HealthRecord, Held, Kind, Limit, Row, State};
 use crate::record::waits::{OpenWait, Protection};
@@ -91,7 +91,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl FlatRow {
-    pub(super) fn new(child: ChildState, verdict: &Verdict, extra: ExternalStatus) -> FlatRow {
+    pub(super) fn new(child: ChildState, verdict: &RowCondition, extra: ExternalStatus) -> FlatRow {
         let row = child.row;
         let has_text = row.reason.is_some() || row.waits_for.is_some() || row.status_text.is_some();
         let is_plain = !has_text
@@ -142,10 +142,10 @@ impl FlatRow {
     }
 
     /// Returns the row, its verdict if the daemon has reported one, and the fields that come from its plan.
-    pub(super) fn into_parts(self) -> (ChildState, Option<Verdict>, ExternalStatus) {
+    pub(super) fn into_parts(self) -> (ChildState, Option<RowCondition>, ExternalStatus) {
         let verdict = self.condition.map(|condition| match self.condition_reason {
             None if condition == Condition::Healthy => plain_verdict(self.state).clone(),
-            reason => Verdict {
+            reason => RowCondition {
                 condition,
                 reason: reason.unwrap_or_default().into(),
                 services: self.services,

@@ -31,7 +31,7 @@ use crate::record::meaning::Meaning;
 use crate::record::state::{Cause, ChildState, Moment, RootCause, older};
 use crate::record::typed::Event;
 use crate::record::view::{Kind, Row, State};
-pub(crate) use fault::{CRITICAL_AFTER, Certainty, Fault, PROBLEM_AFTER};
+pub(crate) use fault::{CRITICAL_AFTER, Certainty, PROBLEM_AFTER, RowFault};
 pub(crate) use kind::ProblemKind;
 pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
 pub(crate) use roots::Roots;
@@ -138,7 +138,7 @@ impl std::fmt::Display for Count {
 
 /// The condition of one row, with its explanation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Verdict {
+pub(crate) struct RowCondition {
     pub condition: Condition,
     /// One sentence. It contains no durations, so it only changes when something happens.
     #[serde(rename = "condition_reason")]
@@ -151,9 +151,9 @@ pub(crate) struct Verdict {
     pub root: Option<Box<RootCause>>,
 }
 
-impl Verdict {
-    pub(crate) fn new(condition: Condition, reason: impl Into<Cow<'static, str>>) -> Verdict {
-        Verdict { condition, reason: reason.into(), services: None, root: None }
+impl RowCondition {
+    pub(crate) fn new(condition: Condition, reason: impl Into<Cow<'static, str>>) -> RowCondition {
+        RowCondition { condition, reason: reason.into(), services: None, root: None }
     }
 
     /// Returns whether the child at `path`, which this verdict is about, does no work under a hold.
@@ -164,18 +164,18 @@ impl Verdict {
     }
 
     /// Returns the verdict for a row whose daemon does not answer.
-    pub(crate) fn unknown() -> Verdict {
-        Verdict::new(Condition::Unknown, "Its daemon does not answer.")
+    pub(crate) fn unknown() -> RowCondition {
+        RowCondition::new(Condition::Unknown, "Its daemon does not answer.")
     }
 }
 
-static RUNNING: Verdict = Verdict {
+static RUNNING: RowCondition = RowCondition {
     condition: Condition::Healthy,
     reason: Cow::Borrowed("It is running."),
     services: None,
     root: None,
 };
-static COMPLETED: Verdict = Verdict {
+static COMPLETED: RowCondition = RowCondition {
     condition: Condition::Healthy,
     reason: Cow::Borrowed("It has completed."),
     services: None,
@@ -183,14 +183,14 @@ static COMPLETED: Verdict = Verdict {
 };
 
 /// Returns the verdict for a service about which there is nothing to report.
-fn plain_verdict(state: State) -> &'static Verdict {
+fn plain_verdict(state: State) -> &'static RowCondition {
     if state == State::Done { &COMPLETED } else { &RUNNING }
 }
 
 /// The verdicts for a set of rows. Healthy services take no memory here, since there may be ten thousand of
 /// them.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Conditions(HashMap<String, Verdict>);
+pub(crate) struct Conditions(HashMap<String, RowCondition>);
 
 impl Conditions {
     /// Computes the verdicts. Each supervisor must precede its children.
@@ -205,7 +205,7 @@ impl Conditions {
     pub(crate) fn with_faults<'a>(
         rows: impl IntoIterator<Item = Cow<'a, ChildState>>,
         now: Moment,
-    ) -> (Conditions, Vec<Fault>) {
+    ) -> (Conditions, Vec<RowFault>) {
         let forest = Forest::new(rows, now);
         let faults = forest.faults(&fault::SPECIFIC_RULES);
 
@@ -214,12 +214,12 @@ impl Conditions {
 
     /// Returns the verdict at `path`. Returns `None` for a healthy service and for a path that does not
     /// exist.
-    pub(crate) fn at(&self, path: &str) -> Option<&Verdict> {
+    pub(crate) fn at(&self, path: &str) -> Option<&RowCondition> {
         self.0.get(path)
     }
 
     /// Returns the verdict for one of the rows that these conditions were computed from.
-    pub(crate) fn get(&self, row: &Row) -> &Verdict {
+    pub(crate) fn get(&self, row: &Row) -> &RowCondition {
         self.0.get(&row.path).unwrap_or(plain_verdict(row.state))
     }
 }

@@ -7,7 +7,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::flat_row::FlatRow;
-use super::{Condition, Conditions, Fault, PROBLEM_AFTER, ProblemKind, Verdict, plain_verdict};
+use super::{Condition, Conditions, PROBLEM_AFTER, ProblemKind, RowCondition, RowFault, plain_verdict};
 use crate::os::clock;
 use crate::record::format::is_within;
 use crate::record::problems::{OpenProblem, ProblemList};
@@ -20,7 +20,7 @@ use crate::util::sort::StableSort;
 #[derive(Clone, Copy)]
 pub(crate) struct Status<'a> {
     pub row: &'a ChildState,
-    pub verdict: &'a Verdict,
+    pub verdict: &'a RowCondition,
 }
 
 /// One row as `status --json` prints it.
@@ -29,7 +29,7 @@ struct JsonRow<'a> {
     #[serde(flatten)]
     row: &'a Row,
     #[serde(flatten)]
-    verdict: &'a Verdict,
+    verdict: &'a RowCondition,
     wanted: Wanted,
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<&'a Cause>,
@@ -188,7 +188,7 @@ impl<'de> Visitor<'de> for RowReader {
                 report.externals.insert(row.path.clone(), external);
             }
             has_conditions &= verdict.is_some();
-            report.push(row, verdict.unwrap_or_else(Verdict::unknown));
+            report.push(row, verdict.unwrap_or_else(RowCondition::unknown));
         }
         if !has_conditions {
             return Ok(Report::of(report.rows, clock::wall()));
@@ -223,7 +223,7 @@ impl Report {
 
     /// Computes the root causes for a daemon that reports only conditions.
     fn add_missing_roots(&mut self) {
-        let lacks_root = |verdict: &Verdict| {
+        let lacks_root = |verdict: &RowCondition| {
             verdict.root.is_none() && !matches!(verdict.condition, Condition::Healthy | Condition::Unknown)
         };
         if !self.conditions.0.values().any(lacks_root) {
@@ -237,12 +237,12 @@ impl Report {
     }
 
     /// Applies the rules for problems to trees whose daemon is gone, or keeps no list of problems.
-    pub(crate) fn faults(&self, now: u64) -> Vec<Fault> {
+    pub(crate) fn faults(&self, now: u64) -> Vec<RowFault> {
         let is_unknown = |status: &Status<'_>| status.verdict.condition == Condition::Unknown;
 
         let known = self.iter().filter(|status| !is_unknown(status)).map(|status| Cow::Borrowed(status.row));
         let (_, mut faults) = Conditions::with_faults(known, Moment::at_wall(now));
-        faults.extend(self.roots().filter(is_unknown).map(|root| Fault::unsupervised(&root.row.path)));
+        faults.extend(self.roots().filter(is_unknown).map(|root| RowFault::unsupervised(&root.row.path)));
 
         faults
     }
@@ -250,13 +250,13 @@ impl Report {
     /// Returns the problems of trees for which no daemon keeps a list.
     pub(crate) fn problems(&self, now: u64) -> Vec<OpenProblem> {
         let since: HashMap<&str, &str> = self.rows.iter().map(|row| (&*row.path, &*row.since)).collect();
-        let problem = |fault: &Fault| {
+        let problem = |fault: &RowFault| {
             let began = since.get(&*fault.path).and_then(|since| crate::record::format::from_rfc3339(since));
             OpenProblem::of(fault, began.unwrap_or(now))
         };
 
         // Without the events, a single restart cannot be told from a crash loop.
-        let counts = |fault: &&Fault| {
+        let counts = |fault: &&RowFault| {
             fault.kind != ProblemKind::CrashLoop || u128::from(fault.lasted) >= PROBLEM_AFTER.as_millis()
         };
 
@@ -291,7 +291,7 @@ impl Report {
         })
     }
 
-    fn push(&mut self, row: ChildState, verdict: Verdict) {
+    fn push(&mut self, row: ChildState, verdict: RowCondition) {
         if *plain_verdict(row.state) != verdict {
             self.conditions.0.insert(row.path.clone(), verdict);
         }
@@ -349,7 +349,9 @@ impl Report {
             let stays_down = row.state == State::Parked || row.is_stopped_by_operator();
             let alone = stays_down.then(|| Report::of(vec![row.clone()], 0));
             let root = alone.and_then(|alone| alone.conditions.get(row).root.clone());
-            self.conditions.0.insert(row.path.clone(), Verdict { services, root, ..Verdict::unknown() });
+            self.conditions
+                .0
+                .insert(row.path.clone(), RowCondition { services, root, ..RowCondition::unknown() });
         }
         self
     }

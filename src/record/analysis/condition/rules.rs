@@ -11,7 +11,7 @@ use std::time::Duration;
 use woodward_engine::Exit;
 
 use super::Condition::{self, Degraded, Failed, Healthy, Starting, Stopped};
-use super::{COMPLETED, Count, PROBLEM_AFTER, RUNNING, Verdict};
+use super::{COMPLETED, Count, PROBLEM_AFTER, RUNNING, RowCondition};
 use crate::record::format::{self, parent, span};
 use crate::record::state::{Cause, ChildState, Moment, older};
 use crate::record::view::{Held, Kind, Row, State};
@@ -52,7 +52,7 @@ pub(super) struct Forest<'a> {
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) by_path: HashMap<String, usize>,
     /// The verdicts of the first pass, by node index.
-    pub(super) verdicts: Vec<Verdict>,
+    pub(super) verdicts: Vec<RowCondition>,
     /// For each node, the node that explains its state.
     pub(super) roots: Vec<usize>,
     pub(super) now: Moment,
@@ -113,7 +113,7 @@ impl<'a> Forest<'a> {
     }
 
     /// Makes the second pass, and returns the verdicts by path.
-    pub(super) fn into_verdicts(mut self) -> HashMap<String, Verdict> {
+    pub(super) fn into_verdicts(mut self) -> HashMap<String, RowCondition> {
         for at in 0..self.nodes.len() {
             if self.verdicts[at].condition != Healthy {
                 self.verdicts[at].root = Some(Box::new(self.root_cause(self.roots[at])));
@@ -179,19 +179,19 @@ impl<'a> Forest<'a> {
     }
 
     /// Returns the verdict for a node without regard to its children.
-    fn own_verdict(&self, at: usize) -> Verdict {
+    fn own_verdict(&self, at: usize) -> RowCondition {
         let row = &*self.nodes[at].row;
         match row.state {
             State::Done | State::Up if row.job_miss().or(row.job_skip()).is_some() => {
-                Verdict::new(Degraded, format!("It {}.", reason(row)))
+                RowCondition::new(Degraded, format!("It {}.", reason(row)))
             }
             State::Done | State::Up if row.schedule().is_some() => match row.job_failure() {
-                Some(cause) => Verdict::new(Failed, format!("Its last run failed: {cause}.")),
+                Some(cause) => RowCondition::new(Failed, format!("Its last run failed: {cause}.")),
                 None if row.state == State::Up => failing_protection(row)
                     .or_else(|| self.overdue_work(row))
                     .unwrap_or_else(|| RUNNING.clone()),
-                None if row.next.is_some() => Verdict::new(Healthy, "It is waiting for its next run."),
-                None => Verdict::new(Healthy, "Its schedule has no future runs."),
+                None if row.next.is_some() => RowCondition::new(Healthy, "It is waiting for its next run."),
+                None => RowCondition::new(Healthy, "Its schedule has no future runs."),
             },
             State::Done => COMPLETED.clone(),
             State::Up => failing_protection(row)
@@ -202,39 +202,44 @@ impl<'a> Forest<'a> {
                 .unwrap_or_else(|| RUNNING.clone()),
             State::Starting if row.cause() == Some(&Cause::ExternalStopped) => {
                 let provider = row.waits_for.as_deref().unwrap_or_default();
-                Verdict::new(Stopped, sentence("An operator has stopped its provider", provider))
+                RowCondition::new(Stopped, sentence("An operator has stopped its provider", provider))
             }
             State::Starting => {
                 let trouble = missing_device(row)
                     .or_else(|| failing_protection(row))
                     .or_else(|| self.frequent_restarts(at));
                 trouble.unwrap_or_else(|| match &row.waits_for {
-                    Some(probe) => Verdict::new(Starting, format!("It is starting and waits for {probe}.")),
-                    None => Verdict::new(Starting, "It is starting."),
+                    Some(probe) => {
+                        RowCondition::new(Starting, format!("It is starting and waits for {probe}."))
+                    }
+                    None => RowCondition::new(Starting, "It is starting."),
                 })
             }
-            State::Backoff => Verdict::new(Degraded, sentence("It is waiting to be restarted", cause(row))),
-            State::Parked if row.next.is_some() => {
-                Verdict::new(Failed, sentence("It is parked (left down) until its next retry", cause(row)))
+            State::Backoff => {
+                RowCondition::new(Degraded, sentence("It is waiting to be restarted", cause(row)))
             }
-            State::Parked => Verdict::new(Failed, sentence("It is parked", cause(row))),
+            State::Parked if row.next.is_some() => RowCondition::new(
+                Failed,
+                sentence("It is parked (left down) until its next retry", cause(row)),
+            ),
+            State::Parked => RowCondition::new(Failed, sentence("It is parked", cause(row))),
             State::Waiting => self.waiting_verdict(at),
             State::Stopping | State::Stopped => self.down_verdict(at),
         }
     }
 
-    fn overdue_work(&self, row: &ChildState) -> Option<Verdict> {
+    fn overdue_work(&self, row: &ChildState) -> Option<RowCondition> {
         let state = if row.is_busy { "busy" } else { "drained" };
         self.time_overdue(row)?;
 
-        Some(Verdict::new(Degraded, format!("It has been {state} for more than twice its `busy.max`.")))
+        Some(RowCondition::new(Degraded, format!("It has been {state} for more than twice its `busy.max`.")))
     }
 
-    pub(super) fn frequent_restarts(&self, at: usize) -> Option<Verdict> {
+    pub(super) fn frequent_restarts(&self, at: usize) -> Option<RowCondition> {
         let Node { row, parent, .. } = &self.nodes[at];
         let failing = || {
             row.keeps_failing(self.now)
-                .then(|| Verdict::new(Degraded, sentence("It keeps failing", cause(row))))
+                .then(|| RowCondition::new(Degraded, sentence("It keeps failing", cause(row))))
         };
 
         // The `limit` of a supervisor counts the restarts of its children, not its own.
@@ -258,16 +263,16 @@ impl<'a> Forest<'a> {
                 let allowed = limit.intensity;
                 let text =
                     format!("It restarts often ({used} restarts so far; the limit is {allowed} in {period})");
-                Verdict::new(Degraded, sentence(&text, cause(row)))
+                RowCondition::new(Degraded, sentence(&text, cause(row)))
             })
             .or_else(failing)
     }
 
     /// Returns the verdict for a waiting child. If it waits for a failed or stopped sibling, it stays down
     /// for as long as that sibling does.
-    fn waiting_verdict(&self, at: usize) -> Verdict {
+    fn waiting_verdict(&self, at: usize) -> RowCondition {
         let Some(direct) = self.blocking_sibling(at) else {
-            return Verdict::new(Starting, "It is waiting for its turn to start.");
+            return RowCondition::new(Starting, "It is waiting for its turn to start.");
         };
         let mut last = direct;
         // The bound protects against a cycle in rows that did not come from the engine.
@@ -281,16 +286,16 @@ impl<'a> Forest<'a> {
         let condition = self.condition_of(last);
         let path = &self.nodes[direct].row.path;
         match condition {
-            Failed => Verdict::new(Failed, format!("It cannot start because {path} has failed.")),
+            Failed => RowCondition::new(Failed, format!("It cannot start because {path} has failed.")),
             Stopped if self.is_stranded(at) => {
                 let exit = self.nodes[at].row.exit.as_deref().unwrap_or_default();
-                Verdict::new(
+                RowCondition::new(
                     Failed,
                     sentence(&format!("It has crashed, and cannot start because {path} is stopped"), exit),
                 )
             }
-            Stopped => Verdict::new(Stopped, format!("It cannot start because {path} is stopped.")),
-            _ => Verdict::new(Starting, format!("It is waiting for {path}.")),
+            Stopped => RowCondition::new(Stopped, format!("It cannot start because {path} is stopped.")),
+            _ => RowCondition::new(Starting, format!("It is waiting for {path}.")),
         }
     }
 
@@ -322,25 +327,25 @@ impl<'a> Forest<'a> {
     }
 
     /// Returns the verdict for a row that is stopping or stopped.
-    fn down_verdict(&self, at: usize) -> Verdict {
+    fn down_verdict(&self, at: usize) -> RowCondition {
         let node = &self.nodes[at];
         let row = &*node.row;
         let why = reason(row);
 
         if matches!(row.cause(), Some(Cause::Stopped { .. } | Cause::Removed)) {
             let verb = if row.state == State::Stopping { "is being" } else { "was" };
-            return Verdict::new(Stopped, format!("It {verb} {why}."));
+            return RowCondition::new(Stopped, format!("It {verb} {why}."));
         }
         if row.cause() == Some(&Cause::Inactive) {
-            return Verdict::new(Stopped, "Its systemd unit is inactive.");
+            return RowCondition::new(Stopped, "Its systemd unit is inactive.");
         }
         if let Some(Cause::InvalidConfiguration { detail }) = row.cause() {
-            return Verdict::new(Failed, sentence("Its configuration is invalid", detail));
+            return RowCondition::new(Failed, sentence("Its configuration is invalid", detail));
         }
         let is_stopped_above =
             self.absent_supervisor(at).is_some_and(|above| self.nodes[above].row.is_stopped_by_operator());
         if row.manual && !is_stopped_above {
-            return Verdict::new(Stopped, "It only runs when an operator starts it.");
+            return RowCondition::new(Stopped, "It only runs when an operator starts it.");
         }
         if let Some(verdict) = self.down_with_supervisor(at) {
             return verdict;
@@ -350,11 +355,14 @@ impl<'a> Forest<'a> {
             // While a nested supervisor stops its children, its parent has not yet decided whether to restart
             // it.
             let is_final = row.state == State::Stopped || node.parent.is_none();
-            return Verdict::new(if is_final { Failed } else { Degraded }, sentence("It gave up", &cause));
+            return RowCondition::new(
+                if is_final { Failed } else { Degraded },
+                sentence("It gave up", &cause),
+            );
         }
 
         if row.state == State::Stopping && row.keeps_failing(self.now) {
-            return Verdict::new(Degraded, sentence("It keeps failing", why));
+            return RowCondition::new(Degraded, sentence("It keeps failing", why));
         }
         if row.state == State::Stopping {
             let is_restart = matches!(
@@ -362,14 +370,14 @@ impl<'a> Forest<'a> {
                 Some(Cause::Restarted { .. } | Cause::RestartedAfter { .. } | Cause::Applied { .. })
             );
             if node.parent.is_none() && !is_restart {
-                return Verdict::new(Stopped, "It is shutting down.");
+                return RowCondition::new(Stopped, "It is shutting down.");
             }
-            return Verdict::new(Starting, sentence("It is being restarted", why));
+            return RowCondition::new(Starting, sentence("It is being restarted", why));
         }
 
         if let Some(held) = self.nearest_hold(at) {
             let text = format!("It is not restarted because {} ran `woodward hold`", held.by);
-            return Verdict::new(Stopped, sentence(&text, held.text.as_deref().unwrap_or_default()));
+            return RowCondition::new(Stopped, sentence(&text, held.text.as_deref().unwrap_or_default()));
         }
 
         if row.kind == Kind::Supervisor {
@@ -380,19 +388,19 @@ impl<'a> Forest<'a> {
                 .map(|child| &self.nodes[child].row)
             {
                 Some(child) => {
-                    Verdict::new(Failed, format!("It gave up: {}: {}.", child.path, reason(child)))
+                    RowCondition::new(Failed, format!("It gave up: {}: {}.", child.path, reason(child)))
                 }
-                None => Verdict::new(Stopped, "It has shut down."),
+                None => RowCondition::new(Stopped, "It has shut down."),
             };
         }
 
         match row.cause() {
-            _ if has_finished(row) => Verdict::new(Stopped, "It exited normally and is not restarted."),
-            None if row.exit.is_none() => Verdict::new(Stopped, "It has not been started."),
+            _ if has_finished(row) => RowCondition::new(Stopped, "It exited normally and is not restarted."),
+            None if row.exit.is_none() => RowCondition::new(Stopped, "It has not been started."),
             Some(Cause::StoppedWith { .. } | Cause::DroppedWith { .. }) => {
-                Verdict::new(Stopped, format!("It was {why}."))
+                RowCondition::new(Stopped, format!("It was {why}."))
             }
-            _ => Verdict::new(Failed, sentence("It is down and is not restarted", cause(row))),
+            _ => RowCondition::new(Failed, sentence("It is down and is not restarted", cause(row))),
         }
     }
 
@@ -409,7 +417,7 @@ impl<'a> Forest<'a> {
     }
 
     /// Returns the verdict for a child that is down because its supervisor is not running.
-    fn down_with_supervisor(&self, at: usize) -> Option<Verdict> {
+    fn down_with_supervisor(&self, at: usize) -> Option<RowCondition> {
         let row = &*self.nodes[at].row;
         let above = self.absent_supervisor(at)?;
         let supervisor = &self.nodes[above].row;
@@ -417,18 +425,22 @@ impl<'a> Forest<'a> {
         let is_blamed = supervisor.cause().and_then(Cause::culprit).is_some_and(|(path, _)| path == row.path);
 
         Some(match self.condition_of(above) {
-            Failed if is_blamed || has_exceeded_limit(row) || give_up_cause(row).is_some() => Verdict::new(
-                Failed,
-                sentence(&format!("Its failure made its supervisor {path} give up"), cause(row)),
-            ),
-            Failed => Verdict::new(Failed, format!("It is down because its supervisor {path} has failed.")),
-            Stopped | Healthy => Verdict::new(Stopped, format!("Its supervisor {path} is stopped.")),
-            _ => Verdict::new(Starting, format!("It is waiting for its supervisor {path}.")),
+            Failed if is_blamed || has_exceeded_limit(row) || give_up_cause(row).is_some() => {
+                RowCondition::new(
+                    Failed,
+                    sentence(&format!("Its failure made its supervisor {path} give up"), cause(row)),
+                )
+            }
+            Failed => {
+                RowCondition::new(Failed, format!("It is down because its supervisor {path} has failed."))
+            }
+            Stopped | Healthy => RowCondition::new(Stopped, format!("Its supervisor {path} is stopped.")),
+            _ => RowCondition::new(Starting, format!("It is waiting for its supervisor {path}.")),
         })
     }
 
     /// Degrades a service that seems to be starting or running, but has not been steadily up for too long.
-    fn overdue(&self, at: usize, verdict: &Verdict) -> Option<Verdict> {
+    fn overdue(&self, at: usize, verdict: &RowCondition) -> Option<RowCondition> {
         let row = &*self.nodes[at].row;
         let is_candidate = row.kind != Kind::Supervisor
             && matches!(row.state, State::Up | State::Starting | State::Stopping)
@@ -444,7 +456,7 @@ impl<'a> Forest<'a> {
             _ if row.kind == Kind::Oneshot => "It has still not finished.".to_owned(),
             _ => "It is still not ready.".to_owned(),
         };
-        Some(Verdict::new(Degraded, text))
+        Some(RowCondition::new(Degraded, text))
     }
 
     /// Returns the nearest hold on a node or above it.
@@ -472,7 +484,8 @@ impl<'a> Forest<'a> {
             let effect =
                 if drained_for(&node.row).is_some() { "It stays drained" } else { "Its health checks fail" };
             let text = format!("{effect} because {path} {state}.");
-            self.verdicts[at] = Verdict { root: dependency.root.clone(), ..Verdict::new(Degraded, text) };
+            self.verdicts[at] =
+                RowCondition { root: dependency.root.clone(), ..RowCondition::new(Degraded, text) };
         }
     }
 
@@ -496,8 +509,10 @@ impl<'a> Forest<'a> {
                         Failed => format!("{path} has failed. {why}"),
                         _ => format!("{path} is {}. {why}", found.name()),
                     };
-                    self.verdicts[at] =
-                        Verdict { root: self.verdicts[below].root.clone(), ..Verdict::new(condition, text) };
+                    self.verdicts[at] = RowCondition {
+                        root: self.verdicts[below].root.clone(),
+                        ..RowCondition::new(condition, text)
+                    };
                     worst = below;
                 }
             }
@@ -548,22 +563,22 @@ pub(super) fn has_finished(row: &ChildState) -> bool {
     }
 }
 
-fn missing_device(row: &ChildState) -> Option<Verdict> {
+fn missing_device(row: &ChildState) -> Option<RowCondition> {
     let probe =
         row.waits_for.as_deref().filter(|_| matches!(row.cause(), Some(Cause::DeviceMissing { .. })))?;
-    Some(Verdict::new(Degraded, format!("It is waiting for the {probe}.")))
+    Some(RowCondition::new(Degraded, format!("It is waiting for the {probe}.")))
 }
 
-fn lost_provider(row: &ChildState) -> Option<Verdict> {
+fn lost_provider(row: &ChildState) -> Option<RowCondition> {
     let Cause::ExternalUnknown { detail } = row.cause()? else { return None };
-    Some(Verdict::new(
+    Some(RowCondition::new(
         Degraded,
         sentence("The state of the remote service that it follows is unknown", detail),
     ))
 }
 
 /// Returns the verdict for a service whose `busy` probe or commands do not work.
-fn failing_protection(row: &ChildState) -> Option<Verdict> {
+fn failing_protection(row: &ChildState) -> Option<RowCondition> {
     let protection = row.protection.as_ref()?;
     let errors = [
         ("It was drained and cannot be resumed", &protection.resume_error),
@@ -571,13 +586,15 @@ fn failing_protection(row: &ChildState) -> Option<Verdict> {
         ("It cannot be drained", &protection.drain_error),
     ];
 
-    errors.into_iter().find_map(|(what, why)| Some(Verdict::new(Degraded, sentence(what, why.as_ref()?))))
+    errors
+        .into_iter()
+        .find_map(|(what, why)| Some(RowCondition::new(Degraded, sentence(what, why.as_ref()?))))
 }
 
-pub(super) fn failing_checks(row: &Row) -> Option<Verdict> {
+pub(super) fn failing_checks(row: &Row) -> Option<RowCondition> {
     let health = row.health.as_ref()?;
     if let Some(reading) = health.above_memory_mark() {
-        return Some(Verdict::new(Degraded, format!("Its {reading}.")));
+        return Some(RowCondition::new(Degraded, format!("Its {reading}.")));
     }
     let (count, what, why) = match health.not_run() {
         0 => (health.failing(), "failed", health.why()),
@@ -588,7 +605,7 @@ pub(super) fn failing_checks(row: &Row) -> Option<Verdict> {
         1 => format!("Its last health check {what}"),
         count => format!("Its last {count} health checks {what}"),
     };
-    Some(Verdict::new(Degraded, sentence(&text, &why)))
+    Some(RowCondition::new(Degraded, sentence(&text, &why)))
 }
 
 fn has_exceeded_limit(row: &ChildState) -> bool {

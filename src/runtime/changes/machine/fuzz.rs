@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ledger::KEPT;
 use super::{
-    Candidate, Cause, Configuration, Effect, Event, Fault, KEPT_REMOVED, Machine, Order, Origin, Phase,
-    Stage, Subject, Verdict,
+    Candidate, Cause, ChangeFault, ChangeResult, Configuration, Effect, Event, KEPT_REMOVED, Machine, Order,
+    Origin, Phase, Stage, Subject,
 };
 
 /// Plays the part of the daemon.
@@ -67,8 +67,8 @@ fn release(number: u8) -> Configuration {
     Configuration::new(format!("v{number}"), Cause::Apply, String::new())
 }
 
-fn timed_out() -> Fault {
-    Fault::TimedOut(String::new())
+fn timed_out() -> ChangeFault {
+    ChangeFault::TimedOut(String::new())
 }
 
 impl World {
@@ -104,7 +104,7 @@ impl World {
             Some(Effect::Check(id) | Effect::Prepare(id) | Effect::Commit(id)) if choice == 1 => {
                 let invalid =
                     Some((tree.to_owned(), Configuration { identity: String::new(), ..release(0) }));
-                let fault = Fault::Refused { code: 1, error: String::new() };
+                let fault = ChangeFault::Refused { code: 1, error: String::new() };
                 self.step(Event::Refused { id, fault, invalid });
             }
             Some(Effect::Check(id)) => {
@@ -145,7 +145,7 @@ impl World {
     }
 
     /// Gives a verdict to everything that is watched in a tree.
-    fn observe(&mut self, tree: &str, verdict: Verdict) {
+    fn observe(&mut self, tree: &str, verdict: ChangeResult) {
         let has_no_revision = |part: &super::Part| part.tree == tree && part.revision().is_none();
         let waiting = self.machine.changes.iter().filter(|change| change.phase == Phase::Waiting);
         let changes = waiting.filter(|change| change.parts.iter().any(has_no_revision));

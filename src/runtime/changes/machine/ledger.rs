@@ -26,7 +26,7 @@ impl Stage {
 /// Why a change did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Fault {
+pub(crate) enum ChangeFault {
     /// The change is invalid, or its preparation failed.
     Refused {
         code: u8,
@@ -48,10 +48,10 @@ pub(crate) enum Fault {
     Interrupted(String),
 }
 
-impl Fault {
+impl ChangeFault {
     /// Returns whether the change itself has left services down, so that going back would help.
     pub(crate) fn is_revertible(&self) -> bool {
-        matches!(self, Fault::NotUp { .. } | Fault::TimedOut(_))
+        matches!(self, ChangeFault::NotUp { .. } | ChangeFault::TimedOut(_))
     }
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct Revision {
     pub configuration: Configuration,
     pub origin: Origin,
     pub stage: Stage,
-    pub fault: Option<Fault>,
+    pub fault: Option<ChangeFault>,
     /// The revision to return to if this one fails. It is `None` if the tree did not run before.
     pub fallback: Option<u64>,
     /// The automatic rollback that followed its failure.
@@ -134,14 +134,14 @@ impl Revision {
 
 /// The revisions of a tree, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Ledger {
+pub(crate) struct RevisionLedger {
     /// The revision whose configuration is in effect, even if it has failed. It is `None` if the tree was
     /// removed.
     pub in_effect: Option<u64>,
     pub revisions: Vec<Revision>,
 }
 
-impl Ledger {
+impl RevisionLedger {
     /// Returns the number of a configuration that an earlier release has replaced, and adds it if necessary.
     pub(crate) fn adopt(&mut self, configuration: Configuration, origin: Origin) -> u64 {
         let known = self.before(u64::MAX).find(|it| it.configuration.identity == configuration.identity);

@@ -25,10 +25,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use ledger::{Cause, Configuration, Fault, Ledger, Origin, Revision, Stage};
+pub(crate) use ledger::{Cause, ChangeFault, Configuration, Origin, Revision, RevisionLedger, Stage};
 pub(crate) use undo::Undo;
 
-pub(crate) type Verdict = Result<(), Fault>;
+pub(crate) type ChangeResult = Result<(), ChangeFault>;
 
 /// How many removed trees keep their revisions. Without a limit, a site that deploys trees under ever new
 /// names would fill the daemon's memory and the disk.
@@ -79,9 +79,9 @@ pub(crate) struct Part {
     pub tree: String,
     pub role: Role,
     pub is_switched: bool,
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<ChangeResult>,
     /// The result of the automatic rollback that followed its failure.
-    pub reverted: Option<Verdict>,
+    pub reverted: Option<ChangeResult>,
 }
 
 impl Part {
@@ -107,9 +107,9 @@ pub(crate) struct Change {
     pub phase: Phase,
     pub parts: Vec<Part>,
     /// Why it was refused as a whole.
-    pub refusal: Option<Fault>,
+    pub refusal: Option<ChangeFault>,
     /// Set when its timeout has expired.
-    expired: Option<Fault>,
+    expired: Option<ChangeFault>,
     /// The revisions that failed while it was queued. If it asks for the same, it is not a second attempt.
     witnessed: Vec<(String, u64)>,
     /// Whether an undo would revert the trees that it has switched so far.
@@ -152,7 +152,7 @@ pub(crate) enum Event {
     /// The stored revisions of a tree that is about to be added.
     Recalled {
         tree: String,
-        ledger: Ledger,
+        ledger: RevisionLedger,
     },
     /// A new change, which gets the ID [`Machine::next_id`].
     Submit(Order),
@@ -174,17 +174,17 @@ pub(crate) enum Event {
     /// read.
     Refused {
         id: u64,
-        fault: Fault,
+        fault: ChangeFault,
         invalid: Option<(String, Configuration)>,
     },
     Observed {
         tree: String,
         subject: Subject,
-        verdict: Verdict,
+        verdict: ChangeResult,
     },
     Expired {
         id: u64,
-        fault: Fault,
+        fault: ChangeFault,
     },
     /// The services of a revision that did not go live are running.
     Recovered {
@@ -232,7 +232,7 @@ pub(crate) enum Effect {
 pub(crate) struct Machine {
     last_id: u64,
     pub changes: Vec<Change>,
-    pub ledgers: BTreeMap<String, Ledger>,
+    pub ledgers: BTreeMap<String, RevisionLedger>,
     /// The trees that have a ledger but no revision in effect, in the order of their removal.
     #[serde(default)]
     removed: Vec<String>,
@@ -279,7 +279,7 @@ impl Machine {
             Event::Started { trees, origin, is_cold } => self.start(trees, &origin, is_cold, &mut effects),
             Event::Recalled { tree, ledger } => {
                 self.ledgers.insert(tree.clone(), ledger);
-                self.close(&tree, true, &Fault::Interrupted("woodward was started again".to_owned()));
+                self.close(&tree, true, &ChangeFault::Interrupted("woodward was started again".to_owned()));
                 self.put_into_effect(&tree, None);
             }
             Event::Submit(order) => {
@@ -481,18 +481,18 @@ impl Machine {
             Some(earlier) if earlier.stage == Stage::Live => earlier.stage = Stage::Replaced,
             Some(earlier) => {
                 let earlier = earlier.number;
-                self.conclude(tree, earlier, Stage::Superseded, Err(Fault::Superseded));
+                self.conclude(tree, earlier, Stage::Superseded, Err(ChangeFault::Superseded));
             }
             None => {}
         }
         for part in self.parts_mut().filter(|part| part.tree == tree && part.is_switched) {
-            part.verdict.get_or_insert(Err(Fault::Superseded));
+            part.verdict.get_or_insert(Err(ChangeFault::Superseded));
         }
     }
 
     /// Gives a revision its outcome, unless it has one, and passes it to the changes that follow the
     /// revision.
-    fn conclude(&mut self, tree: &str, number: u64, stage: Stage, verdict: Verdict) {
+    fn conclude(&mut self, tree: &str, number: u64, stage: Stage, verdict: ChangeResult) {
         let Some(revision) = self.revision_mut(tree, number).filter(|revision| revision.is_under_way())
         else {
             return;
@@ -501,7 +501,7 @@ impl Machine {
         for part in self.parts_mut().filter(|part| part.follows(tree, number)) {
             part.verdict.get_or_insert_with(|| verdict.clone());
         }
-        if matches!(verdict, Err(Fault::Refused { .. } | Fault::NotUp { .. })) {
+        if matches!(verdict, Err(ChangeFault::Refused { .. } | ChangeFault::NotUp { .. })) {
             let queued = self.changes.iter_mut().filter(|change| change.reverts.is_none());
             for change in queued.filter(|change| matches!(change.phase, Phase::Queued | Phase::Checking)) {
                 change.witnessed.push((tree.to_owned(), number));
@@ -514,7 +514,7 @@ impl Machine {
     /// ordered one.
     fn revert_if_ordered(&mut self, tree: &str, number: u64) {
         let has_failed = self.revision(tree, number).is_some_and(|revision| {
-            revision.stage == Stage::Failed && revision.fault.as_ref().is_some_and(Fault::is_revertible)
+            revision.stage == Stage::Failed && revision.fault.as_ref().is_some_and(ChangeFault::is_revertible)
         });
         let follows = |change: &&Change| change.parts.iter().any(|part| part.follows(tree, number));
         let ordered = self.changes.iter().filter(follows).find(|change| change.order.rollback);
@@ -529,7 +529,7 @@ impl Machine {
     }
 
     /// Ends the turn of a change. Trees that it has already switched stay so.
-    fn refuse(&mut self, id: u64, fault: &Fault, effects: &mut Vec<Effect>) {
+    fn refuse(&mut self, id: u64, fault: &ChangeFault, effects: &mut Vec<Effect>) {
         let Some(change) = self.change_mut(id).filter(|change| change.phase != Phase::Waiting) else {
             return;
         };
@@ -547,13 +547,13 @@ impl Machine {
                 self.conclude(&tree, number, Stage::Refused, Err(fault.clone()));
             }
             // A verdict may have been ignored during the commit.
-            let current = self.ledgers.get(&tree).and_then(Ledger::current);
+            let current = self.ledgers.get(&tree).and_then(RevisionLedger::current);
             let open = current.filter(|current| was_committing && current.stage == Stage::Switching);
             effects.extend(open.map(|current| Effect::Watch(tree.clone(), current.number)));
         }
     }
 
-    fn observed(&mut self, tree: &str, subject: Subject, verdict: Verdict) {
+    fn observed(&mut self, tree: &str, subject: Subject, verdict: ChangeResult) {
         // The engine may already run the next revision, whose processes say nothing about this one.
         let is_in_doubt =
             self.changes.iter().filter(|change| change.phase == Phase::Committing).any(|change| {
@@ -569,7 +569,7 @@ impl Machine {
                 verdict,
             ),
             Subject::Change(id) => {
-                let verdict = if is_in_doubt { Err(Fault::Superseded) } else { verdict };
+                let verdict = if is_in_doubt { Err(ChangeFault::Superseded) } else { verdict };
                 let mut parts = self.change_mut(id).into_iter().flat_map(|change| &mut change.parts);
                 if let Some(part) = parts.find(|part| part.tree == tree) {
                     part.verdict.get_or_insert(verdict);
@@ -622,7 +622,7 @@ impl Machine {
                 return effects.push(Effect::Check(next.id));
             }
             // A later change has replaced the failed revision, and must not be rolled back in its place.
-            (next.phase, next.refusal) = (Phase::Waiting, Some(Fault::Superseded));
+            (next.phase, next.refusal) = (Phase::Waiting, Some(ChangeFault::Superseded));
         }
     }
 
@@ -657,7 +657,7 @@ impl Machine {
         is_cold: bool,
         effects: &mut Vec<Effect>,
     ) {
-        let fault = Fault::Interrupted(
+        let fault = ChangeFault::Interrupted(
             if is_cold { "woodward was started again" } else { "the daemon was replaced" }.to_owned(),
         );
         let identity_of =
@@ -685,7 +685,8 @@ impl Machine {
                 let number = ledger.add(configuration, origin.clone());
                 self.put_into_effect(&tree, Some(number));
             }
-            let open = self.ledgers.get(&tree).and_then(Ledger::current).filter(|now| now.is_under_way());
+            let open =
+                self.ledgers.get(&tree).and_then(RevisionLedger::current).filter(|now| now.is_under_way());
             effects.extend(open.map(|current| Effect::Watch(tree.clone(), current.number)));
         }
 
@@ -694,7 +695,7 @@ impl Machine {
     }
 
     /// Gives an outcome to the revisions of a tree that no daemon will continue.
-    fn close(&mut self, tree: &str, is_cold: bool, fault: &Fault) {
+    fn close(&mut self, tree: &str, is_cold: bool, fault: &ChangeFault) {
         for revision in self.ledgers.get(tree).cloned().unwrap_or_default().revisions {
             match revision.stage {
                 Stage::Preparing => self.conclude(tree, revision.number, Stage::Refused, Err(fault.clone())),
@@ -712,7 +713,7 @@ impl Machine {
         &mut self,
         change: &Change,
         identity_of: &dyn Fn(&str) -> Option<&'t String>,
-        fault: &Fault,
+        fault: &ChangeFault,
     ) {
         for part in change.parts.iter().filter(|_| change.phase == Phase::Committing) {
             let has_taken_effect = match part.role {

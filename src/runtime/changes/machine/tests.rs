@@ -17,7 +17,7 @@ struct Client {
     rollback: bool,
     /// The ID of its change, once it is submitted.
     id: Option<u64>,
-    outcome: Option<Verdict>,
+    outcome: Option<ChangeResult>,
     /// Whether its release has served since it was submitted.
     has_served: bool,
 }
@@ -58,8 +58,8 @@ fn configuration(release: &str, cause: Cause, source: Option<u64>) -> Configurat
     Configuration { source, ..Configuration::new(release.to_owned(), cause, String::new()) }
 }
 
-fn not_up() -> Fault {
-    Fault::NotUp { why: String::new(), history: String::new(), path: String::new() }
+fn not_up() -> ChangeFault {
+    ChangeFault::NotUp { why: String::new(), history: String::new(), path: String::new() }
 }
 
 fn started(release: &str, is_cold: bool) -> Event {
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    fn ledger(&self) -> &Ledger {
+    fn ledger(&self) -> &RevisionLedger {
         &self.machine.ledgers[TREE]
     }
 
@@ -197,7 +197,7 @@ impl World {
                     self.migrations.push(wanted.identity.clone());
                 }
 
-                let fault = Fault::Refused { code: 1, error: String::new() };
+                let fault = ChangeFault::Refused { code: 1, error: String::new() };
                 if is_due && (wanted.identity == "broken" || self.aborted.contains(&id)) {
                     self.feed(Event::Refused { id, fault, invalid: None })
                 } else {
@@ -244,7 +244,7 @@ impl World {
             }
             Work::Timer(id) => {
                 (self.timeouts, self.is_disturbed) = (self.timeouts - 1, true);
-                self.feed(Event::Expired { id, fault: Fault::TimedOut(String::new()) });
+                self.feed(Event::Expired { id, fault: ChangeFault::TimedOut(String::new()) });
             }
         }
     }
@@ -368,7 +368,7 @@ fn every_order_of_a_hanging_release_and_a_failing_migration_keeps_the_rules() {
 }
 
 /// Deploys a release from start to end.
-fn deploy(machine: &mut Machine, configuration: Configuration, verdict: Verdict) {
+fn deploy(machine: &mut Machine, configuration: Configuration, verdict: ChangeResult) {
     let id = machine.next_id();
     let tree = || TREE.to_owned();
     machine.step(Event::Submit(Order::default()));
@@ -412,7 +412,7 @@ fn a_cold_start_creates_a_revision_only_if_it_differs_from_the_live_one() {
 
 /// Plays steps such as `v1`, `to 2`, `undo v1` and `recovers` after revision 1. A step that ends in `!`
 /// fails.
-fn ledger_after(steps: &str) -> Ledger {
+fn ledger_after(steps: &str) -> RevisionLedger {
     let mut machine = live_machine();
     for step in steps.split(", ") {
         let ledger = machine.ledgers[TREE].clone();

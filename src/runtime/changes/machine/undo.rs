@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cause, Ledger, Machine, Role, Stage};
+use super::{Cause, Machine, RevisionLedger, Role, Stage};
 
 /// The state before the daemon's last change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ impl Machine {
             Role::Removes => None,
             Role::Joins(_) | Role::Adjusts => return,
         };
-        let current = self.ledgers.get(tree).and_then(Ledger::current);
+        let current = self.ledgers.get(tree).and_then(RevisionLedger::current);
         if current.zip(new).is_some_and(|(current, new)| current.is_same(new)) {
             return;
         }

@@ -1,6 +1,6 @@
 //! The properties that the fuzz target checks for the stored files of revisions.
 
-use super::{Ledger, Machine, RunFile, Snapshot, digest_of};
+use super::{Machine, RevisionLedger, RunFile, Snapshot, digest_of};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::secrets::hide_value;
 use crate::util::values::encoding::to_path;
@@ -9,7 +9,7 @@ use crate::util::values::encoding::to_path;
 pub(in crate::runtime::changes) fn machine(json: &[u8]) -> Option<Machine> {
     let machine = serde_json::from_slice::<Machine>(json).ok().or_else(|| {
         let mut machine = Machine::default();
-        machine.ledgers.insert("t0".to_owned(), serde_json::from_slice::<Ledger>(json).ok()?);
+        machine.ledgers.insert("t0".to_owned(), serde_json::from_slice::<RevisionLedger>(json).ok()?);
         Some(machine)
     })?;
     let stored = serde_json::to_vec(&RunFile { machine: &machine, state: None }).expect("JSON");

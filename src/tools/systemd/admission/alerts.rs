@@ -15,7 +15,7 @@ use crate::alert::monitor::finding::{Advice, Finding, Survey};
 use crate::alert::monitor::{Attachment, Monitor, Options};
 use crate::alert::{Alerter, ChannelStatus};
 use crate::daemon::alerts::channels_without_daemon;
-use crate::record::condition::{Condition, Fault, ProblemKind};
+use crate::record::condition::{Condition, ProblemKind, RowFault};
 use crate::record::state::LastRun;
 use crate::settings::{self, Settings, Sources};
 use crate::tools::systemd::installed::{Installed, Node, Role, exits};
@@ -155,10 +155,10 @@ fn describe(supervisor: &Supervisor, AlertArgs { unit, reason, .. }: &AlertArgs)
     let is_job = found.is_some_and(|(_, node)| node.role == Role::Job);
 
     let mut fault = if is_job {
-        Fault::new(path, ProblemKind::JobFailed, true, format!("Its last run failed: {reason}."))
+        RowFault::new(path, ProblemKind::JobFailed, true, format!("Its last run failed: {reason}."))
     } else {
         let kind = if *unit == supervisor.unit { ProblemKind::TreeEnded } else { ProblemKind::Parked };
-        Fault::new(path, kind, true, format!("{unit} stays down: {reason}."))
+        RowFault::new(path, kind, true, format!("{unit} stays down: {reason}."))
     };
 
     let mut attachment = Attachment::default();

@@ -41,7 +41,7 @@ struct Dependency<'a> {
 
 /// The state of an outdated follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum FollowerState {
     /// It has passed its admission, and is not being stopped.
     Running,
     /// It is on its way down, or to its next admission.
@@ -69,7 +69,7 @@ pub(crate) fn unlink(args: &Args) -> ExitCode {
     let Some(follower) = Follower::new(args) else { return ExitCode::FAILURE };
     let supervisor = &follower.supervisor;
     let own = supervisor.run_of(follower.unit);
-    if follower.standing(&own) != Standing::Running {
+    if follower.standing(&own) != FollowerState::Running {
         return ExitCode::SUCCESS;
     }
 
@@ -128,20 +128,20 @@ impl<'a> Follower<'a> {
         // running is not a new run, and one that has just stopped waiting does not seem to be gone.
         let was_waiting = supervisor.is_waiting(self.unit);
         let standing = match self.standing(&supervisor.run_of(self.unit)) {
-            Standing::Exited if supervisor.was_stopped(self.unit) => Standing::Gone,
-            Standing::Exited | Standing::Gone if was_waiting => Standing::Waiting,
+            FollowerState::Exited if supervisor.was_stopped(self.unit) => FollowerState::Gone,
+            FollowerState::Exited | FollowerState::Gone if was_waiting => FollowerState::Waiting,
             standing => standing,
         };
         let Some((lost, _)) = supervisor.read_outdated(self.unit) else { return false };
 
         match (standing, self.supply(lost)) {
-            (Standing::Changing, _) | (Standing::Running, Supply::Starting(_)) => {}
-            (Standing::Gone, _) => {
+            (FollowerState::Changing, _) | (FollowerState::Running, Supply::Starting(_)) => {}
+            (FollowerState::Gone, _) => {
                 supervisor.forget_outdated(self.unit);
                 return false;
             }
 
-            (Standing::Running, Supply::Ready) => {
+            (FollowerState::Running, Supply::Ready) => {
                 // That can take long enough for an operator to stop this follower.
                 if self.stop_outdated_followers() && !self.is_running() {
                     return true;
@@ -150,18 +150,23 @@ impl<'a> Follower<'a> {
                 supervisor.keep_down_below(self.unit, lost);
                 self.run(&["restart", "--no-block"]);
             }
-            (Standing::Running, Supply::Overdue(dependency) | Supply::Down(dependency)) => {
+            (FollowerState::Running, Supply::Overdue(dependency) | Supply::Down(dependency)) => {
                 self.stop_for(dependency, lost, &["stop", "--no-block"]);
             }
 
-            (Standing::Waiting | Standing::Exited, Supply::Ready) => self.run(&["start", "--no-block"]),
-            (Standing::Exited, Supply::Starting(other) | Supply::Overdue(other) | Supply::Down(other)) => {
+            (FollowerState::Waiting | FollowerState::Exited, Supply::Ready) => {
+                self.run(&["start", "--no-block"])
+            }
+            (
+                FollowerState::Exited,
+                Supply::Starting(other) | Supply::Overdue(other) | Supply::Down(other),
+            ) => {
                 supervisor.note_waiting(self.unit, other);
             }
-            (Standing::Waiting, Supply::Starting(_) | Supply::Overdue(_)) => {
+            (FollowerState::Waiting, Supply::Starting(_) | Supply::Overdue(_)) => {
                 supervisor.watch_for_stop(self.unit)
             }
-            (Standing::Waiting, Supply::Down(dependency)) => {
+            (FollowerState::Waiting, Supply::Down(dependency)) => {
                 // The dependency's next admission finds this note, unless it has happened in the meantime.
                 supervisor.note_waiting(self.unit, dependency);
                 supervisor.watch_for_stop(self.unit);
@@ -171,9 +176,9 @@ impl<'a> Follower<'a> {
         true
     }
 
-    fn standing(&self, own: &UnitProperties) -> Standing {
+    fn standing(&self, own: &UnitProperties) -> FollowerState {
         if own.has_job() && self.supervisor.is_being_stopped(self.unit) {
-            return Standing::Changing;
+            return FollowerState::Changing;
         }
 
         // The job may have been a stop that finished between the two queries.
@@ -182,17 +187,17 @@ impl<'a> Follower<'a> {
         let is_starting = ["start-pre", "start", "start-post"].contains(&own.get("SubState"));
 
         match own.get("ActiveState") {
-            _ if own.is_active() || is_starting => Standing::Running,
-            "inactive" | "failed" if own.has_job() => Standing::Changing,
-            "inactive" | "failed" if self.supervisor.is_waiting(self.unit) => Standing::Waiting,
-            "inactive" if own.has_finished() => Standing::Exited,
-            "inactive" | "failed" => Standing::Gone,
-            _ => Standing::Changing,
+            _ if own.is_active() || is_starting => FollowerState::Running,
+            "inactive" | "failed" if own.has_job() => FollowerState::Changing,
+            "inactive" | "failed" if self.supervisor.is_waiting(self.unit) => FollowerState::Waiting,
+            "inactive" if own.has_finished() => FollowerState::Exited,
+            "inactive" | "failed" => FollowerState::Gone,
+            _ => FollowerState::Changing,
         }
     }
 
     fn is_running(&self) -> bool {
-        self.standing(&self.supervisor.run_of(self.unit)) == Standing::Running
+        self.standing(&self.supervisor.run_of(self.unit)) == FollowerState::Running
     }
 
     fn supply(&self, lost: Time) -> Supply<'a> {

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use super::super::Loaded;
-use super::ledger::Ledger;
+use super::ledger::KeyLedger;
 use crate::tree::write::Node;
 use crate::tree::{self, Files, Severity};
 
@@ -51,7 +51,7 @@ pub fn check(keys: &[(&str, &str)]) -> Result<(), String> {
 }
 
 /// Removes the optional keys that a tree rejects, alone or beside an earlier key, and reports their lines.
-pub fn remove_rejected(keys: &mut Vec<(String, String)>, unit: &Loaded, ledger: &mut Ledger<'_>) {
+pub fn remove_rejected(keys: &mut Vec<(String, String)>, unit: &Loaded, ledger: &mut KeyLedger<'_>) {
     let all = || keys.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     // These two keys decide which other keys a service may have.
     let mut accepted: Vec<_> = all().filter(|(key, _)| matches!(*key, "kind" | "restart")).collect();

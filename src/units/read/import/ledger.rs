@@ -1,8 +1,8 @@
 //! Tracks which lines of a unit the import has consumed, and reports all the others.
 //!
 //! A converter can mark a key as consumed only by reading it or by giving a reason that appears in the
-//! report. [`Ledger::close`] then reports every effective line that is left, so a converter cannot lose one
-//! by forgetting it.
+//! report. [`KeyLedger::close`] then reports every effective line that is left, so a converter cannot lose
+//! one by forgetting it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::sort::StableSort;
 
 /// The consumed keys of one unit, and what is reported about it.
-pub struct Ledger<'u> {
+pub struct KeyLedger<'u> {
     unit: &'u Loaded,
     consumed: BTreeSet<(String, String)>,
     /// The lines that were not carried over.
@@ -23,9 +23,9 @@ pub struct Ledger<'u> {
     pub notes: Vec<String>,
 }
 
-impl<'u> Ledger<'u> {
-    pub fn new(unit: &'u Loaded) -> Ledger<'u> {
-        Ledger { unit, consumed: BTreeSet::new(), left: Vec::new(), notes: Vec::new() }
+impl<'u> KeyLedger<'u> {
+    pub fn new(unit: &'u Loaded) -> KeyLedger<'u> {
+        KeyLedger { unit, consumed: BTreeSet::new(), left: Vec::new(), notes: Vec::new() }
     }
 
     /// Consumes a key, and returns its effective lines.
@@ -41,7 +41,7 @@ impl<'u> Ledger<'u> {
         self.take_all(section, key).pop()
     }
 
-    /// Like [`Ledger::take`], but returns the parsed value. A value that cannot be parsed is reported.
+    /// Like [`KeyLedger::take`], but returns the parsed value. A value that cannot be parsed is reported.
     #[must_use]
     pub fn parse<T>(&mut self, section: &str, key: &str, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
         let line = self.take(section, key)?;

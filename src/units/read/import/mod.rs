@@ -30,7 +30,7 @@ use crate::tree::write::{self, Node, string, table};
 use crate::util::sort::CollectMap;
 use activation::Activation;
 use group::{Group, Strategy};
-use ledger::Ledger;
+use ledger::KeyLedger;
 use worker::ServiceImporter;
 
 /// The placeholder for a command that cannot be imported. The tree is rejected until the operator replaces
@@ -82,7 +82,7 @@ pub struct Left {
 
 impl Imported {
     /// Adds what is reported about a unit.
-    fn add(&mut self, unit: &str, ledger: Ledger<'_>) {
+    fn add(&mut self, unit: &str, ledger: KeyLedger<'_>) {
         self.left.extend(ledger.left);
         self.remarks.extend(ledger.notes.into_iter().map(|text| (unit.to_owned(), text)));
     }

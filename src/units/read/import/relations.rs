@@ -1,7 +1,7 @@
 //! Accounts for the lines that relate units to each other, and for the units that do not become services.
 
 use super::super::graph::UnitGraph;
-use super::ledger::{Ledger, no_equivalent};
+use super::ledger::{KeyLedger, no_equivalent};
 use super::{Imported, Left, generated, socket, timer};
 
 /// The dependencies that the order and the strategies of the tree express, if both units are part of it.
@@ -49,7 +49,7 @@ fn is_inside(graph: &UnitGraph, at: usize, members: &[usize]) -> bool {
 
 /// Consumes a unit's dependencies and its `[Install]` section, and reports those that the tree cannot
 /// express.
-pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Ledger<'_>) {
+pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut KeyLedger<'_>) {
     let loaded = &graph.units[at].loaded;
     let is_generated = generated::path(graph, at).is_some();
     for key in DEPENDENCY_KEYS {
@@ -142,7 +142,7 @@ pub fn account_for_other_units(
             continue;
         }
 
-        let mut ledger = Ledger::new(&unit.loaded);
+        let mut ledger = KeyLedger::new(&unit.loaded);
         if unit.loaded.masked {
             ledger.left.push(Left::of_unit(name, "Unit", "the unit is masked"));
         } else if generated::path(graph, at).is_some() {

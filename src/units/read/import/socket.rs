@@ -4,7 +4,7 @@ use std::num::NonZeroU16;
 
 use super::super::graph::UnitGraph;
 use super::super::values;
-use super::ledger::{Ledger, no_equivalent};
+use super::ledger::{KeyLedger, no_equivalent};
 use super::relations;
 use crate::tree::write::{string, table};
 
@@ -34,12 +34,12 @@ pub fn listen(
     graph: &UnitGraph,
     at: usize,
     members: &[usize],
-    report: &mut Ledger<'_>,
+    report: &mut KeyLedger<'_>,
 ) -> (Vec<Listen>, Vec<usize>) {
     let sockets = sockets(graph, at);
     let mut listen = Vec::new();
     for socket in &sockets {
-        let mut ledger = Ledger::new(&graph.units[*socket].loaded);
+        let mut ledger = KeyLedger::new(&graph.units[*socket].loaded);
         listen.extend(convert_socket_unit(graph, *socket, &mut ledger));
         relations::account(graph, *socket, members, &mut ledger);
         ledger.close(no_equivalent);
@@ -54,7 +54,7 @@ pub fn listen(
 /// name.
 pub fn descriptor_names(graph: &UnitGraph, at: usize) -> Vec<String> {
     let one = |socket: &usize| {
-        let listen = convert_socket_unit(graph, *socket, &mut Ledger::new(&graph.units[*socket].loaded));
+        let listen = convert_socket_unit(graph, *socket, &mut KeyLedger::new(&graph.units[*socket].loaded));
         vec![descriptor_name(graph, *socket); listen.len()]
     };
     sockets(graph, at).iter().flat_map(one).collect()
@@ -86,7 +86,7 @@ fn descriptor_name(graph: &UnitGraph, socket: usize) -> String {
 }
 
 /// Converts the sockets of one unit, in file order.
-fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>) -> Vec<Listen> {
+fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut KeyLedger<'_>) -> Vec<Listen> {
     let loaded = &graph.units[socket].loaded;
     let mut listen: Vec<Listen> = Vec::new();
     match super::generated::path(graph, socket) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::super::graph::UnitGraph;
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
-use super::ledger::{Ledger, no_equivalent};
+use super::ledger::{KeyLedger, no_equivalent};
 use super::{Left, relations};
 use crate::plan::schedule::Calendar;
 use crate::tree::write::{list, string, table};
@@ -89,7 +89,7 @@ impl Timers {
             let name = graph.name(trigger);
             let loaded = &graph.units[trigger].loaded;
             let is_generated = super::generated::path(graph, trigger).is_some();
-            let mut ledger = Ledger::new(loaded);
+            let mut ledger = KeyLedger::new(loaded);
             for key in TRIGGER_KEYS {
                 // The loop below reads these lines in the order of the file.
                 let _ = ledger.take_all("Timer", key);

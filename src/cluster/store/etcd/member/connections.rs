@@ -16,7 +16,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Member, Pool, RETRY_DELAY};
-use crate::cluster::store::etcd::fault::{Fault, invalid_response};
+use crate::cluster::store::etcd::fault::{MemberFault, invalid_response};
 use crate::cluster::store::etcd::gateway::{RANGE, RangeResponse, STATUS};
 use crate::net::http::{self, Connection};
 use crate::net::tls::Tls;
@@ -54,8 +54,8 @@ impl Member {
         self: &Arc<Self>,
         pool: Pool,
         until: Instant,
-    ) -> Result<Connection, Fault> {
-        let mut connection = self.connect(until).await.map_err(|why| Fault::unreachable(false, why))?;
+    ) -> Result<Connection, MemberFault> {
+        let mut connection = self.connect(until).await.map_err(|why| MemberFault::unreachable(false, why))?;
         if pool == Pool::OneShot || self.common.cluster().is_none() {
             return Ok(connection);
         }
@@ -71,13 +71,14 @@ impl Member {
                 // Some releases close the connection when they refuse the status query, which may become
                 // apparent only now.
                 if response.is_err() && path == RANGE {
-                    connection = self.connect(until).await.map_err(|why| Fault::unreachable(false, why))?;
+                    connection =
+                        self.connect(until).await.map_err(|why| MemberFault::unreachable(false, why))?;
                     response = connection.post(&self.place, path, &headers, body).await;
                 }
 
                 let (head, incoming) =
-                    response.map_err(|miss| Fault::unreachable(false, miss.why))?.into_parts();
-                let body = http::whole(incoming).await.map_err(|why| Fault::unreachable(false, why))?;
+                    response.map_err(|miss| MemberFault::unreachable(false, miss.why))?.into_parts();
+                let body = http::whole(incoming).await.map_err(|why| MemberFault::unreachable(false, why))?;
                 if head.status == StatusCode::OK {
                     // Both responses have a header.
                     let response: RangeResponse =
@@ -85,7 +86,7 @@ impl Member {
                     return self
                         .common
                         .check_header(&response.header)
-                        .map_err(|why| Fault::refused(false, why));
+                        .map_err(|why| MemberFault::refused(false, why));
                 }
             }
             // This member answers nothing without a login. The response to the actual request will show its
@@ -95,7 +96,7 @@ impl Member {
 
         timeout_at(until, request)
             .await
-            .unwrap_or_else(|_| Err(Fault::unreachable(false, "the request timed out")))?;
+            .unwrap_or_else(|_| Err(MemberFault::unreachable(false, "the request timed out")))?;
         Ok(connection)
     }
 

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Deadlines, LOGIN_TIMEOUT, Member, Pool, RETRY_DELAY};
 use crate::cluster::store::etcd::credentials::Login;
-use crate::cluster::store::etcd::fault::{Fault, RequestError};
+use crate::cluster::store::etcd::fault::{MemberFault, RequestError};
 use crate::cluster::store::etcd::gateway::{self, ErrorResponse, LoginResponse, Unchecked};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
@@ -36,9 +36,9 @@ impl Member {
 
     /// Returns the auth token, logging in if necessary, or `None` if no login is needed. A login that
     /// outlasts `until` continues in the background, so the next request can use its token.
-    pub(super) async fn token(self: &Arc<Self>, until: Instant) -> Result<Option<Arc<str>>, Fault> {
+    pub(super) async fn token(self: &Arc<Self>, until: Instant) -> Result<Option<Arc<str>>, MemberFault> {
         let Some(login) = &self.common.credentials.login else { return Ok(None) };
-        let late = || Fault::unreachable(false, "the login timed out");
+        let late = || MemberFault::unreachable(false, "the login timed out");
         let alone = timeout_at(until, self.login_lock.clone().lock_owned()).await.map_err(|_| late())?;
         let (token, refused) = {
             let state = self.state.locked();
@@ -51,7 +51,7 @@ impl Member {
             && Instant::now() < retry_at
             && login.password.latest().await == password
         {
-            return Err(Fault::refused(false, why));
+            return Err(MemberFault::refused(false, why));
         }
         let this = self.clone();
         let login = login.clone();
@@ -64,10 +64,14 @@ impl Member {
 
     /// Logs in and records the result. The deadline `connected` keeps a dead address from delaying the next
     /// request.
-    async fn log_in(self: &Arc<Self>, login: &Login, connected: Instant) -> Result<Option<Arc<str>>, Fault> {
+    async fn log_in(
+        self: &Arc<Self>,
+        login: &Login,
+        connected: Instant,
+    ) -> Result<Option<Arc<str>>, MemberFault> {
         let (mut password, before) = login.passwords().await;
         let mut response = self.authenticate(&login.name, &password, connected).await;
-        if let (Err(Fault { refused: true, .. }), Some(before)) = (&response, before) {
+        if let (Err(MemberFault { refused: true, .. }), Some(before)) = (&response, before) {
             // The member has just responded, so it gets the full login timeout.
             let other = self.authenticate(&login.name, &before, Instant::now() + LOGIN_TIMEOUT).await;
             if other.is_ok() {
@@ -98,7 +102,7 @@ impl Member {
         name: &str,
         password: &str,
         connect: Instant,
-    ) -> Result<Option<Arc<str>>, Fault> {
+    ) -> Result<Option<Arc<str>>, MemberFault> {
         let request = self.round_trip::<Unchecked<LoginResponse>>(
             Pool::OneShot,
             "/v3/auth/authenticate",
@@ -108,16 +112,16 @@ impl Member {
         );
         match request.await {
             Ok(Unchecked(LoginResponse { token, .. })) if !token.is_empty() => Ok(Some(token.into())),
-            Ok(_) => Err(Fault::refused(false, "the login response contains no token")),
+            Ok(_) => Err(MemberFault::refused(false, "the login response contains no token")),
             Err(RequestError::Etcd(problem)) if problem.is_auth_disabled() => {
                 tracing::warn!(member = %self.name, "a login is configured, but etcd has authentication disabled");
                 Ok(None)
             }
             Err(refusal) => {
-                let Fault { refused, why, .. } = refusal.into_fault();
+                let MemberFault { refused, why, .. } = refusal.into_fault();
                 // A member that cannot be reached has not judged the login.
                 let why = if refused { format!("cannot log in as {name}: {why}") } else { why };
-                Err(Fault { maybe_applied: false, refused, why })
+                Err(MemberFault { maybe_applied: false, refused, why })
             }
         }
     }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::login::RefusedLogin;
 use super::Common;
-use super::fault::{Fault, RequestError, classify_error, invalid_response};
+use super::fault::{MemberFault, RequestError, classify_error, invalid_response};
 use super::gateway::{
     self, HasHeader, Header, RANGE, RangeResponse, STATUS, Status, TXN, Unchecked, is_full,
 };
@@ -90,7 +90,7 @@ struct MemberState {
     refused_login: Option<RefusedLogin>,
     /// Whether the last request was answered in time.
     healthy: bool,
-    fault: Option<Fault>,
+    fault: Option<MemberFault>,
     id: Option<u64>,
     leads: bool,
     /// Whether the member has refused to list the members.
@@ -154,7 +154,7 @@ impl Member {
     ///
     /// Some successes do not clear a fault: a full etcd answers everything except writes, and one that
     /// refuses the login still answers status queries.
-    fn record_result(&self, path: &str, fault: Option<&Fault>) {
+    fn record_result(&self, path: &str, fault: Option<&MemberFault>) {
         if fault.is_some() {
             self.common.credentials.check_soon();
         }
@@ -162,7 +162,7 @@ impl Member {
         let mut state = self.state.locked();
         state.healthy = fault.is_none();
         state.is_host_silent &= !state.healthy;
-        let outlasts = |fault: &Fault| match path {
+        let outlasts = |fault: &MemberFault| match path {
             TXN => false,
             STATUS => fault.refused,
             _ => is_full(&fault.why),
@@ -189,7 +189,7 @@ impl Member {
 
     /// Returns a header with the member's cluster ID and member ID. Some releases show their status only to
     /// administrators, so a refusal falls back to a range request.
-    pub(super) async fn identify(self: &Arc<Self>, until: Instant) -> Result<Header, Fault> {
+    pub(super) async fn identify(self: &Arc<Self>, until: Instant) -> Result<Header, MemberFault> {
         let status =
             self.request_with_login::<Unchecked<Status>>(Pool::OneShot, STATUS, "{}".into(), until).await;
         let header = match status {
@@ -202,7 +202,7 @@ impl Member {
             response => response.map(|response| response.0.header),
         };
         let header = header.and_then(|header| match header.cluster_id {
-            0 => Err(Fault::refused(false, "invalid response: no cluster ID")),
+            0 => Err(MemberFault::refused(false, "invalid response: no cluster ID")),
             _ => Ok(header),
         });
         self.record_result(STATUS, header.as_ref().err());
@@ -236,7 +236,7 @@ impl Member {
     }
 
     /// Queries the member's status, which includes the leader.
-    pub(super) async fn status(self: &Arc<Self>, until: Instant) -> Result<Status, Fault> {
+    pub(super) async fn status(self: &Arc<Self>, until: Instant) -> Result<Status, MemberFault> {
         self.request_with_login(Pool::General, STATUS, "{}".into(), until).await
     }
 
@@ -264,7 +264,7 @@ impl Member {
         path: &str,
         body: Bytes,
         until: Instant,
-    ) -> Result<T, Fault> {
+    ) -> Result<T, MemberFault> {
         let response = self.request_with_login(pool, path, body, until).await;
         self.record_result(path, response.as_ref().err());
         response
@@ -277,7 +277,7 @@ impl Member {
         path: &str,
         body: Bytes,
         until: Instant,
-    ) -> Result<T, Fault> {
+    ) -> Result<T, MemberFault> {
         for again in [true, false] {
             let token = self.token(until).await?;
             match self.round_trip(pool, path, token.as_deref(), body.clone(), Deadlines::both(until)).await {
@@ -287,7 +287,7 @@ impl Member {
                 response => return response.map_err(RequestError::into_fault),
             }
         }
-        Err(Fault::refused(false, "it rejects the login token that it issued"))
+        Err(MemberFault::refused(false, "it rejects the login token that it issued"))
     }
 
     /// Sends one request and reads the whole response.
@@ -303,9 +303,12 @@ impl Member {
         let (mut connection, status, incoming) = self.send(pool, path, token, body, times).await?;
         let body = match timeout_at(until, http::whole(incoming)).await {
             Ok(Ok(body)) => body,
-            Ok(Err(why)) => return Err(RequestError::Fault(Fault::unreachable(true, why))),
+            Ok(Err(why)) => return Err(RequestError::Fault(MemberFault::unreachable(true, why))),
             Err(_) => {
-                return Err(RequestError::Fault(Fault::unreachable(true, "the response is incomplete")));
+                return Err(RequestError::Fault(MemberFault::unreachable(
+                    true,
+                    "the response is incomplete",
+                )));
             }
         };
 
@@ -317,7 +320,7 @@ impl Member {
             if let Some(header) = response.header() {
                 self.common
                     .check_header(header)
-                    .map_err(|why| RequestError::Fault(Fault::refused(true, why)))?;
+                    .map_err(|why| RequestError::Fault(MemberFault::refused(true, why)))?;
                 self.state.locked().id = Some(header.member_id);
             }
             Ok(response)
@@ -362,8 +365,12 @@ impl Member {
                 }
                 // The connection was closed while it was idle, so try the next one.
                 Ok(Err(miss)) if !miss.sent && !fresh => {}
-                Ok(Err(miss)) => return Err(RequestError::Fault(Fault::unreachable(miss.sent, miss.why))),
-                Err(_) => return Err(RequestError::Fault(Fault::unreachable(true, "the request timed out"))),
+                Ok(Err(miss)) => {
+                    return Err(RequestError::Fault(MemberFault::unreachable(miss.sent, miss.why)));
+                }
+                Err(_) => {
+                    return Err(RequestError::Fault(MemberFault::unreachable(true, "the request timed out")));
+                }
             }
         }
     }
@@ -374,7 +381,7 @@ impl Member {
         path: &str,
         body: Bytes,
         within: Duration,
-    ) -> Result<(Connection, Incoming), Fault> {
+    ) -> Result<(Connection, Incoming), MemberFault> {
         let until = Instant::now() + within;
         for again in [true, false] {
             let token = self.token(until).await?;
@@ -386,8 +393,8 @@ impl Member {
             let response =
                 match timeout_at(until, connection.post(&self.place, path, &headers, body.clone())).await {
                     Ok(Ok(response)) => response,
-                    Ok(Err(miss)) => return Err(Fault::unreachable(miss.sent, miss.why)),
-                    Err(_) => return Err(Fault::unreachable(true, "the request timed out")),
+                    Ok(Err(miss)) => return Err(MemberFault::unreachable(miss.sent, miss.why)),
+                    Err(_) => return Err(MemberFault::unreachable(true, "the request timed out")),
                 };
 
             let (head, incoming) = response.into_parts();
@@ -404,7 +411,7 @@ impl Member {
             }
         }
 
-        Err(Fault::refused(false, "it rejects the login token that it issued"))
+        Err(MemberFault::refused(false, "it rejects the login token that it issued"))
     }
 
     /// Forces a new login before the next request.

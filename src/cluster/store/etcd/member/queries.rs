@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Member, Pool};
-use crate::cluster::store::etcd::fault::Fault;
+use crate::cluster::store::etcd::fault::MemberFault;
 use crate::cluster::store::etcd::gateway::{STATUS, Unchecked};
 use crate::net::http;
 use crate::util::sync::Locked;
@@ -25,7 +25,7 @@ impl Member {
         self: &Arc<Self>,
         path: &str,
         until: Instant,
-    ) -> Result<Unchecked<Json>, Fault> {
+    ) -> Result<Unchecked<Json>, MemberFault> {
         let pool = if self.common.cluster().is_some() { Pool::General } else { Pool::OneShot };
         self.request_with_login(pool, path, "{}".into(), until).await
     }
@@ -97,7 +97,7 @@ impl Member {
     }
 
     /// Records a fault that only the comparison with other members has shown.
-    pub(in super::super) fn note_fault(&self, fault: &Fault) {
+    pub(in super::super) fn note_fault(&self, fault: &MemberFault) {
         self.record_result(STATUS, Some(fault));
     }
 }

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use woodward_engine::cluster::{Answer, Key, Timing, Transaction, Value, Write};
 
-use super::fault::Fault;
+use super::fault::MemberFault;
 use super::gateway::{RANGE, base64};
 use super::member::LOGIN_TIMEOUT;
 use super::{Etcd, Settings, User};
@@ -173,8 +173,8 @@ async fn assert_heartbeat_succeeds(store: &Etcd) {
 
 #[test]
 fn alternating_connection_errors_are_logged_once() {
-    let [route, silent] = ["no route", "no response"].map(|why| Fault::unreachable(false, why));
-    let [login, full] = ["login failed", "it is full"].map(|why| Fault::refused(false, why));
+    let [route, silent] = ["no route", "no response"].map(|why| MemberFault::unreachable(false, why));
+    let [login, full] = ["login failed", "it is full"].map(|why| MemberFault::refused(false, why));
     assert!(route.differs_from(None) && !silent.differs_from(Some(&route)));
     assert!(login.differs_from(Some(&route)) && full.differs_from(Some(&login)));
     assert!(!full.differs_from(Some(&full)) && route.differs_from(Some(&full)));

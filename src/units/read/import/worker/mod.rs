@@ -17,7 +17,7 @@ use super::super::specifiers::Percent;
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::command::Variables;
-use super::ledger::{INVALID, Ledger, no_equivalent};
+use super::ledger::{INVALID, KeyLedger, no_equivalent};
 use super::{accepted, relations};
 use crate::tree::write::{string, table};
 use crate::util::values::durations::show;
@@ -39,7 +39,7 @@ pub struct ServiceImporter<'s> {
     /// The arguments of `command`. The list is empty if the unit has no command that can be imported.
     pub command: Vec<String>,
     /// The consumed keys, and what is reported about the service.
-    pub ledger: Ledger<'s>,
+    pub ledger: KeyLedger<'s>,
     /// The services that are imported together with this one.
     members: &'s [usize],
     /// Whether another unit's crash restarts this service.
@@ -62,7 +62,7 @@ impl<'s> ServiceImporter<'s> {
             generated,
             lines: Vec::new(),
             command: Vec::new(),
-            ledger: Ledger::new(&graph.units[at].loaded),
+            ledger: KeyLedger::new(&graph.units[at].loaded),
             members,
             restarted_by_others,
             variables: Variables::default(),
