@@ -100,7 +100,7 @@ pub fn calendar(data: &[u8]) {
 
 /// Parses an sd_notify message.
 pub fn notify(data: &[u8]) {
-    os::notify::fuzz::message(&String::from_utf8_lossy(data));
+    os::channels::notify::fuzz::message(&String::from_utf8_lossy(data));
 }
 
 /// Reads the reply to a `corbaloc` probe, and parses the input as a reference.

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
+use crate::record::analysis::problems::Severity;
 use crate::record::format::rfc3339;
-use crate::record::problems::Severity;
 use crate::util::terminal::inert;
 
 /// What is known about the end of an [`Alert`].

@@ -35,7 +35,7 @@ use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, 
 
 use crate::daemon::{self, trial};
 pub use crate::util::report;
-use report::{Code, Failure};
+use crate::util::report::{Code, Failure};
 
 /// A process supervisor that applies Erlang/OTP supervision trees to services
 #[derive(Parser)]
@@ -128,7 +128,7 @@ pub fn main() -> ExitCode {
         return stage::enter(args);
     }
 
-    crate::os::memory::frugal();
+    crate::os::own_process::memory::frugal();
     if let Some(code) = woodward_keeper::resume(crate::os::members) {
         return ExitCode::from(code);
     }

@@ -42,10 +42,10 @@ use crate::os::stage;
 use crate::record::log_search::filter;
 use crate::tools::operations::wait::Timeout;
 pub use crate::util::report;
+use crate::util::report::{Code, Failure};
 use command_line::{Arguments, CommandLine};
 use control::act::{ChildRequest, RequestArgs};
 use control::selection::Selection;
-use report::{Code, Failure};
 
 const HELP: &str = "\
 A process supervisor with supervision trees (small build: a container init)
@@ -91,7 +91,7 @@ pub fn main() -> ExitCode {
         woodward_keeper::first::unblock();
         return stage::enter(args.into_iter().skip(1));
     }
-    crate::os::memory::frugal();
+    crate::os::own_process::memory::frugal();
     if let Some(code) = woodward_keeper::resume(crate::os::members) {
         return ExitCode::from(code);
     }

@@ -10,7 +10,7 @@ use woodward_engine::cluster::{Group, Name, Timing, View};
 
 use super::failovers;
 use super::network::Network;
-use crate::os::lease::Lease;
+use crate::os::failover::lease::Lease;
 use crate::plan::failover::{self, Failover, Site};
 use crate::plan::{Plan, together};
 use crate::runtime::groups::changes::{Notes, Review};

@@ -8,7 +8,7 @@ use woodward_engine::cluster::{Condition as Requires, Key, Name, Transaction, Va
 
 use super::Handle;
 use super::starts::Start;
-use crate::record::condition::{Condition, RowCondition};
+use crate::record::analysis::condition::{Condition, RowCondition};
 
 /// Health results change without an event, so the conditions are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -7,10 +7,10 @@
 use woodward_engine::cluster::Name;
 
 use super::runner::RunnerContext;
-use crate::os::net::Presence;
+use crate::os::failover::net::Presence;
 use crate::os::{ExitStatus, TreeGroup, clock};
 use crate::plan::ChildPath;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::command;
 use crate::runtime::groups::pending_hooks::PendingHooks;
 use crate::util::sort::StableSort;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use woodward_engine::cluster::Name;
 
-use crate::os::net::address;
+use crate::os::failover::net::address;
 use crate::plan::failover::Failover;
 
 /// The interfaces without a link at the last check, as pairs of group and interface.

@@ -17,7 +17,7 @@ use super::{failovers, fence};
 use crate::os::{Os, clock};
 use crate::plan::failover::Agent;
 use crate::record::Record;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::Handle;
 use crate::util::sort::StableSort;
 use crate::util::task::spawn;

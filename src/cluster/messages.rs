@@ -8,10 +8,10 @@ use std::time::Duration;
 use woodward_engine::cluster::register::{Order, Why};
 use woodward_engine::cluster::{Fact, Name};
 
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::{Event, Marks, OrNull};
 use crate::record::format::span;
-use crate::record::kinds::EventKind;
-use crate::record::typed::{Event, Marks, OrNull};
 
 /// Returns a clause that explains why a group is where it is.
 pub fn why(why: &Why) -> String {

@@ -84,8 +84,8 @@ use woodward_engine::cluster::{Config, Name, Saved, Term, Timing};
 
 use crate::cluster::store::Store;
 use crate::cluster::store::etcd::Etcd;
-use crate::os::lease::Lease;
-use crate::os::net::NetError;
+use crate::os::failover::lease::Lease;
+use crate::os::failover::net::NetError;
 use crate::os::{Os, TreeGroup};
 use crate::plan::Plan;
 use crate::plan::failover::{Failover, Site};

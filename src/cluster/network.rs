@@ -10,9 +10,9 @@ use std::time::Duration;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Name, Term};
 
-use crate::os::lease::{Lease, Renewal};
-use crate::os::net::address::{self, AddressSnapshot};
-use crate::os::net::{Net, NetError, Presence};
+use crate::os::failover::lease::{Lease, Renewal};
+use crate::os::failover::net::address::{self, AddressSnapshot};
+use crate::os::failover::net::{Net, NetError, Presence};
 use crate::os::{TreeGroup, clock};
 use crate::plan::failover::{Address, Failover};
 use crate::util::sync::Locked;

@@ -32,7 +32,7 @@ use woodward_engine::effect::TreeEnd;
 
 use super::network::Network;
 use super::token;
-use crate::os::lease::Lease;
+use crate::os::failover::lease::Lease;
 use crate::os::{Os, TreeGroup};
 use crate::plan::failover::Failover;
 use crate::runtime::Handle;

@@ -16,7 +16,8 @@ use woodward_engine::cluster::register::{Owner, Why};
 use woodward_engine::cluster::{Epoch, Name, Saved, Term, Timing, Value, failsafe};
 
 use crate::cluster::store::codec::{self, Prefix};
-use crate::os::{clock, lease};
+use crate::os::clock;
+use crate::os::failover::lease;
 use crate::runtime::durable::{Data, Durable};
 use crate::util::sort::CollectMap;
 

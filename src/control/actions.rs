@@ -16,7 +16,7 @@ use super::server::{ServerState, json, resolve_one_or_all};
 use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent};
 use crate::record::state::{ChildState, Wanted};
-use crate::runtime::view::{Kind, State};
+use crate::record::view::{Kind, State};
 use crate::util::sort::CollectMap;
 
 /// The commands that apply to one child.
@@ -68,7 +68,7 @@ pub(crate) async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Off
     let query = if top.is_empty() { String::new() } else { format!("?path={}", encode(top)) };
     match ask(http::Method::GET, socket, &format!("/v1/actions{query}")).await {
         Err(problem) if [MISSING, Code::Failed.number()].contains(&problem.code) => {
-            let report: crate::record::condition::Report =
+            let report: crate::record::analysis::condition::Report =
                 ask(http::Method::GET, socket, "/v1/status").await?;
             let found = offers(&report.rows.iter().collect::<Vec<_>>(), &HashMap::new(), top);
             if found.is_empty() && !top.is_empty() { Err(problem) } else { Ok(found) }

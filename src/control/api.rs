@@ -14,17 +14,17 @@ use super::message::Memory;
 #[cfg(feature = "full")]
 use super::usage::ChildUsage;
 use crate::os::Members;
-use crate::os::pressure;
+use crate::os::cgroups::pressure;
 use crate::plan::Plan;
 use crate::record::Line;
-use crate::record::condition::{Encoding, json_array};
-use crate::record::fact::FactLine;
+use crate::record::analysis::condition::{Encoding, json_array};
+use crate::record::analysis::why::Why;
+use crate::record::events::fact::FactLine;
+use crate::record::output::stores::Store;
 use crate::record::state::older;
-use crate::record::stores::Store;
-use crate::record::why::Why;
+use crate::record::view::{Row, View};
 use crate::runtime::apply::{Refused, Reload, Wanted};
 use crate::runtime::faults::{Done, Fault, FaultError};
-use crate::runtime::view::{Row, View};
 use crate::runtime::{Closed, Handle, InstanceError, ServiceAction, ServiceActionError, Who};
 #[cfg(feature = "full")]
 use crate::runtime::{apply::Operation, changes::Terms};

@@ -15,7 +15,7 @@ use nix::unistd::{AccessFlags, Gid, access};
 
 use super::places;
 use super::server::ServerConfig;
-use crate::os::run_state;
+use crate::os::own_process::run_state;
 use crate::plan::supervisord;
 use crate::safe_path;
 use crate::util::diagnostic::source::directory;

@@ -21,7 +21,7 @@ use super::params::Params;
 pub(crate) use super::server::json_lines_response;
 use super::server::{Response, ServerState, State, json, resolve_recorded};
 use crate::record::Line;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::record::format::is_within;
 use crate::util::task::spawn;
 

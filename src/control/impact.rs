@@ -16,7 +16,7 @@ use super::siblings;
 use crate::plan::ChildPath;
 use crate::record::format::parent;
 use crate::record::state::ChildState;
-use crate::runtime::view::{self, Kind};
+use crate::record::view::{self, Kind};
 
 /// The consequences of the manual commands for one child. All paths are full paths, in start order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

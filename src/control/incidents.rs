@@ -10,7 +10,7 @@ use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_recorded};
 use crate::os::clock;
-use crate::record::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, MAX_COUNT, Query};
+use crate::record::analysis::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, MAX_COUNT, Query};
 use crate::util::report::Code;
 
 /// `GET /v1/incidents?path=A,B&since=&until=&n=`. The times are in milliseconds since the Unix epoch.

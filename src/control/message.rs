@@ -4,10 +4,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::record::Line;
-use crate::record::fact::FactLine;
-use crate::record::typed::Event;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::Event;
+use crate::record::view::Row;
 use crate::runtime::apply::Forecast;
-use crate::runtime::view::Row;
 use crate::util::report::{Code, Failure};
 
 /// An error. It is the body of every unsuccessful response.

@@ -114,7 +114,6 @@ pub mod usage;
 pub(crate) mod wait;
 mod waits;
 
-pub(crate) use crate::runtime::waiting;
 /// The name of [`DaemonApi`] in version 0.1.
 #[cfg(feature = "full")]
 #[doc(hidden)]

@@ -12,8 +12,8 @@ use super::params::Params;
 use super::server::{Peer, ServerState, json, resolve_one};
 use crate::alert::monitor::Monitor;
 use crate::record::Who;
+use crate::record::analysis::problems::{OpenProblem, ProblemList, Silence};
 use crate::record::format::is_within;
-use crate::record::problems::{OpenProblem, ProblemList, Silence};
 use crate::util::report::Code;
 use crate::util::values::quantities::duration;
 

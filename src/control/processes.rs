@@ -6,10 +6,10 @@ use std::collections::HashMap;
 use crate::import::supervisord::direct::{Group, Process};
 use crate::os::clock;
 use crate::plan::supervisord::with_program_names;
+use crate::record::events::typed::ProgramError;
 use crate::record::format::from_rfc3339;
 use crate::record::state::{Cause, ChildState};
-use crate::record::typed::ProgramError;
-use crate::runtime::view::State;
+use crate::record::view::State;
 use crate::util::sort::StableSort;
 use crate::util::values::quantities;
 

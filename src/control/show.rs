@@ -15,10 +15,10 @@ use super::server::{Path, Response, ServerState, State, json, resolve_one, run_b
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::resources::LIMITS;
 use crate::plan::{Check, Health, Plan, WorkerPlan};
-use crate::record::condition::{Conditions, Status};
-use crate::record::fact::{self, FactLine};
+use crate::record::analysis::condition::{Conditions, Status};
+use crate::record::events::fact::{self, FactLine};
+use crate::record::events::kinds::EventKind;
 use crate::record::format::{is_within, span};
-use crate::record::kinds::EventKind;
 use crate::record::state::Moment;
 use crate::util::secrets::{hide, hide_arguments};
 use crate::util::values::shell_quote;
@@ -80,7 +80,7 @@ pub(super) async fn show<H: DaemonApi>(
     let worker = planned.as_ref().and_then(|planned| planned.worker);
     if let Some(busy) = worker.and_then(|worker| worker.busy.as_ref()) {
         let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
-        let probe = crate::record::fact::probe(&busy.probe);
+        let probe = crate::record::events::fact::probe(&busy.probe);
         let max = crate::record::format::span(busy.max);
         shown.settings.push(("busy".to_owned(), format!("{}, at most {max}", hide(secrets, &probe))));
         for (key, command) in [("drain", &busy.drain), ("resume", &busy.resume)] {

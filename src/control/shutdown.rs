@@ -15,7 +15,7 @@ use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{Peer, ServerState};
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::Who;
 use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation, Update};
 use crate::util::report::Code;

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use super::offline::LastKnown;
 use super::places::Host;
 use crate::plan::ChildPath;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::Event;
 use crate::record::format::is_within;
-use crate::record::stores::{Store, StoredFile};
-use crate::record::typed::Event;
+use crate::record::output::stores::{Store, StoredFile};
 use crate::record::{JOURNAL, Line};
 use crate::util::sort::{CollectMap, StableSort};
 
@@ -46,7 +46,8 @@ pub(crate) fn find(
         let is_current = |log: &PathBuf| {
             log.metadata().is_ok_and(|meta| meta.mtime().saturating_add(1).unsigned_abs() * 1000 >= fact.at)
         };
-        let detached_log = history.map(|dir| dir.join(crate::record::console::LOG)).filter(is_current);
+        let detached_log =
+            history.map(|dir| dir.join(crate::record::destinations::console::LOG)).filter(is_current);
         let file = log_of(fact).map(|(name, stamp)| StoredFile {
             name: name.into(),
             stamp: stamp.to_owned(),

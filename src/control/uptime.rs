@@ -12,9 +12,9 @@ use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one, resolve_one_or_all};
 use crate::os::clock;
-use crate::record::availability::timeline::{self, Timelines};
-use crate::record::availability::{self, Asked, cache};
-use crate::record::steady::steady;
+use crate::record::analysis::availability::timeline::{self, Timelines};
+use crate::record::analysis::availability::{self, Asked, cache};
+use crate::record::events::steady::steady;
 use crate::util::report::Code;
 use crate::util::task::spawn_blocking;
 

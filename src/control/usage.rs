@@ -11,10 +11,10 @@ use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one_or_all};
-use crate::os::usage::Usage;
+use crate::os::cgroups::usage::Usage;
+use crate::record::analysis::tally::Restarted;
 use crate::record::format::is_within;
-use crate::record::tally::Restarted;
-use crate::runtime::view::Row;
+use crate::record::view::Row;
 use crate::util::report::Code;
 use crate::util::task::spawn_blocking;
 

@@ -10,7 +10,7 @@ use crate::alert::monitor::{Monitor, Options, Unstarted};
 use crate::alert::{Alerter, DeadMan, Tester};
 use crate::os::{Os, clock};
 use crate::record::Record;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::Handle;
 use crate::settings::{Loaded, Settings};
 use crate::util::report::{Code, Failure, print_stderr};

@@ -53,7 +53,8 @@ fn descriptors(worker: &WorkerPlan) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::{self, Options, files::Files};
+    use crate::tree::syntax::files::Files;
+    use crate::tree::{self, Options};
 
     fn warn(keys: &str, services: usize, allowed: u64) -> Option<String> {
         let file = std::path::Path::new("/t.toml");

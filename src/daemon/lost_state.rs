@@ -18,9 +18,9 @@ use woodward_keeper::Noted;
 use super::existing::keeper_of;
 use crate::control::places::Places;
 use crate::os::{self, clock};
-use crate::record::fact::FactLine;
-use crate::record::history_tail;
-use crate::record::kinds::EventKind;
+use crate::record::events::fact::FactLine;
+use crate::record::events::history_tail;
+use crate::record::events::kinds::EventKind;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::StableSort;
 

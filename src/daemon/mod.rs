@@ -47,10 +47,10 @@ use woodward_engine::Exit;
 use woodward_engine::effect::TreeEnd;
 
 use crate::control::{BindError, ServerConfig, Upgrade, bind, serve};
-use crate::os::notify::{NotifyServer, UnauthorizedSender};
+use crate::os::channels::notify::{NotifyServer, UnauthorizedSender};
 use crate::os::{self, Os, clock};
 use crate::plan::supervisord::Level;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::record::{Places, Record};
 use crate::runtime::faults::Faults;
 #[cfg(feature = "full")]
@@ -99,15 +99,15 @@ pub fn run(args: Args) -> ExitCode {
     let others: SigSet =
         [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGXFSZ].into_iter().collect();
     let _ = others.thread_block();
-    os::runtime::name_after_program();
+    os::own_process::runtime::name_after_program();
     drop_in::choose_settings_files(&args);
 
     // If the limit cannot be raised, the daemon works with the current one.
     let _ = woodward_keeper::raise_descriptors();
-    os::runtime::reserve_descriptors();
+    os::own_process::runtime::reserve_descriptors();
 
     let _flush = background::enable();
-    let runtime = match os::runtime::long_lived() {
+    let runtime = match os::own_process::runtime::long_lived() {
         Ok(runtime) => runtime,
         Err(e) => return Failure::new(Code::TryAgain, format!("cannot run: {e}")).report(),
     };

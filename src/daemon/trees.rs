@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
 use crate::settings::{Refused, Settings};
-pub(crate) use crate::tree::head::{is_id, literal_tree_id};
+pub(crate) use crate::tree::syntax::head::{is_id, literal_tree_id};
 use crate::tree::{self, Options};
 use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::report::{Code, Failure, print_stderr};

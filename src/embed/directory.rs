@@ -17,7 +17,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::RunOptions;
-use crate::os::{self, clock, last_stop, notify, run_state};
+use crate::os::channels::notify;
+use crate::os::keeper::last_stop;
+use crate::os::own_process::run_state;
+use crate::os::{self, clock};
 use crate::safe_path;
 use crate::util::atomic_file;
 use crate::util::task::spawn;

@@ -12,8 +12,8 @@ use super::stops::Role;
 use super::{
     ActorError, ChildError, Control, Event, FailedStop, Lost, Outcome, Refused, Running, error_chain,
 };
+use crate::record::events::typed;
 use crate::record::state::Cause;
-use crate::record::typed;
 use crate::runtime::task::causes;
 
 /// How long the callers of `run_job` may take to collect their results once the tree has terminated.

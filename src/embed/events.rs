@@ -11,7 +11,7 @@ use tracing::{Dispatch, Level};
 use super::Event;
 use super::last_output::with_output;
 use super::stops::{StopFailure, failure_of_exit};
-use crate::record::kinds::{EventKind, Weight};
+use crate::record::events::kinds::{EventKind, Weight};
 use crate::record::{self, Record};
 
 /// The `tracing` target of events.

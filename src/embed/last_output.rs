@@ -4,8 +4,8 @@ use std::fmt::Display;
 
 use super::{Control, Event};
 use crate::record::Line;
+use crate::record::events::kinds::EventKind;
 use crate::record::format::printable;
-use crate::record::kinds::EventKind;
 use crate::runtime::verdict::Unmet;
 
 /// Returns the description of a failure, followed by these lines of output. The result is one line.

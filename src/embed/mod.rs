@@ -215,7 +215,7 @@ pub mod details {
     pub use super::running::{Lost, StartError};
     pub use super::stops::{FailedStop, StopFailure};
     pub use crate::plan::{Check, Health, KillMode, Output, Resources, Sandbox, Stop, WorkerPlan};
-    pub use crate::record::fact::FactLine as Event;
+    pub use crate::record::events::fact::FactLine as Event;
     pub use crate::record::view::{Kind, Row, View};
     pub use crate::runtime::task::error_chain;
     pub use woodward_engine::effect::TreeEnd;

@@ -32,10 +32,10 @@ use super::fingerprints::{self, Fingerprints};
 use super::stops::Stops;
 use super::{BuildError, Builder, Prepared, signals};
 use crate::control::{BindError, ServerConfig, bind, serve};
-use crate::os::hosted::{self, KeeperError, KeeperOptions};
-use crate::os::notify::{self, NotifyServer};
+use crate::os::channels::notify::{self, NotifyServer};
+use crate::os::keeper::hosted::{self, KeeperError, KeeperOptions};
 use crate::os::{self, Os};
-use crate::record::kinds::EventKind;
+use crate::record::events::kinds::EventKind;
 use crate::record::view::{Kind, Row, State, View};
 use crate::record::{Places, Record, Who};
 use crate::runtime::faults::Faults;
@@ -330,7 +330,7 @@ impl Hosted {
         directory.set_owner((!options.outlives).then_some(owner)).map_err(io_error("save the run state"))?;
         tasks.set_directory(state.clone());
         if !os.has_earlier_run() {
-            os::last_stop::forget_all(state);
+            os::keeper::last_stop::forget_all(state);
         }
 
         let record_places = Places {

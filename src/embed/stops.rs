@@ -10,7 +10,7 @@ use woodward_engine::{Exit, Reason};
 use super::{Control, Event, last_output};
 use crate::plan::ChildPath;
 use crate::record::Observer;
-use crate::record::kinds::EventKind;
+use crate::record::events::kinds::EventKind;
 use crate::record::state::Cause;
 use crate::runtime::dynamic::AddedChild;
 use crate::runtime::task::Tasks;

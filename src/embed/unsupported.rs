@@ -19,7 +19,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), BuildError> {
             [own, verb, ..] if own == OWN && verb == container::VERB => {
                 return refuse(&worker.path, "a container");
             }
-            [own, verb, ..] if own == OWN && verb == crate::tree::unit::VERB => {
+            [own, verb, ..] if own == OWN && verb == crate::tree::service::unit::VERB => {
                 return refuse(&worker.path, "a systemd unit");
             }
             _ => {}

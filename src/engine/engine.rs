@@ -12,9 +12,10 @@
 //! | `changes` | Applying a new plan |
 //! | `recovery` | Saving state and adopting running services |
 
-use crate::event::{Event, Gen, PathId, ReqId};
+use crate::changes::trial::Trial;
 use crate::exits::blame::Suspicions;
-use crate::fact::Incident;
+use crate::interface::event::{Event, Gen, PathId, ReqId};
+use crate::interface::fact::Incident;
 use crate::ordering::followers::Followers;
 use crate::ordering::queued::Queued;
 use crate::records::child::{ChildIndex, Children};
@@ -23,7 +24,6 @@ use crate::records::node::{NodeIndex, Nodes, SharedReply};
 use crate::records::paths::PathTable;
 use crate::records::timers::{Alarm, TimerId, Timers};
 use crate::requests::dynamic::Removal;
-use crate::trial::Trial;
 use crate::{Effect, Input, Output, Time};
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};

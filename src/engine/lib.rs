@@ -20,18 +20,18 @@ mod recovery;
 mod requests;
 pub mod trace;
 
-pub use adopt::{Fate, Found, Saved};
 pub use changes::difference;
+pub use changes::difference::{Outlook, Prospect};
 #[doc(hidden)]
 pub use changes::trial;
-pub use difference::{Outlook, Prospect};
-pub use effect::{Effect, Reply};
 pub use engine::Engine;
-pub use event::{Apply, Event, Exit, FailedStart, Gen, Key, PathId, Reason, ReqId, Verb};
 pub use exits::account;
-pub use fact::{ByApply, Fact, Incident, RestartReason, What};
+pub use interface::effect::{Effect, Reply};
+pub use interface::event::{Apply, Event, Exit, FailedStart, Gen, Key, PathId, Reason, ReqId, Verb};
+pub use interface::fact::{ByApply, Fact, Incident, RestartReason, What};
 pub use interface::input::Input;
 pub use interface::output::{Blame, Output};
+pub use interface::time::Time;
 pub use interface::{effect, event, fact, spec, time, view};
 #[doc(hidden)]
 pub use ordering::queued::QUEUE_STALL;
@@ -39,8 +39,8 @@ pub use ordering::queued::QUEUE_STALL;
 #[doc(hidden)]
 pub use records::plan::share;
 pub use recovery::adopt;
+pub use recovery::adopt::{Fate, Found, Saved};
 #[doc(hidden)]
 pub use requests::impact::Impact;
 #[doc(hidden)]
 pub use requests::job;
-pub use time::Time;

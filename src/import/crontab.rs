@@ -14,7 +14,7 @@ use std::path::Path;
 use super::size::Totals;
 use super::{Asked, Imported, Remark};
 use crate::plan::schedule::{Calendar, Expression, Zone};
-use crate::tree::write::{Node, id, list, string, table};
+use crate::tree::syntax::write::{Node, id, list, string, table};
 
 /// The script that feeds `$2` to the command `$1`, which the shell `$0` runs.
 const WITH_INPUT: &str = "printf %s \"$2\" | \"$0\" -c \"$1\"";

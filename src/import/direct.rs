@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Asked, procfile, supervisord};
-use crate::tree::foreign::{self, Converted, Format, Request};
+use crate::tree::syntax::foreign::{self, Converted, Format, Request};
 
 /// Makes this process accept both formats wherever it reads a tree file.
 pub(crate) fn enable() {

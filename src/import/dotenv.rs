@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::interpolation;
-use crate::tree::environment_file::values_of;
+use crate::tree::service::environment_file::values_of;
 use crate::util::input::limits::EXPANDED_SIZE;
 
 /// A variable from an environment file.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::expansion::{expand_percent, parse_assignments};
 use super::interpolation::interpolate;
 use super::{Asked, acs, dotenv, ini, supervisord, text};
-use crate::tree::environment_file::values_of;
 use crate::tree::fuzz::assert_is_toml;
+use crate::tree::service::environment_file::values_of;
 use crate::util::input::limits::VALUE_SIZE;
 
 /// Checks that woodward reads the same values from a file whenever an importer relies on that.

@@ -35,7 +35,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use crate::tree::write::Node;
+use crate::tree::syntax::write::Node;
 
 /// The result of a successful import.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -160,7 +160,7 @@ struct UniqueIds(std::collections::BTreeSet<String>);
 impl UniqueIds {
     /// Returns an unused ID for `name`, appending `_` as often as needed.
     fn allocate(&mut self, name: &str) -> String {
-        let mut id = crate::tree::write::id(name);
+        let mut id = crate::tree::syntax::write::id(name);
         while !self.0.insert(id.clone()) {
             id.push('_');
         }

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use super::size::Totals;
 use super::{Asked, Imported, Remark, dotenv};
-use crate::tree::write::{Node, id, list, string, table};
+use crate::tree::syntax::write::{Node, id, list, string, table};
 use crate::util::input::limits::CHILDREN;
 use crate::util::sort::CollectMap;
 

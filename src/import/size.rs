@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::tree::write::Node;
+use crate::tree::syntax::write::Node;
 use crate::util::input::limits::{CHILDREN, EXPANDED_SIZE, Exceeded, TOTAL_FILE_SIZE};
 
 /// The amounts that an import has read and produced so far.

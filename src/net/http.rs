@@ -155,7 +155,7 @@ impl Connection {
     pub(crate) async fn over(place: &Place, stream: TcpStream, tls: Option<&Tls>) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
         // An idle watch would otherwise never notice that its link has been cut.
-        crate::os::keepalive::enable(std::os::fd::AsFd::as_fd(&stream))?;
+        crate::os::channels::keepalive::enable(std::os::fd::AsFd::as_fd(&stream))?;
         let stream: Box<dyn Stream> = match (place.secure, tls) {
             (false, _) => Box::new(stream),
             (true, Some(tls)) => Box::new(tls.connect(&place.host, stream).await?),

@@ -9,14 +9,14 @@
 //! * A *found* process is one that the keeper already had when this daemon started.
 //! * A *spared* process is one that a stop leaves running, because its service has `stop.kill = "process"`.
 
-mod cgroups;
-mod channels;
+pub(crate) mod cgroups;
+pub(crate) mod channels;
 pub mod clock;
 mod compat;
-mod failover;
-mod keeper;
-mod own_process;
-mod process;
+pub(crate) mod failover;
+pub(crate) mod keeper;
+pub(crate) mod own_process;
+pub(crate) mod process;
 #[cfg(feature = "full")]
 pub mod sidecar;
 pub mod stage;
@@ -34,11 +34,7 @@ pub(crate) use cgroups::shared_memory_limit::SharedMemoryLimit;
 pub use cgroups::tree_group::TreeGroup;
 #[cfg(feature = "full")]
 pub use cgroups::usage;
-#[cfg(feature = "full")]
-pub(crate) use channels::keepalive;
-pub(crate) use channels::listeners;
 pub use channels::{held_sockets, notify, pipe};
-pub(crate) use channels::{syslog, terminal};
 #[doc(hidden)]
 pub use compat::*;
 #[cfg(feature = "full")]
@@ -46,19 +42,16 @@ pub use failover::dead_man_timer;
 pub use failover::lease;
 #[cfg(feature = "full")]
 pub use failover::net;
-#[doc(hidden)]
-pub use hosted::{declare_c_host, keeper_main};
 pub(crate) use keeper::hooks::Hook;
+#[doc(hidden)]
+pub use keeper::hosted::{declare_c_host, keeper_main};
 pub(crate) use keeper::socket::is_send_queue_empty;
-pub(crate) use keeper::{hosted, last_stop};
 pub use own_process::detach;
 pub use own_process::memory;
-pub(crate) use own_process::{run_state, runtime, signal_pipe, stop_signals, watches};
 pub use process::process_list::Members;
 pub(crate) use process::process_tree::{Stat, lacks_pidfd_open};
 pub use process::process_tree::{ends_within, is_suspended};
 pub use process::program::{group_number, make_directories, user_numbers};
-pub(crate) use process::{container, core_dump, credentials};
 pub use woodward_keeper::wire::Status as ExitStatus;
 
 use cgroups::{cgroup, limits};
@@ -522,7 +515,7 @@ pub fn make_room(state: &Path) {
 /// Kills all processes in the cgroups of this state directory, waits until they are gone, and removes the
 /// cgroups and the services' credentials.
 pub fn sweep(state: &Path) {
-    credentials::CredentialStore::new(Some(state)).retain(Vec::new);
+    process::credentials::CredentialStore::new(Some(state)).retain(Vec::new);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     if let (Some(cgroups), Ok(runtime)) = (cgroup::Cgroups::find(state), runtime) {
         runtime.block_on(kill_and_remove(&cgroups));

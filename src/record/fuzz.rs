@@ -1,8 +1,9 @@
 //! The properties that the fuzz target checks for the history.
 
+use super::analysis::{availability, why};
+use super::events::fact::FactLine;
+use super::events::history;
 use super::events::packed::PackedEvents;
-use super::fact::FactLine;
-use super::{availability, history, why};
 
 /// The time of the queries, in milliseconds since 1970. It is shortly after the events of the seeds.
 const NOW: u64 = 1_800_000_000_000;

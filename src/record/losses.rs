@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::fact::FactLine;
-use super::kinds::EventKind;
-use super::typed::Marks;
-use super::{EventCallback, Record, history, recent};
+use super::events::fact::FactLine;
+use super::events::kinds::EventKind;
+use super::events::typed::Marks;
+use super::events::{history, recent};
+use super::{EventCallback, Record};
 use crate::os::clock;
 use crate::util::atomic_file::{self, ORDINARY};
 use crate::util::sync::Locked;

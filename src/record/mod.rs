@@ -14,31 +14,24 @@
 //! thread behind a bounded queue. Data that does not fit is dropped and counted, and the loss is reported in
 //! the stream that lacks it. Only a service with `log_overflow = "wait"` is slowed down instead.
 
-mod analysis;
-mod destinations;
-mod events;
+pub(crate) mod analysis;
+pub(crate) mod destinations;
+pub(crate) mod events;
 mod files;
 pub mod format;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub(crate) mod log_search;
 mod losses;
-mod output;
-pub(crate) use analysis::condition;
-#[cfg(feature = "full")]
-pub(crate) use analysis::incidents;
-pub(crate) use analysis::problems;
+pub(crate) mod output;
 #[cfg(feature = "full")]
 pub use analysis::tally;
 pub use analysis::{availability, why};
 pub use destinations::console;
-pub(crate) use events::{external, history_tail, meaning, other_histories, typed};
 pub use events::{fact, history, kinds, recent, steady};
-pub(crate) use files::spans;
 /// The name of the `format` module in version 0.1.
 #[doc(hidden)]
 pub use format as words;
-pub(crate) use output::stores;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
@@ -56,7 +49,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, broadcast};
 
-use crate::os::pipe::LogPipe;
+use crate::os::channels::pipe::LogPipe;
 use crate::os::{Os, clock};
 use crate::plan::supervisord::DropIn;
 use crate::plan::{Output, Probe, WorkerPlan};
@@ -64,16 +57,21 @@ use crate::settings::Settings;
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 use crate::util::task::{spawn, spawn_blocking};
+#[cfg(feature = "full")]
+use analysis::tally::{Counts, Tally};
+use analysis::why::{Known, Why};
 pub(crate) use destinations::journal::severity;
 use destinations::sinks::Sinks;
 #[cfg(feature = "full")]
 pub(crate) use destinations::sinks::is_journal_unreadable;
 pub(crate) use destinations::supervisord::ProgramOutput;
 use events::event_store::EventStore;
-use fact::FactLine;
+use events::fact::FactLine;
+use events::kinds::EventKind;
+use events::recent::RecentEvents;
+use events::typed::{Event, Marks};
 #[cfg(feature = "full")]
 pub(crate) use files::permissions::create_log_file;
-use kinds::EventKind;
 use output::backpressure::{Backpressure, Deliveries};
 #[cfg(feature = "full")]
 pub(crate) use output::last_lines::COUNT as LAST_LINES;
@@ -85,12 +83,7 @@ use output::logger::Logger;
 use output::ring::Ring;
 pub use output::stream::Stream;
 use output::stream::{PipeReader, Source, StreamName};
-use recent::RecentEvents;
-#[cfg(feature = "full")]
-use tally::{Counts, Tally};
-use typed::{Event, Marks};
 use view::View;
-use why::{Known, Why};
 
 /// The number of events or lines by which a follower may lag before it misses some.
 const FOLLOWER_QUEUE: usize = 1024;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use super::fact::FactLine;
-use super::kinds::EventKind;
+use super::events::fact::FactLine;
+use super::events::kinds::EventKind;
+use super::events::typed::Event;
 use super::state::ChildState;
-use super::typed::Event;
 use super::view::State;
 use crate::plan::ChildPath;
 use crate::util::sync::Locked;

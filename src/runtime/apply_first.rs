@@ -16,9 +16,9 @@ use super::inbox::{ApplyStep, Input};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::plan::diff::{self, Effect};
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::Marks;
 use crate::record::format::{self, parent};
-use crate::record::typed::Marks;
 use crate::util::secrets::hide;
 
 /// How often a change checks whether an earlier run of a one-shot has exited.

@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, Weak};
 use woodward_engine::{Exit, Time};
 
 use super::path_index::{PathIndex, Paths};
-use super::view::{Kind, Limit, Row, State, View};
-use crate::record::condition::{self, Count, Input};
+use crate::record::analysis::condition::{self, Count, Input};
 use crate::record::format::{exit, is_within, parent, rfc3339};
 use crate::record::state::ChildState;
+use crate::record::view::{Kind, Limit, Row, State, View};
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 
@@ -382,7 +382,7 @@ mod tests {
             choices in proptest::array::uniform9((0..8usize, 0..5usize, 0..18usize, 0..27usize))
         ) {
             use State::*;
-            use crate::record::condition::Conditions;
+            use crate::record::analysis::condition::Conditions;
             use crate::record::view::Health;
             const PATHS: [&str; 9] = ["t", "t/a", "t/g", "t/g/a", "t/g/b", "t/g/h", "t/g/h/a", "t/b", "t/c"];
             let row = |(path, (state, reason, waits_for, checks_wait_for)): (&str, (usize, usize, usize, usize))| {

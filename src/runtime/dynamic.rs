@@ -18,7 +18,7 @@ use super::branch::Branch;
 use super::inbox::Input;
 use super::{Closed, Handle, InstanceError, Who};
 use crate::record::Line;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::record::state::Cause;
 
 pub(crate) enum NewChild {

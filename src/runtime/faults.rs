@@ -28,9 +28,9 @@ use woodward_engine::Time;
 
 use crate::os::{Members, Os, Role, Scope, SpawnError, clock};
 use crate::record::Record;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed;
 use crate::record::format::span;
-use crate::record::typed;
 use crate::record::view::{Row, State};
 use crate::util::atomic_file;
 use crate::util::sync::Locked;

@@ -20,7 +20,7 @@ use super::dynamic::Addition;
 use super::worker::WorkerEvent;
 use super::{ServiceAction, ServiceActionError, Who};
 use crate::plan::WorkerPlan;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::util::input::hang::Task;
 use crate::util::sync::Locked;
 

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Handle;
 use super::durable::{self, Content, Data};
-use super::view::{Row, blank};
 use crate::os::clock;
 use crate::record::state::{Cause, Wanted};
+use crate::record::view::{Row, blank};
 use crate::util::input::{READ_TIMEOUT, hang};
 use crate::util::task::spawn;
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use super::runbooks::is_pool;
 use super::running_plan::{RunningPlan, WorkerRef};
-use super::view::{Kind, View};
 use super::{CompactView, Handle};
 use crate::plan::Plan;
-use crate::record::condition::{Encoding, ExternalStatus, Externals, json_array};
+use crate::record::analysis::condition::{Encoding, ExternalStatus, Externals, json_array};
+use crate::record::analysis::why::Why;
 use crate::record::format::{is_within, parent};
 use crate::record::state::ChildState;
-use crate::record::why::Why;
+use crate::record::view::{Kind, View};
 use crate::util::sort::StableSort;
 
 impl Handle {
@@ -58,8 +58,8 @@ impl Handle {
     /// Returns whether a problem can begin or end without a new view being published.
     #[cfg(feature = "full")]
     pub(crate) fn needs_survey(&self) -> bool {
-        use super::view::State;
         use crate::record::state::Wanted;
+        use crate::record::view::State;
 
         // No event says that a service has become busy.
         if self.plans.load().iter().any(|plan| plan.workers.iter().any(|worker| worker.busy.is_some())) {

@@ -107,11 +107,12 @@ use tokio::sync::oneshot;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::{Reply, Time, Verb};
 
-use crate::os::notify::NotifyServer;
-use crate::os::pressure::Memory;
+use crate::os::cgroups::pressure::Memory;
+use crate::os::channels::notify::NotifyServer;
 use crate::os::{Os, clock};
 use crate::plan::Plan;
 use crate::record::Record;
+use crate::record::view::View;
 pub use crate::record::{Who, view};
 use crate::util::task::spawn;
 use applied::Applied;
@@ -126,7 +127,6 @@ use inbox::{Inbox, Input};
 pub(crate) use operator::ClientTerminal;
 use running_plan::RunningPlan;
 use task::Tasks;
-use view::View;
 pub(crate) use worker::{Execution, Streams};
 
 /// A handle through which the rest of the program talks to the dispatcher. It is cheap to clone.
@@ -274,7 +274,7 @@ pub(crate) async fn start_with_saved(
 }
 
 #[cfg(feature = "full")]
-type ConditionByPath = std::collections::HashMap<String, crate::record::condition::Condition>;
+type ConditionByPath = std::collections::HashMap<String, crate::record::analysis::condition::Condition>;
 
 impl Handle {
     /// Returns the latest published view, without waiting.
@@ -295,8 +295,8 @@ impl Handle {
 
     /// Returns the current conditions of all trees.
     #[cfg(feature = "full")]
-    pub(crate) fn conditions(&self) -> crate::record::condition::Conditions {
-        crate::record::condition::Conditions::compute(
+    pub(crate) fn conditions(&self) -> crate::record::analysis::condition::Conditions {
+        crate::record::analysis::condition::Conditions::compute(
             self.view.load().rows(),
             crate::record::state::Moment::now(),
         )
@@ -308,8 +308,8 @@ impl Handle {
     pub(crate) fn faults_and_conditions(
         &self,
         wanted: impl Fn(&str) -> bool,
-    ) -> Option<(Vec<crate::record::condition::RowFault>, ConditionByPath, Vec<String>)> {
-        use crate::record::condition::{Condition, Conditions};
+    ) -> Option<(Vec<crate::record::analysis::condition::RowFault>, ConditionByPath, Vec<String>)> {
+        use crate::record::analysis::condition::{Condition, Conditions};
         let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
         let (conditions, faults) =
             Conditions::with_faults(view.rows_to_survey(), crate::record::state::Moment::now());
@@ -424,7 +424,7 @@ impl Handle {
 
     /// Returns the current resource usage of a generation. `pid` is its main process.
     #[cfg(feature = "full")]
-    pub fn usage(&self, path: &str, generation: u64, pid: i32) -> crate::os::usage::Usage {
+    pub fn usage(&self, path: &str, generation: u64, pid: i32) -> crate::os::cgroups::usage::Usage {
         self.os.usage(path, generation, pid)
     }
 

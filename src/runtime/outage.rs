@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 
-use crate::record::condition::{CRITICAL_AFTER, PROBLEM_AFTER};
+use crate::record::analysis::condition::{CRITICAL_AFTER, PROBLEM_AFTER};
 use crate::record::state::{Proof, STEADY_AFTER};
 
 /// The number of failed runs in a row that are no longer chance.

@@ -11,11 +11,11 @@ use super::annotations::{Annotation, Annotations};
 use super::compact_view::{CompactRow, PlainRow};
 use super::readiness::with_last_result;
 use super::table::WorkerTable;
-use super::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
-use crate::record::fact::{probe, strategy};
+use crate::record::events::fact::{probe, strategy};
+use crate::record::events::typed::CauseAndIntent;
 use crate::record::format::{exit, rfc3339};
 use crate::record::state::{Cause, ChildState, Moment, Wanted};
-use crate::record::typed::CauseAndIntent;
+use crate::record::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
 
 /// The details of a running generation that the engine does not know.
 #[derive(Default)]

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use super::compact_view::CompactView;
 use super::running_plan::{RunningPlan, WorkerRef};
-use super::view::Row;
 use crate::record::format::parent;
+use crate::record::view::Row;
 use crate::util::secrets::hide;
 
 #[cfg(feature = "full")]

@@ -1,6 +1,6 @@
 //! Describes a child that a request is waiting for, or that has made it fail.
 
-use crate::runtime::view::{Kind, Row, State};
+use crate::record::view::{Kind, Row, State};
 
 /// Returns whether the state of `row` will change without an operator.
 pub(crate) fn is_in_transition(row: &Row) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::file;
-use crate::tree::head;
+use crate::tree::syntax::head;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
 use crate::util::report::print_stderr;

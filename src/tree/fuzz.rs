@@ -6,8 +6,9 @@ use std::path::Path;
 use super::expansion::expand::Reader;
 use super::expansion::expression::{self, Expression};
 use super::expansion::variables::Variables;
+use super::service::environment_file;
 use super::syntax::layers;
-use super::{Files, Options, environment_file};
+use super::{Files, Options};
 use crate::util::values::encoding;
 
 /// Checks that positions are within the text, and that an expression means the same with every parenthesis

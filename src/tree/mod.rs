@@ -24,9 +24,9 @@ pub(crate) mod named_files;
 pub(crate) mod packaged;
 mod released;
 pub mod schema;
-mod service;
+pub(crate) mod service;
 mod supervisor;
-mod syntax;
+pub(crate) mod syntax;
 #[doc(hidden)]
 pub mod units;
 
@@ -45,13 +45,12 @@ pub(crate) use checks::access::unusable_paths;
 #[cfg(feature = "full")]
 pub(crate) use checks::hints::{describe_foreign_key, suggest_key, why_unnecessary};
 pub use expansion::expand::relative;
-pub use files::Files;
 pub(crate) use service::environment::{
     is_login_variable, is_private as is_private_variable, is_session_variable,
 };
-pub(crate) use service::environment_file;
 pub use service::{resources, sandbox, sockets, unit};
 pub use syntax::files;
+pub use syntax::files::Files;
 #[cfg(feature = "full")]
 pub(crate) use syntax::foreign::Foreign;
 pub(crate) use syntax::layers::describe_io_error;
@@ -62,7 +61,6 @@ pub use syntax::written_keys::WrittenKey;
 #[doc(hidden)]
 pub use syntax::written_keys::WrittenKey as Said;
 pub(crate) use syntax::written_keys::{ChildKeys, TreeKeys};
-pub(crate) use syntax::{foreign, head, write};
 
 #[cfg(feature = "full")]
 pub(crate) use service::environment::is_secret_name;

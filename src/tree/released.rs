@@ -4,7 +4,7 @@
 
 use woodward_keeper::rights::{Mounting, mounting};
 
-use super::resources::{Controller, LEAVES, Resources};
+use super::service::resources::{Controller, LEAVES, Resources};
 
 /// The first of [`LEAVES`].
 #[doc(hidden)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::style::{Style, WIDTH, wrap};
 use crate::plan::ChildPath;
-use crate::record::availability::{Availability, Figures, Share};
+use crate::record::analysis::availability::{Availability, Figures, Share};
 use crate::record::format::{about, clock as time_of_day, day, is_within, leaf};
 use crate::util::sort::StableSort;
 use crate::util::values::durations::compact;
@@ -131,8 +131,8 @@ fn format_downtime_shares(title: &str, shares: &[Share], style: Style) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::availability::{Asked, availability};
-    use crate::record::fact::FactLine;
+    use crate::record::analysis::availability::{Asked, availability};
+    use crate::record::events::fact::FactLine;
 
     #[test]
     fn the_page_fits_the_width_and_shows_the_causes() {

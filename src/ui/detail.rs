@@ -4,9 +4,9 @@ use super::page;
 use super::style::{Style, blanks, wrap};
 use crate::control::message::{Run, Shown};
 use crate::record::Line;
-use crate::record::condition::{Condition, Status};
+use crate::record::analysis::condition::{Condition, Status};
 use crate::record::format::{self, leaf};
-use crate::runtime::view::{Kind, Row, State};
+use crate::record::view::{Kind, Row, State};
 use crate::util::values::durations::compact;
 use crate::util::values::shell_quote;
 
@@ -179,7 +179,7 @@ fn format_log_lines(row: &Row, lines: &[Line], looks: RenderContext) -> String {
 mod tests {
     use super::*;
     use crate::control::message::Memory;
-    use crate::runtime::view::{Failure, Health};
+    use crate::record::view::{Failure, Health};
     use crate::ui::style::WIDTH;
 
     const NOW: u64 = 1_795_230_800_000;
@@ -259,7 +259,8 @@ mod tests {
         let looks = RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
         let shown = manager_details();
         let row = &crate::record::state::older::read(shown.rows[0].clone());
-        let verdict = &crate::record::condition::RowCondition::new(Condition::Starting, "It is starting.");
+        let verdict =
+            &crate::record::analysis::condition::RowCondition::new(Condition::Starting, "It is starting.");
         insta::assert_snapshot!(format_detail(&shown, Some(Status { row, verdict }), "", looks), @r#"
     ~ acs/manager: starting, 2 of 50s: "Manager Application initialized"; for 2s
 

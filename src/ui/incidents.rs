@@ -2,8 +2,8 @@
 
 use super::style::{Colour, Style, WIDTH, wrap};
 use crate::os::clock;
+use crate::record::analysis::incidents::{Incident, Incidents, Kind, Outcome};
 use crate::record::format::{self, printable};
-use crate::record::incidents::{Incident, Incidents, Kind, Outcome};
 use crate::util::sort::StableSort;
 use crate::util::values::durations::tenths;
 

@@ -2,8 +2,8 @@
 
 use super::page::clause;
 use super::style::{Colour, Style, wrap};
+use crate::record::analysis::problems::{OpenProblem, ProblemList, Severity, Silence};
 use crate::record::format::printable;
-use crate::record::problems::{OpenProblem, ProblemList, Severity, Silence};
 use crate::util::values::durations::{compact, remaining};
 
 /// The most problems that a page lists, unless all are requested.
@@ -108,7 +108,7 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::condition::{ProblemKind, RowFault};
+    use crate::record::analysis::condition::{ProblemKind, RowFault};
 
     #[test]
     fn a_problem_shows_its_cause_age_consequences_next_step_and_silence() {

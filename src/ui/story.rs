@@ -12,9 +12,9 @@ use std::path::Path;
 use crate::control::offline::{self, RowBuilder};
 use crate::control::places::Kept;
 use crate::control::target;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::record::format;
-use crate::runtime::view::State;
+use crate::record::view::State;
 use crate::util::report::{Code, Failure};
 
 /// Reads the events of a history directory, or of the tree with that name. Returns `None` if `what` is

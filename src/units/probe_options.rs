@@ -69,8 +69,9 @@ pub(super) fn take_headers(environment: &mut Vec<(String, String)>) -> Vec<(&'st
         let taken: Vec<_> = environment.extract_if(.., |(name, _)| name.starts_with(prefix)).collect();
         if !taken.is_empty() {
             let headers = taken.iter().filter_map(|(_, header)| header.split_once(':'));
-            let headers = headers.map(|(name, value)| (name, crate::tree::write::string(value.trim())));
-            keys.push((key, crate::tree::write::table(headers)));
+            let headers =
+                headers.map(|(name, value)| (name, crate::tree::syntax::write::string(value.trim())));
+            keys.push((key, crate::tree::syntax::write::table(headers)));
         }
     }
     keys

@@ -16,10 +16,10 @@ use crate::control::client::{self, Endpoint, encode};
 use crate::control::message::Problem;
 use crate::control::{comes_after, json_lines_response};
 use crate::record::Line;
-use crate::record::availability::Availability;
-use crate::record::fact::FactLine;
-use crate::record::incidents::Incidents;
-use crate::record::steady::steady;
+use crate::record::analysis::availability::Availability;
+use crate::record::analysis::incidents::Incidents;
+use crate::record::events::fact::FactLine;
+use crate::record::events::steady::steady;
 use crate::util::sort::StableSort;
 use crate::util::task::{boxed, spawn};
 

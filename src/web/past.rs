@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::control::usage::ChildUsage;
-use crate::os::usage::Waited;
+use crate::os::cgroups::usage::Waited;
 use crate::plan::ChildPath;
 use crate::util::sync::Locked;
 
@@ -84,7 +84,7 @@ impl UsageHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::os::usage::Usage;
+    use crate::os::cgroups::usage::Usage;
 
     #[test]
     fn an_hour_of_samples_is_kept_for_existing_children() {

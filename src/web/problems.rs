@@ -11,8 +11,8 @@ use crate::control::client::Endpoint;
 use crate::control::message::Problem;
 use crate::os::clock;
 use crate::plan::ChildPath;
-use crate::record::condition::Report;
-use crate::record::problems::{OpenProblem, ProblemList, Silence};
+use crate::record::analysis::condition::Report;
+use crate::record::analysis::problems::{OpenProblem, ProblemList, Silence};
 use crate::util::sort::StableSort;
 
 /// The open problems of several trees, worst first, and their silences.

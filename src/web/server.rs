@@ -34,7 +34,7 @@ use super::{history, metrics, page, relay};
 use crate::control::client::{Answers, MISSING};
 use crate::control::message::Problem;
 use crate::net::server::serve_client;
-use crate::record::condition::Report;
+use crate::record::analysis::condition::Report;
 use crate::util::report::Code;
 use crate::util::task::{spawn, spawn_blocking};
 

@@ -8,12 +8,14 @@ use woodward_engine::{Exit, Reason};
 use super::finding::{Advice, Finding, Survey};
 use super::tracker::{FAILED_FOR, Tracker};
 use crate::plan::ChildPath;
-use crate::record::condition::{CRITICAL_AFTER, Condition, ProblemKind, RowFault, tree_failure_cause};
-use crate::record::fact::FactLine;
+use crate::record::analysis::condition::{
+    CRITICAL_AFTER, Condition, ProblemKind, RowFault, tree_failure_cause,
+};
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::meaning::Meaning;
+use crate::record::events::typed::{Event, External, RevisionCause, RevisionState};
 use crate::record::format::{is_within, range_within};
-use crate::record::kinds::EventKind;
-use crate::record::meaning::Meaning;
-use crate::record::typed::{Event, External, RevisionCause, RevisionState};
 
 /// A service may exit successfully in order to be restarted, but not more often than this.
 const RECYCLE_EVERY: u64 = 60_000;
@@ -437,7 +439,7 @@ fn is_unplanned(restart: &FactLine) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::typed::End;
+    use crate::record::events::typed::End;
 
     #[test]
     fn only_a_fault_that_began_with_the_new_revision_is_blamed_on_the_deploy() {

@@ -5,9 +5,9 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::condition::{Condition, ProblemKind, RowFault};
+use crate::record::analysis::condition::{Condition, ProblemKind, RowFault};
+use crate::record::analysis::problems::{OpenProblem, summary};
 use crate::record::format::is_within;
-use crate::record::problems::{OpenProblem, summary};
 
 /// A fault, with what the rules for rows cannot know about it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

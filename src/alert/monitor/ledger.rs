@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::silences::Silences;
 use super::tracker::{Label, Phase, Problem, Tracker};
-use crate::record::condition::ProblemKind;
-use crate::record::problems::Severity;
+use crate::record::analysis::condition::ProblemKind;
+use crate::record::analysis::problems::Severity;
 use crate::util::sort::{CollectMap, StableSort};
 
 /// The least time between a message and the next one about a critical problem, a recovery or the cluster.

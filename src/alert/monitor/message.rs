@@ -6,10 +6,10 @@ use super::finding::Finding;
 use super::ledger::{Item, Occasion};
 use super::tracker::{Label, Phase};
 use crate::alert::notification::{Alert, Course, Notification, clip, one_line};
-use crate::record::condition::{Condition, ProblemKind};
+use crate::record::analysis::condition::{Condition, ProblemKind};
+use crate::record::analysis::problems::Severity;
+use crate::record::events::kinds::EventKind;
 use crate::record::format::rfc3339;
-use crate::record::kinds::EventKind;
-use crate::record::problems::Severity;
 use crate::record::state::Cause;
 
 /// The number of problems that a message lists. With the limits below, it keeps a message small enough for a

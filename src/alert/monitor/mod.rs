@@ -39,7 +39,7 @@ use tokio::task::JoinHandle;
 
 use super::Alerter;
 use crate::record::Who;
-use crate::record::problems::{ProblemList, Silence};
+use crate::record::analysis::problems::{ProblemList, Silence};
 use crate::runtime::Handle;
 use crate::util::task::spawn;
 use finding::{Finding, Survey};

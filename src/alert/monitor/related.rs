@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use super::tracker::{FLAP_WINDOW, Problem, Tracker};
 use crate::plan::ChildPath;
-use crate::record::condition::ProblemKind::{
+use crate::record::analysis::condition::ProblemKind::{
     BusyExpired, BusyOverdue, GroupBroken, JobFailed, StoreAway, TermOver, TreeEnded,
 };
 use crate::record::format::{is_within, range_within};

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::tracker::{Phase, Tracker};
 use crate::plan::ChildPath;
-use crate::record::condition::RowFault;
+use crate::record::analysis::condition::RowFault;
+use crate::record::analysis::problems::Silence;
 use crate::record::format::is_within;
-use crate::record::problems::Silence;
 
 /// A silence ends as soon as either clock says so. Setting the wall clock back therefore cannot extend it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

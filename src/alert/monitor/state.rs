@@ -10,8 +10,8 @@ use super::finding::{Advice, Finding, Survey};
 use super::ledger::AlertLedger;
 use super::silences::Silences;
 use super::tracker::{Phase, Problem, Tracker};
-use crate::record::condition::{ProblemKind, RowFault};
-use crate::record::problems::{OpenProblem, ProblemList};
+use crate::record::analysis::condition::{ProblemKind, RowFault};
+use crate::record::analysis::problems::{OpenProblem, ProblemList};
 use crate::util::sort::StableSort;
 
 /// The number of single events that may wait for one channel.

@@ -20,13 +20,12 @@ use super::{Input, Options, SilenceChange, Unstarted};
 use crate::alert::Alerter;
 use crate::os::clock;
 use crate::record::Who;
-use crate::record::condition::Condition;
-use crate::record::condition::ProblemKind;
-use crate::record::fact::FactLine;
+use crate::record::analysis::condition::{Condition, ProblemKind};
+use crate::record::analysis::problems::{ProblemList, Severity, Silence};
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::{Event, ProblemEntry};
 use crate::record::format::{is_within, span};
-use crate::record::kinds::EventKind;
-use crate::record::problems::{ProblemList, Severity, Silence};
-use crate::record::typed::{Event, ProblemEntry};
 use crate::runtime::Handle;
 use crate::util::task::spawn;
 

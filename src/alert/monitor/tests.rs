@@ -12,9 +12,9 @@ use super::message::{Context, write};
 use super::state::State;
 use super::tracker::{DEGRADED_FOR, FLAP_WINDOW, Phase};
 use crate::alert::notification::{Alert, Course, Notification};
-use crate::record::condition::{Certainty, Condition, ProblemKind, RowFault};
-use crate::record::fact::FactLine;
-use crate::record::problems::{OpenProblem, Severity, Silence};
+use crate::record::analysis::condition::{Certainty, Condition, ProblemKind, RowFault};
+use crate::record::analysis::problems::{OpenProblem, Severity, Silence};
+use crate::record::events::fact::FactLine;
 use crate::record::state::Cause;
 
 const CHANNEL: &str = "alert_command";

@@ -10,9 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::finding::{Finding, Survey};
 use crate::plan::ChildPath;
-use crate::record::condition::{CRITICAL_AFTER, Certainty, Condition, PROBLEM_AFTER, ProblemKind, RowFault};
+use crate::record::analysis::condition::{
+    CRITICAL_AFTER, Certainty, Condition, PROBLEM_AFTER, ProblemKind, RowFault,
+};
+use crate::record::analysis::problems::{OpenProblem, Severity};
 use crate::record::format::{is_within, range_within};
-use crate::record::problems::{OpenProblem, Severity};
 use crate::record::state::STEADY_AFTER;
 use crate::util::sort::CollectMap;
 

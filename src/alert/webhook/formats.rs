@@ -10,8 +10,8 @@ use base64ct::{Base64, Encoding};
 use serde_json::{Value, json};
 
 use super::super::notification::{Alert, Course, Notification, clip};
+use crate::record::analysis::problems::Severity;
 use crate::record::format::rfc3339;
-use crate::record::problems::Severity;
 use crate::settings::WebhookFormat;
 use crate::util::sort::{CollectMap, StableSort};
 

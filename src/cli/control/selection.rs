@@ -9,7 +9,7 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Problem;
 use crate::control::target::warn_if_silent;
 use crate::plan::ChildPath;
-use crate::runtime::view::Row;
+use crate::record::view::Row;
 use crate::util::report::{Code, Failure};
 
 /// Makes `*` match only within one component of a path.

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::daemon::trees::is_id;
-use crate::tree::{self, Files, Foreign, Severity, write};
+use crate::tree::syntax::write;
+use crate::tree::{self, Files, Foreign, Severity};
 use crate::util::report::{self, Code, Failure};
 
 /// The usual names of the files that `woodward import` converts.

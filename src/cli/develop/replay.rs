@@ -13,7 +13,7 @@ use woodward_engine::view::State;
 use woodward_engine::{Effect, Engine, Event, Gen, Input, Output, PathId, Time};
 
 use crate::os::clock;
-use crate::record::fact::{Extras, FactContext, FactLine};
+use crate::record::events::fact::{Extras, FactContext, FactLine};
 use crate::record::format;
 use crate::ui::story::{self, HistoryReplay};
 use crate::ui::style::Style;

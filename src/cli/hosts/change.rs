@@ -12,7 +12,7 @@ use super::site::{Running, Site, Surveyed, exit_code, hint_for, prefixed, with_h
 use crate::control::hosts::link::Link;
 use crate::control::hosts::protocol::Request;
 use crate::control::message::Problem;
-use crate::os::signal_pipe::SignalPipe;
+use crate::os::own_process::signal_pipe::SignalPipe;
 use crate::record::format::printable;
 use crate::ui::style::{Colour, Style};
 use crate::util::report::Code;

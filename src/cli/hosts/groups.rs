@@ -13,7 +13,7 @@ use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Part;
 use crate::control::hosts::protocol::{Group, Request, Survey};
 use crate::control::message::Problem;
-use crate::record::condition::{Condition, RowCondition};
+use crate::record::analysis::condition::{Condition, RowCondition};
 use crate::record::format::printable;
 use crate::ui::page::clause;
 use crate::util::report::{Code, print_stderr};

@@ -9,7 +9,7 @@ use super::groups;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code};
 use crate::control::hosts::protocol::{Request, Survey};
 use crate::control::message::{Problem, Up};
-use crate::record::condition::Condition;
+use crate::record::analysis::condition::Condition;
 use crate::ui::page::clause;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::quantities;

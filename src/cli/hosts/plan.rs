@@ -12,7 +12,7 @@ use crate::cli::deploy::cluster::confirm_shutdown;
 use crate::control::hosts::order::{Levels, Unit};
 use crate::control::hosts::protocol::{Group, Query, Request, Survey, tree_of};
 use crate::control::message::Problem;
-use crate::record::condition::Condition;
+use crate::record::analysis::condition::Condition;
 use crate::record::format::{is_within, parent};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sort::{CollectMap, StableSort};

@@ -9,7 +9,7 @@ use super::site::{Site, Surveyed, exit_code, hint_for};
 use super::{drift, output, waits};
 use crate::control::hosts::link::longer_delay;
 use crate::control::hosts::protocol::Query;
-use crate::record::condition::{Condition, RowCondition};
+use crate::record::analysis::condition::{Condition, RowCondition};
 use crate::record::format::{is_within, printable};
 use crate::ui::page::{colour, columns};
 use crate::ui::problems::{self, Layout};

@@ -9,7 +9,7 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::offline;
 use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
 use crate::os::clock;
-use crate::record::availability::{Asked, Availability, availability};
+use crate::record::analysis::availability::{Asked, Availability, availability};
 use crate::ui::availability::pages;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};

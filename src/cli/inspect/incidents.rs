@@ -8,7 +8,7 @@ use crate::control::client::routes;
 use crate::control::offline;
 use crate::control::target::{self, Target, invalid_response, query_each};
 use crate::os::clock;
-use crate::record::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query};
+use crate::record::analysis::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query};
 use crate::record::log_search::filter::{parse_time, parse_until};
 use crate::ui::incidents::page;
 use crate::ui::style::Style;

@@ -14,7 +14,7 @@ use crate::control::target::Target;
 use crate::daemon::existing::keeper_of;
 use crate::daemon::trees::{absolute, literal_tree_id, through_links, variable};
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::tree::head::follow_pointer;
+use crate::tree::syntax::head::follow_pointer;
 use crate::util::report::{self, Code, Failure};
 
 /// Apply an edited or new tree file, restarting only what changed

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use super::enable::boot_directory;
 use crate::settings::boot;
 use crate::tools::systemd::boot_unit::{self, BootUnit, cannot_write, remove};
-use crate::tree::head::{DISABLED, follow_pointer, is_disabled, name_of};
+use crate::tree::syntax::head::{DISABLED, follow_pointer, is_disabled, name_of};
 use crate::util::input;
 use crate::util::report::{self, Code, Failure, print_stderr};
 

@@ -9,8 +9,8 @@ use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::Step;
 use crate::control::target::Target;
+use crate::record::events::typed::Notice;
 use crate::record::format::printable;
-use crate::record::typed::Notice;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 

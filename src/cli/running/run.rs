@@ -30,7 +30,8 @@ use crate::runtime::applied::Applied;
 use crate::settings::{self, Flag, Settings};
 #[cfg(feature = "full")]
 use crate::tools::systemd::claim::Claims;
-use crate::tree::{Options, head};
+use crate::tree::Options;
+use crate::tree::syntax::head;
 use crate::util::report::{Code, Failure, end, print_stderr};
 
 /// Start trees and supervise their services

@@ -25,7 +25,7 @@ use crate::daemon::trees::{Trees, absolute};
 use crate::import::direct::asked_here;
 use crate::import::supervisord::direct::{OPTION_VARIABLES, TREE_VARIABLE};
 use crate::import::supervisord::own::OwnSettings;
-use crate::os::detach::detach;
+use crate::os::own_process::detach::detach;
 use crate::plan::accounts;
 use crate::safe_path;
 use crate::util::atomic_file::ORDINARY;

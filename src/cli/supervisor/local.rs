@@ -11,7 +11,7 @@ use crate::control::processes::{self, CommandError, Info, description};
 use crate::control::target::{self, Target};
 use crate::import::supervisord::direct::Group;
 use crate::plan::supervisord::with_program_names;
-use crate::record::typed::Event;
+use crate::record::events::typed::Event;
 use crate::runtime::programs::Listing;
 use crate::util::report::Code;
 

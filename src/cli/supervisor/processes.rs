@@ -5,7 +5,7 @@ use super::connection::{Connection, Process, SupervisorctlCommand};
 use super::print_line;
 use crate::control::message::Problem;
 use crate::control::processes::{CommandError, can_be_signalled, full_name, is_running, signal_number};
-use crate::record::typed::ProgramError;
+use crate::record::events::typed::ProgramError;
 use crate::util::report;
 use crate::util::sort::StableSort;
 

@@ -6,7 +6,7 @@ use super::connection::{Configured, Errors, Process, SupervisorctlCommand};
 use crate::control::message::Problem;
 use crate::control::processes::{CommandError, full_name};
 use crate::control::rpc::{self, Address, RpcFault};
-use crate::record::typed::ProgramError;
+use crate::record::events::typed::ProgramError;
 use crate::util::report::Code;
 
 /// The codes of supervisord's faults.

@@ -20,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
-use crate::record::typed::{Event, OrNull};
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::{Event, OrNull};
 use crate::util::sort::{CollectMap, StableSort};
 
 /// The event log of one node.

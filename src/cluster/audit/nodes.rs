@@ -12,9 +12,9 @@
 use std::collections::{HashMap, HashSet};
 
 use super::NodeLog;
-use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
-use crate::record::typed::Event;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::Event;
 use crate::util::sort::StableSort;
 
 /// Merges `sources` into one log per node. A source may repeat events of other sources or of itself.

@@ -20,7 +20,7 @@ use woodward_engine::cluster::{Cluster, Name};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::Record;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::util::task::boxed;
 #[cfg(any(test, fuzzing))]
 pub(crate) use wire::fuzz;

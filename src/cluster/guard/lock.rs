@@ -25,7 +25,7 @@ use std::process::ExitCode;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use crate::os::dead_man_timer::{BoundCommand, DeadManTimer};
+use crate::os::failover::dead_man_timer::{BoundCommand, DeadManTimer};
 use crate::util::atomic_file::{self, Access, Staged};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::quantities;

@@ -21,7 +21,7 @@ use woodward_engine::cluster::{Absence, Epoch, Fact, Fenced, Group, Name, Sight,
 use super::messages;
 use super::survival::{EtcdState, Evidence};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
-use crate::record::condition::{Condition, ProblemKind};
+use crate::record::analysis::condition::{Condition, ProblemKind};
 use crate::runtime::applied::Source;
 pub(super) use release::ReleaseChange;
 

@@ -8,9 +8,9 @@ use super::{GENERAL, after, is_alive, texts};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
 use crate::cluster::survival::obstacle::Obstacle;
 use crate::cluster::survival::{last_owner, release_obstacle};
-use crate::record::condition::{Condition, ProblemKind};
-use crate::record::fact::FactLine;
-use crate::record::typed::Event;
+use crate::record::analysis::condition::{Condition, ProblemKind};
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::Event;
 use crate::runtime::applied::Source;
 use crate::util::secrets::hide_value;
 

@@ -13,7 +13,7 @@ use crate::alert::monitor::finding::{Survey, key_of};
 use crate::cluster::survival::Evidence;
 use crate::cluster::survival::obstacle::Obstacle;
 use crate::cluster::survival::self_check::Published;
-use crate::record::condition::{Condition, ProblemKind};
+use crate::record::analysis::condition::{Condition, ProblemKind};
 
 /// The time for a daemon to come back, or for a deploy to copy its last files.
 const BRIEF: u64 = 15_000;

@@ -11,9 +11,9 @@ use crate::cluster::messages;
 use crate::cluster::store::etcd::inventory::Contact;
 use crate::cluster::store::etcd::{is_full, is_separate};
 use crate::cluster::survival::obstacle::Obstacle;
-use crate::record::condition::{ProblemKind, RowFault};
-use crate::record::kinds::EventKind;
-use crate::record::problems::Severity::{self, Critical, Warning};
+use crate::record::analysis::condition::{ProblemKind, RowFault};
+use crate::record::analysis::problems::Severity::{self, Critical, Warning};
+use crate::record::events::kinds::EventKind;
 
 const NO_NODE: &str = "no node";
 const SEPARATE_ADVICE: &str =

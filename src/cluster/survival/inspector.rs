@@ -15,7 +15,7 @@ use super::{EtcdState, host, is_active_here, last_owner};
 use crate::cluster::looks::{Look, can_fence};
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::etcd::inventory::Inventory;
-use crate::os::net::{NetError, address};
+use crate::os::failover::net::{NetError, address};
 use crate::os::{Os, clock};
 use crate::record::format::rfc3339;
 use crate::record::state::Cause;

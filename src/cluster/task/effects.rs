@@ -13,7 +13,7 @@ use crate::cluster::store::StoreError;
 use crate::cluster::{deferral, failovers, fence};
 use crate::os::clock;
 use crate::plan::failover::Agent;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::command;
 use crate::util::task::boxed;
 

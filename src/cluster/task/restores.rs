@@ -9,7 +9,7 @@ use super::Task;
 use crate::cluster::memory::Aftermath;
 use crate::cluster::problems::texts;
 use crate::os::clock;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 
 impl Task {
     /// Returns whether an input event may change what this node remembers of etcd.

@@ -28,7 +28,7 @@ use crate::cluster::survival::inspector::Inspector;
 use crate::cluster::survival::self_check::SelfCheck;
 use crate::cluster::{Prepared, config};
 use crate::os::clock;
-use crate::os::lease::Lease;
+use crate::os::failover::lease::Lease;
 use crate::record::Record;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::Releases;

@@ -19,13 +19,13 @@ use super::message::Problem;
 use super::siblings;
 use crate::plan::Plan;
 use crate::record::Line;
-use crate::record::condition::Encoding;
+use crate::record::analysis::condition::Encoding;
 use crate::record::format::is_within;
 use crate::record::state::Moment;
 use crate::record::state::{ChildState, older};
+use crate::record::view::{Row, State, View};
 use crate::runtime::busy::{Deferral, Interruption};
 use crate::runtime::verdict::{Judge, Proof, Uptimes, Verdict, Wake};
-use crate::runtime::view::{Row, State, View};
 use crate::runtime::{Handle, Impact};
 #[cfg(feature = "full")]
 use crate::runtime::{

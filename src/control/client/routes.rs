@@ -16,13 +16,13 @@ use tokio::sync::mpsc;
 use super::request::{self, encode};
 use crate::control::message::{Daemon, Problem, Shown, Up};
 use crate::record::Line;
-use crate::record::condition::Report;
-use crate::record::fact::FactLine;
-use crate::record::problems::ProblemList;
-use crate::record::stores::Store;
+use crate::record::analysis::condition::Report;
+use crate::record::analysis::problems::ProblemList;
+use crate::record::analysis::why::Why;
+use crate::record::events::fact::FactLine;
+use crate::record::output::stores::Store;
 use crate::record::view::Row;
 use crate::record::waits::OpenWait;
-use crate::record::why::Why;
 use crate::runtime::changed_code::ChangedCode;
 use crate::runtime::changes::Listed;
 use crate::runtime::programs::Listing;
@@ -244,9 +244,9 @@ mod full {
     use crate::control::cluster::condition::ClusterReport;
     use crate::control::cluster::sheet::{Foretold, Sheet};
     use crate::os::Members;
-    use crate::record::availability::Availability;
-    use crate::record::incidents::Incidents;
-    use crate::record::problems::Silence;
+    use crate::record::analysis::availability::Availability;
+    use crate::record::analysis::incidents::Incidents;
+    use crate::record::analysis::problems::Silence;
     use crate::runtime::faults::Done;
 
     pub(crate) fn availability(path: &str, since: Option<u64>) -> Route<Availability> {

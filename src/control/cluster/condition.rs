@@ -11,8 +11,8 @@ use woodward_engine::cluster::failsafe::Status;
 use super::sheet::{Part, Seen, Sheet};
 use crate::cluster::starts::Start;
 use crate::cluster::survival::{Assessment, Survival};
-use crate::record::condition::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
-use crate::record::condition::RowCondition;
+use crate::record::analysis::condition::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
+use crate::record::analysis::condition::RowCondition;
 
 /// The response of `/v1/cluster`. [`Sheet`] is public and cannot gain fields, so the verdicts are kept beside
 /// it.

@@ -17,12 +17,12 @@ use crate::control::cluster::sheet::{Seen, Sheet};
 use crate::control::cluster::{TIMEOUT, outage};
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
-use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
-use crate::record::typed::Marks;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::Marks;
+use crate::record::view::State;
 use crate::runtime::Impact;
 use crate::runtime::verdict::{Goal, Judge, Phase};
-use crate::runtime::view::State;
 use crate::util::report::Code;
 use crate::util::task::spawn;
 

@@ -24,8 +24,8 @@ use super::server::{self, ConnectInfo, Path, Peer, Response, ServerState, resolv
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::Line;
+use crate::record::events::kinds::EventKind;
 use crate::record::format::parent;
-use crate::record::kinds::EventKind;
 use crate::record::waits::{OpenWait, WaitKind};
 use crate::record::work::CutWork;
 use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation, Update};

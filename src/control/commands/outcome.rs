@@ -15,9 +15,9 @@ use super::{CommandError, CommandTask, refusal};
 use crate::control::api::DaemonApi;
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
-use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
-use crate::record::typed::{End, Event, Marks};
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::{End, Event, Marks};
 use crate::record::work::is_about_cut_work;
 use crate::runtime::dynamic::AddedChild;
 use crate::runtime::verdict::{

@@ -3,12 +3,12 @@
 use woodward_engine::effect::ErrorKind;
 
 use crate::control::message::Problem;
-use crate::control::waiting::describe;
 use crate::plan::ChildPath;
-use crate::record::condition::Roots;
+use crate::record::analysis::condition::Roots;
 use crate::record::format::{is_within, parent};
 use crate::record::state::{Cause, ChildState};
-use crate::runtime::view::{Row, State};
+use crate::record::view::{Row, State};
+use crate::runtime::waiting::describe;
 use crate::util::report::Code;
 
 /// Returns the error of a command.

@@ -3,7 +3,7 @@
 use super::super::api::DaemonApi;
 use super::super::backend::Backend;
 use crate::record::format::is_within;
-use crate::runtime::view::{Kind, State, View};
+use crate::record::view::{Kind, State, View};
 use crate::runtime::{ServiceAction, ServiceActionError, Who};
 
 /// Reloads the services at and below `path` in start order. It stops at the first failure, so that a broken

@@ -10,8 +10,8 @@ use base64ct::{Base64, Encoding};
 use serde::{Deserialize, Serialize};
 
 use super::copy::{Contents, Listing};
-use crate::tree::files::Overlay;
 use crate::tree::named_files::{Digest, Hashing, LeftOut, Recorded};
+use crate::tree::syntax::files::Overlay;
 use crate::tree::{self, Files, Options, describe_io_error};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input;

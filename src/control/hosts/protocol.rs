@@ -15,8 +15,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWr
 use super::bundle::Bundle;
 use crate::control::message::Problem;
 use crate::plan::ChildPath;
-use crate::record::condition::RowCondition;
-use crate::record::problems::ProblemList;
+use crate::record::analysis::condition::RowCondition;
+use crate::record::analysis::problems::ProblemList;
 use crate::record::waits::OpenWait;
 use crate::util::input::limits::TOTAL_FILE_SIZE;
 

@@ -10,8 +10,8 @@ use super::copy::{Listing, Replacement, Replacements};
 use super::install::{FileSet, real_path};
 use crate::control::message::Problem;
 use crate::tree::Options;
-use crate::tree::files::Overlay;
 use crate::tree::named_files::{Hashing, LeftOut};
+use crate::tree::syntax::files::Overlay;
 use crate::util::input;
 use crate::util::sync::Locked;
 

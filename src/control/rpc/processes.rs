@@ -15,9 +15,9 @@ use crate::control::commands::start_or_stop;
 use crate::control::message::Step;
 use crate::control::processes::{self, CommandError, Info, age, description, local_time};
 use crate::os::clock;
-use crate::record::typed::{Event, ProgramError};
+use crate::record::events::typed::{Event, ProgramError};
+use crate::record::view::State;
 use crate::runtime::programs::Listing;
-use crate::runtime::view::State;
 use crate::runtime::{ServiceAction, ServiceActionError};
 use crate::util::sort::StableSort;
 

@@ -13,8 +13,8 @@ use crate::control::backend::Backend;
 use crate::control::message::{Daemon, Found, Problem};
 use crate::control::params::Params;
 use crate::control::resolve;
-use crate::record::condition::Encoding;
-use crate::record::kinds::EventKind;
+use crate::record::analysis::condition::Encoding;
+use crate::record::events::kinds::EventKind;
 use crate::settings::Setting;
 use crate::util::report::Code;
 

@@ -25,15 +25,13 @@ use crate::control::places::Host;
 use crate::os::Members;
 use crate::plan::Plan;
 use crate::record::Line;
-use crate::record::fact::FactLine;
+use crate::record::analysis::why::Why;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::FactKind;
 use crate::record::format::is_within;
-use crate::record::kinds::FactKind;
-use crate::record::why::Why;
+use crate::record::view::{Kind, Row, State as RowState, View};
 use crate::runtime::apply::{Forecast, Refused, Reload};
 use crate::runtime::faults::{Done, Fault, FaultError};
-use crate::runtime::view::State as RowState;
-use crate::runtime::view::View;
-use crate::runtime::view::{Kind, Row};
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 
 /// A daemon without processes. Each request produces one event and is answered with `reply`.

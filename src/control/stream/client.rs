@@ -19,8 +19,8 @@ use super::local_terminal::{RawMode, is_interactive};
 use super::{AttachRequest, ExecRequest, INPUT_WINDOW, PROTOCOL};
 use crate::control::client::with_requester;
 use crate::control::message::Problem;
+use crate::os::channels::terminal::WindowSize;
 use crate::os::clock;
-use crate::os::terminal::WindowSize;
 use crate::runtime::{AttachMode, ClientTerminal, ShownOutput};
 use crate::util::report::{Code, Failure, print_stderr, print_stderr_unfiltered};
 

@@ -12,7 +12,7 @@ mod server;
 
 use serde::{Deserialize, Serialize};
 
-use crate::os::terminal::WindowSize;
+use crate::os::channels::terminal::WindowSize;
 use crate::runtime::{AttachMode, ClientTerminal};
 
 /// The value of the `Upgrade` header.

@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, mpsc};
 use super::frame::{self, Frame};
 use super::{AttachRequest, ExecRequest, INPUT_WINDOW};
 use crate::control::message::Problem;
-use crate::os::terminal::{Nonblocking, WindowSize};
+use crate::os::channels::terminal::{Nonblocking, WindowSize};
 use crate::runtime::{AttachMode, Attachment, ConsoleEvent, Execution, Handle, Streams, Who};
 use crate::util::report::{Code, Failure};
 

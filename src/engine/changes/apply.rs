@@ -31,10 +31,12 @@
 //!
 //! Every child that an apply starts is on trial: see [`crate::trial`].
 
-use crate::difference::Difference;
-use crate::effect::ErrorKind;
-use crate::event::{Apply, Gen, Key, PathId, ReqId};
-use crate::fact::{ByApply, Incident, What};
+use crate::changes::difference::Difference;
+use crate::changes::trial::Trial;
+use crate::interface::effect::ErrorKind;
+use crate::interface::event::{Apply, Gen, Key, PathId, ReqId};
+use crate::interface::fact::{ByApply, Incident, What};
+use crate::interface::spec::{Restart, Worker};
 use crate::ordering::listed::Op;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, NO_CHILD};
 use crate::records::forest;
@@ -42,8 +44,6 @@ use crate::records::node::{Msg, NodeIndex, Phase, WaitKind};
 use crate::records::paths::FOREST;
 use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::records::timers::Alarm;
-use crate::spec::{Restart, Worker};
-use crate::trial::Trial;
 use crate::{Engine, Reply};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -2,14 +2,14 @@
 
 use super::apply::ApplyToken;
 use crate::Engine;
-use crate::effect::ErrorKind;
-use crate::event::{Apply, Gen, Key, PathId};
+use crate::interface::effect::ErrorKind;
+use crate::interface::event::{Apply, Gen, Key, PathId};
+use crate::interface::spec::{self, Restart, Strategy, groups_with_followers};
+use crate::interface::view::State;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use crate::records::forest;
 use crate::records::node::{NodeIndex, Phase};
 use crate::records::plan::{ChildSpec, SupervisorSpec};
-use crate::spec::{self, Restart, Strategy, groups_with_followers};
-use crate::view::State;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 

@@ -11,14 +11,14 @@
 //! stop it.
 
 use super::apply::ApplyToken;
-use crate::event::{Gen, PathId};
-use crate::fact::{ByApply, Incident, What};
+use crate::changes::trial::MIN_UPTIME;
+use crate::interface::event::{Gen, PathId};
+use crate::interface::fact::{ByApply, Incident, What};
+use crate::interface::spec::Strategy;
 use crate::ordering::listed::Op;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{Msg, NodeIndex};
 use crate::records::plan::SupervisorSpec;
-use crate::spec::Strategy;
-use crate::trial::MIN_UPTIME;
 use crate::{Engine, Time, Verb};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;

@@ -14,10 +14,10 @@
 //! After an apply, a child also stays in `Starting` until it has been ready for its own minimum uptime.
 
 use crate::Engine;
-use crate::event::PathId;
+use crate::interface::event::PathId;
+use crate::interface::time::Time;
 use crate::records::child::{Child, ChildIndex, ChildStatus};
 use crate::records::paths::PathHistory;
-use crate::time::Time;
 use std::time::Duration;
 
 /// A service has failed to start if it exits within this time of becoming ready. Many report readiness before

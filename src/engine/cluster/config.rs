@@ -3,7 +3,7 @@
 
 use super::register::Why;
 use super::{Epoch, Group, Name, Register, Term, Timing};
-use crate::time::Time;
+use crate::interface::time::Time;
 
 /// The cluster configuration of this node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

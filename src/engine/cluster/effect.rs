@@ -1,8 +1,8 @@
 //! The effects that the cluster state machine asks its embedder to carry out.
 
 use super::{Epoch, Fact, Name, Term, Transaction};
-use crate::event::ReqId;
-use crate::time::Time;
+use crate::interface::event::ReqId;
+use crate::interface::time::Time;
 use std::time::Duration;
 
 /// An action to carry out, a reply, or an event for the history.

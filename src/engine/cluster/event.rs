@@ -2,7 +2,7 @@
 
 use super::register::{Key, Order, Value};
 use super::{Epoch, Name, Term};
-use crate::event::ReqId;
+use crate::interface::event::ReqId;
 use std::time::Duration;
 
 /// The outcome of an effect, a change of the cluster state, a request, or the passing of time. Events for a

@@ -22,7 +22,7 @@ use super::machine::Cluster;
 use super::place::are_colocated;
 use super::register::{Probe, Why};
 use super::{Effect, Epoch, Fact, Key, Name, Value};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::time::Duration;
 
 /// A successful probe stays valid for this long, or for `steady` if that is longer.

@@ -15,7 +15,7 @@ use super::machine::Cluster;
 use super::owners::STAGGER;
 use super::place::Presence;
 use super::{Effect, Fact, Fenced, Fencing, Name};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::time::Duration;
 
 /// The delay between two fencing attempts.

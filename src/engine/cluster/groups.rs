@@ -18,7 +18,7 @@ use super::register::{State, Why};
 use super::term::Membership;
 use super::trial::Trial;
 use super::{Down, Effect, Epoch, Fact, Fencing, Held, Name};
-use crate::time::Time;
+use crate::interface::time::Time;
 
 /// The local state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

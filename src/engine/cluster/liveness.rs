@@ -7,7 +7,7 @@
 use super::machine::Cluster;
 use super::place::Presence;
 use super::{Effect, Fact, Name, Sight};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::time::Duration;
 
 /// The number of consecutive missed heartbeats after which a node counts as unresponsive.

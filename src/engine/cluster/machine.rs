@@ -48,8 +48,8 @@ use super::term::Membership;
 use super::transactions::{PendingTransaction, SlotState};
 use super::watch::WatchState;
 use super::{Config, Effect, Event, Key, Name, Register, Saved, Term, Timing, Transaction, View};
-use crate::event::ReqId;
-use crate::time::Time;
+use crate::interface::event::ReqId;
+use crate::interface::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

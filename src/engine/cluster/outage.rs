@@ -15,7 +15,7 @@ use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
 use super::register::{Owner, Phase, State, Why};
 use super::{Effect, Epoch, Fact, Key, Name, Sight, Value, View};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::collections::BTreeMap;
 
 /// The knowledge of this node that is not in the store.

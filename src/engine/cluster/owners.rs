@@ -19,7 +19,7 @@ use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
 use super::register::{Avoid, Member, Owner, Phase, Why};
 use super::transactions::Purpose;
 use super::{Condition, Effect, Epoch, Fencing, Key, Name, Term, Transaction, Value, Write};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

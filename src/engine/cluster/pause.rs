@@ -20,7 +20,7 @@ use super::register::Member;
 use super::term::ActiveTerm;
 use super::transactions::{PendingTransaction, Purpose};
 use super::{Condition, Effect, Key, Timing, Transaction, Value, Write};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::time::Duration;
 
 /// How long a confirmed heartbeat extends the lease. The module documentation shows the transitions.

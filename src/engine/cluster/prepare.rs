@@ -11,7 +11,7 @@ use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
 use super::register::Why;
 use super::{Effect, Epoch, Fact, Key, Name};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::time::Duration;
 
 /// The delay before a failed command is retried for an automatic move.

@@ -9,7 +9,7 @@ use super::place::{Obstacle, Presence};
 use super::register::{Off, Order, Owner, Pause, Why, Wish};
 use super::transactions::{PendingTransaction, Purpose};
 use super::{Condition, Effect, Key, Name, Request, Transaction, Value, Write};
-use crate::event::ReqId;
+use crate::interface::event::ReqId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -12,7 +12,7 @@
 use super::machine::Cluster;
 use super::pause::LeaseMode;
 use super::{Effect, Timing};
-use crate::time::Time;
+use crate::interface::time::Time;
 
 impl Cluster {
     /// Returns the timing in effect, which may lag behind the configured timing by a few heartbeats.

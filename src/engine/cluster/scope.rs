@@ -17,7 +17,7 @@
 
 use super::machine::Cluster;
 use super::{Effect, Key, Name, Value};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::collections::{BTreeSet, VecDeque};
 
 /// A smaller cluster is always watched as a whole.

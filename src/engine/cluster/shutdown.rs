@@ -19,7 +19,7 @@ use super::pause::LeaseMode;
 use super::place::Presence;
 use super::register::{Member, Why};
 use super::{Effect, Group, Key, Name, Term};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

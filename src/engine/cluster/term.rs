@@ -25,7 +25,7 @@ use super::place::pairs_apart;
 use super::register::Member;
 use super::transactions::{PendingTransaction, Purpose};
 use super::{Absence, Condition, Config, Effect, Fact, Key, Name, Saved, Term, Transaction, Value, Write};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::time::Duration;
 
 /// This node's membership state. The module documentation shows the transitions.

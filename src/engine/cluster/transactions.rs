@@ -7,8 +7,8 @@
 
 use super::machine::Cluster;
 use super::{Answer, Effect, Transaction};
-use crate::event::ReqId;
-use crate::time::Time;
+use crate::interface::event::ReqId;
+use crate::interface::time::Time;
 
 /// The state of a slot that allows one transaction in flight at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

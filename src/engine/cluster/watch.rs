@@ -13,7 +13,7 @@
 use super::machine::Cluster;
 use super::register::{Owner, Why};
 use super::{Effect, Epoch, Fact, Key, Value};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::collections::BTreeMap;
 
 /// How current the local copy of the cluster state is.

@@ -20,10 +20,10 @@
 //! A crash loop cannot escape the count, because each uncounted restart needs another exit of a dependency,
 //! or a run of [`INDEPENDENCE`] while the dependency is down.
 
+use crate::interface::spec::Strategy;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{Msg, NodeIndex};
 use crate::records::timers::Alarm;
-use crate::spec::Strategy;
 use crate::{Blame, Engine, Exit, Gen, Output, PathId, Time};
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::time::Duration;

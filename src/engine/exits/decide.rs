@@ -13,14 +13,14 @@
 //! its own.
 
 use super::restart::{self, ExitDecision};
-use crate::effect::ErrorKind;
-use crate::event::{Exit, FailedStart, PathId};
-use crate::fact::{RestartReason, What};
+use crate::interface::effect::ErrorKind;
+use crate::interface::event::{Exit, FailedStart, PathId};
+use crate::interface::fact::{RestartReason, What};
+use crate::interface::spec::{AutoShutdown, Exhausted, InitialStart, Limit, Restart, Strategy};
+use crate::interface::time::Time;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, SpecSummary, Stop};
 use crate::records::node::{FOREST_NODE, Msg, NodeIndex, Phase, WaitKind};
 use crate::records::timers::Alarm;
-use crate::spec::{AutoShutdown, Exhausted, InitialStart, Limit, Restart, Strategy};
-use crate::time::Time;
 use crate::{Engine, Reason, Reply};
 use std::time::Duration;
 

@@ -16,12 +16,12 @@
 //!
 //! An exit is not final if an operator stopped the child, an apply removed it, or its supervisor is stopping.
 
-use crate::effect::TreeEnd;
-use crate::event::{Exit, PathId};
+use crate::interface::effect::TreeEnd;
+use crate::interface::event::{Exit, PathId};
+use crate::interface::spec::Strategy;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::NodeIndex;
 use crate::records::plan::{ChildSpec, SupervisorSpec};
-use crate::spec::Strategy;
 use crate::{Engine, Reason};
 
 impl Engine {

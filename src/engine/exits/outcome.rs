@@ -5,15 +5,15 @@
 //! An outcome that does not fit the state of its generation is ignored.
 
 use super::restart::{self, ExitDecision};
-use crate::effect::{Effect, ErrorKind};
-use crate::event::{Exit, FailedStart, Gen};
-use crate::fact::What;
+use crate::interface::effect::{Effect, ErrorKind};
+use crate::interface::event::{Exit, FailedStart, Gen};
+use crate::interface::fact::What;
+use crate::interface::spec::{Ends, InitialStart, Strategy, Worker};
+use crate::interface::time::Time;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use crate::records::node::{Msg, Node, Phase, WaitKind};
 use crate::records::plan::ChildKind;
 use crate::records::timers::Alarm;
-use crate::spec::{Ends, InitialStart, Strategy, Worker};
-use crate::time::Time;
 use crate::{Engine, Reason, Reply};
 use std::time::Duration;
 

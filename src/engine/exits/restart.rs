@@ -1,8 +1,8 @@
 //! The restart policy: restart types and exit reasons, the restart window, and the backoff.
 
-use crate::event::{Exit, Reason};
-use crate::spec::{Backoff, Ends, Restart, Status};
-use crate::time::Time;
+use crate::interface::event::{Exit, Reason};
+use crate::interface::spec::{Backoff, Ends, Restart, Status};
+use crate::interface::time::Time;
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -4,10 +4,10 @@
 //! it. A supervisor in that chain stands for its services too.
 
 use crate::Engine;
-use crate::event::PathId;
+use crate::interface::event::PathId;
+use crate::interface::spec::Strategy;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::plan::ChildSpec;
-use crate::spec::Strategy;
 use std::collections::{HashSet, VecDeque};
 
 /// A breadth-first search. It follows paths instead of edges, because a temporary one-shot loses its record

@@ -6,7 +6,7 @@
 //!   counted.
 
 use crate::Engine;
-use crate::event::Reason;
+use crate::interface::event::Reason;
 use crate::records::child::{ChildIndex, ChildStatus};
 use std::time::Duration;
 

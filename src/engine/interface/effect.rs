@@ -1,8 +1,8 @@
 //! The effects that the engine asks its embedder to carry out.
 
-use crate::event::{Gen, Key, PathId, ReqId};
-use crate::fact::Fact;
-use crate::spec;
+use crate::interface::event::{Gen, Key, PathId, ReqId};
+use crate::interface::fact::Fact;
+use crate::interface::spec;
 use std::time::Duration;
 
 /// An action for the embedder. Effects must be carried out in order; their outcomes may be reported as input
@@ -73,7 +73,7 @@ pub enum TreeEnd {
     /// The tree was asked to stop.
     Stopped,
     /// An essential child exited for good. Its exit status becomes the tree's.
-    Essential(crate::event::Exit),
+    Essential(crate::interface::event::Exit),
     /// The tree gave up with `exhausted = "exit"`, or failed to start.
     GaveUp,
     /// The tree shut itself down (`auto_shutdown`, `StopSelf`).

@@ -1,7 +1,7 @@
 //! The input events of the engine.
 
-use crate::spec;
-use crate::time::Time;
+use crate::interface::spec;
+use crate::interface::time::Time;
 use std::fmt;
 use std::time::Duration;
 

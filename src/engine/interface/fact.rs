@@ -1,10 +1,10 @@
 //! The events that the engine reports for the history. Each is emitted once, and is read back by
 //! `woodward why` and `woodward events`.
 
-use crate::effect::TreeEnd;
-use crate::event::{Exit, FailedStart, Gen, PathId, Reason};
-use crate::spec::{Exhausted, Strategy};
-use crate::time::Time;
+use crate::interface::effect::TreeEnd;
+use crate::interface::event::{Exit, FailedStart, Gen, PathId, Reason};
+use crate::interface::spec::{Exhausted, Strategy};
+use crate::interface::time::Time;
 use std::time::Duration;
 
 /// The number of an incident: one crash, request or timeout, together with everything that follows from it.

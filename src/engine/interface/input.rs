@@ -1,8 +1,8 @@
 //! Everything that can change the state of the engine.
 
-use crate::event::{Event, Gen, ReqId};
-use crate::time::Time;
-use crate::trial::Trial;
+use crate::changes::trial::Trial;
+use crate::interface::event::{Event, Gen, ReqId};
+use crate::interface::time::Time;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Everything that the engine returns to its embedder.
 
-use crate::effect::Effect;
-use crate::event::{Gen, Key, PathId, ReqId};
-use crate::fact::Incident;
+use crate::interface::effect::Effect;
+use crate::interface::event::{Gen, Key, PathId, ReqId};
+use crate::interface::fact::Incident;
 
 /// An output of [`crate::Engine::step`]. Outputs must be handled in order.
 #[derive(Clone, Debug, PartialEq)]

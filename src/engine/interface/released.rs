@@ -1,10 +1,10 @@
 //! What the released API needs besides today's: the encodings for types that cannot grow, and the methods that
 //! change the engine's state, as wrappers around [`Engine::step`].
 
-use crate::trial::Trial;
+use crate::changes::trial::Trial;
+use crate::interface::spec;
 use crate::{
     Blame, Effect, Engine, Event, Fact, Found, Gen, Input, Output, PathId, RestartReason, Saved, Time, What,
-    spec,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;

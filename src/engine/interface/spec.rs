@@ -4,7 +4,7 @@
 //! OTP does not have are marked *beyond OTP*, and default to OTP's behaviour. Tree files have different
 //! defaults, which the tree file reader applies.
 
-use crate::event::Key;
+use crate::interface::event::Key;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 

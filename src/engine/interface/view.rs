@@ -1,15 +1,15 @@
 //! The externally visible state of the children. Every status display is derived from these [`Row`]s.
 
 use crate::Engine;
-use crate::event::{Exit, Gen, Key, PathId, Reason};
+use crate::interface::event::{Exit, Gen, Key, PathId, Reason};
+use crate::interface::spec::Strategy;
+use crate::interface::time::Time;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::dropped::is_failure;
 use crate::records::node::{FOREST_NODE, Phase};
 use crate::records::paths::FOREST;
 use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::records::timers::TimerId;
-use crate::spec::Strategy;
-use crate::time::Time;
 use std::collections::HashSet;
 use std::sync::Arc;
 

@@ -16,9 +16,9 @@
 
 use super::listed::Progress;
 use crate::Engine;
+use crate::interface::spec::Strategy;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Edges};
 use crate::records::node::{NodeIndex, Phase};
-use crate::spec::Strategy;
 use std::collections::{HashMap, HashSet};
 
 impl Engine {

@@ -15,12 +15,12 @@
 //! at once. Added children can stop [together](Engine::stops_jointly) in the same way.
 
 use crate::changes::apply::{ApplyToken, PendingSwap};
-use crate::effect::ErrorKind;
-use crate::fact::{Incident, What};
+use crate::changes::trial::Trial;
+use crate::interface::effect::ErrorKind;
+use crate::interface::fact::{Incident, What};
+use crate::interface::spec::{Restart, Strategy};
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{Msg, NodeIndex, WaitKind};
-use crate::spec::{Restart, Strategy};
-use crate::trial::Trial;
 use crate::{Engine, Reason, Reply, Time};
 use std::collections::HashSet;
 

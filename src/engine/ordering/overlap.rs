@@ -15,7 +15,7 @@
 
 use super::listed::{Op, Progress};
 use crate::changes::apply::ApplyPart;
-use crate::difference::Difference;
+use crate::changes::difference::Difference;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{Msg, NodeIndex, Request};
 use crate::records::plan::ChildSpec;

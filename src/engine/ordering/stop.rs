@@ -6,13 +6,13 @@
 //! therefore leaves time for the children that stop later. At the deadline, everything that is left is killed
 //! at once.
 
-use crate::effect::{Effect, TreeEnd};
-use crate::fact::What;
+use crate::interface::effect::{Effect, TreeEnd};
+use crate::interface::fact::What;
+use crate::interface::spec::Shutdown;
+use crate::interface::time::Time;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Edges, Stop};
 use crate::records::node::{FOREST_NODE, NodeIndex, StopDeadline, WaitKind};
 use crate::records::timers::Alarm;
-use crate::spec::Shutdown;
-use crate::time::Time;
 use crate::{Engine, Reason, Reply};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -286,7 +286,7 @@ impl Engine {
     pub(crate) fn check_shutdown_error(&mut self, child_index: ChildIndex, reason: Reason) {
         let child = &self.child[child_index];
         let brutal = child.shutdown() == Shutdown::BrutalKill;
-        let permanent = child.item.restart == crate::spec::Restart::Permanent;
+        let permanent = child.item.restart == crate::interface::spec::Restart::Permanent;
         let proper = match reason {
             Reason::Killed => brutal,
             Reason::Shutdown => !brutal || !permanent,
@@ -332,7 +332,7 @@ impl Engine {
             self.reply_to_waiters(
                 child_index,
                 |of| of != WaitKind::Stopped,
-                Reply::Error(crate::effect::ErrorKind::Overtaken),
+                Reply::Error(crate::interface::effect::ErrorKind::Overtaken),
             );
         }
         self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);

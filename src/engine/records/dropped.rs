@@ -6,7 +6,7 @@
 //! has no influence on supervision.
 
 use super::node::Phase;
-use crate::event::PathId;
+use crate::interface::event::PathId;
 use crate::{Engine, Reason};
 
 /// Returns whether a child whose last exit reason is `reason` has failed.

@@ -8,10 +8,10 @@ use super::node::{FOREST_NODE, Node, Phase, WaitKind};
 use super::paths::FOREST;
 use super::plan::{ChildSpec, SupervisorSpec};
 use crate::changes::apply::ApplyToken;
-use crate::effect::{Effect, ErrorKind, TreeEnd};
-use crate::event::ReqId;
-use crate::fact::What;
-use crate::spec::{self, Exhausted, Order, Restart, Shutdown};
+use crate::interface::effect::{Effect, ErrorKind, TreeEnd};
+use crate::interface::event::ReqId;
+use crate::interface::fact::What;
+use crate::interface::spec::{self, Exhausted, Order, Restart, Shutdown};
 use crate::{Engine, Reply};
 use std::sync::Arc;
 

@@ -13,11 +13,11 @@ use super::child::{Child, ChildIndex, ChildStatus, DesiredState, Stop};
 use super::node::{Msg, NodeIndex, Phase};
 use super::plan::ChildSpec;
 use super::timers::Alarm;
-use crate::effect::ErrorKind;
-use crate::event::PathId;
-use crate::fact::What;
-use crate::spec::Exhausted;
-use crate::time::Time;
+use crate::interface::effect::ErrorKind;
+use crate::interface::event::PathId;
+use crate::interface::fact::What;
+use crate::interface::spec::Exhausted;
+use crate::interface::time::Time;
 use crate::{Effect, Engine, Exit, Reason, Reply};
 use std::sync::Arc;
 

@@ -5,10 +5,10 @@
 //! a dynamically added child is freed with that child, at the next turn.
 
 use super::child::ChildIndex;
-use crate::event::{Exit, Gen, PathId, Reason};
-use crate::time::Time;
-use crate::trial::Trial;
-use crate::view::Hold;
+use crate::changes::trial::Trial;
+use crate::interface::event::{Exit, Gen, PathId, Reason};
+use crate::interface::time::Time;
+use crate::interface::view::Hold;
 use std::collections::HashMap;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;

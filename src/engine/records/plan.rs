@@ -4,8 +4,8 @@
 //! new incarnation of a supervisor copies only pointers. Siblings with equal settings share one
 //! [`SharedSpec`].
 
-use crate::event::Key;
-use crate::spec::{
+use crate::interface::event::Key;
+use crate::interface::spec::{
     self, AutoShutdown, Children, Exhausted, InitialStart, Kind, Order, Restart, Shutdown, Strategy,
 };
 use std::collections::{HashMap, HashSet};

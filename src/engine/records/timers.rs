@@ -5,8 +5,8 @@
 
 use super::child::ChildIndex;
 use super::node::NodeIndex;
-use crate::event::PathId;
-use crate::time::Time;
+use crate::interface::event::PathId;
+use crate::interface::time::Time;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 

@@ -17,15 +17,15 @@
 //! | not in the plan, or meant to be down | returned to the embedder, which kills it | forgotten |
 
 use super::restore::RestoreInput;
-use crate::effect::TreeEnd;
-use crate::event::{Exit, Gen, Key, PathId, Reason};
-use crate::fact::Incident;
+use crate::interface::effect::TreeEnd;
+use crate::interface::event::{Exit, Gen, Key, PathId, Reason};
+use crate::interface::fact::Incident;
+use crate::interface::spec;
+use crate::interface::view::Hold;
 use crate::records::child::{ChildIndex, DesiredState};
 use crate::records::node::Phase;
 use crate::records::paths::{FOREST, PathHistory};
 use crate::records::timers::Alarm;
-use crate::spec;
-use crate::view::Hold;
 use crate::{Engine, Output, Time};
 use std::time::Duration;
 

@@ -7,10 +7,9 @@
 //! 3. The rest of its operation is restored.
 //! 4. Exits that were not handled yet are handled by the usual rules.
 
-use crate::adopt::{Fate, Found, SavedChild, SavedPath, SavedState};
-use crate::event::{Exit, Gen, PathId};
 use crate::exits::restart::RestartWindow;
-use crate::fact::{Fact, Incident, What};
+use crate::interface::event::{Exit, Gen, PathId};
+use crate::interface::fact::{Fact, Incident, What};
 use crate::ordering::listed::{ChildStack, FinalAction, Op};
 use crate::ordering::stop::KILL_RETRY_INTERVAL;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
@@ -18,6 +17,7 @@ use crate::records::node::{FOREST_NODE, Msg, Node, NodeIndex, Phase};
 use crate::records::paths::PathTable;
 use crate::records::plan::SupervisorSpec;
 use crate::records::timers::Alarm;
+use crate::recovery::adopt::{Fate, Found, SavedChild, SavedPath, SavedState};
 use crate::{Effect, Engine};
 use std::collections::HashMap;
 use std::sync::Arc;

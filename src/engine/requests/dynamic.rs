@@ -4,8 +4,8 @@
 //! another child, so it inherits none of them. As in OTP, a declared child that was deleted or replaced comes
 //! back when its supervisor restarts.
 
-use crate::effect::ErrorKind;
-use crate::event::{PathId, ReqId, Verb};
+use crate::interface::effect::ErrorKind;
+use crate::interface::event::{PathId, ReqId, Verb};
 use crate::records::child::ChildIndex;
 use crate::records::node::{Msg, NodeIndex, Request};
 use crate::records::paths::{PathHistory, StickyState};

@@ -13,15 +13,15 @@
 //!   release.
 //! * It still stops when a supervisor above it is stopped or gives up, and an operator can start and stop it.
 
-use crate::effect::ErrorKind;
-use crate::event::{Exit, Gen, PathId, ReqId, Verb};
-use crate::fact::{Fact, What};
+use crate::interface::effect::ErrorKind;
+use crate::interface::event::{Exit, Gen, PathId, ReqId, Verb};
+use crate::interface::fact::{Fact, What};
+use crate::interface::time::Time;
+use crate::interface::view::Hold;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{FOREST_NODE, Msg, NodeIndex, Request, SharedReply};
 use crate::records::paths::FOREST;
 use crate::records::timers::Alarm;
-use crate::time::Time;
-use crate::view::Hold;
 use crate::{Effect, Engine, Reply};
 
 impl Engine {

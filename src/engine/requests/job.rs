@@ -7,13 +7,13 @@
 //! * However a run ends, the job is idle again. Nothing is restarted and no restart is counted.
 //! * A run is stopped with its supervisor and with its restart group, and is not repeated afterwards.
 
-use crate::effect::ErrorKind;
-use crate::event::{FailedStart, PathId};
-use crate::fact::What;
+use crate::changes::trial::Trial;
+use crate::interface::effect::ErrorKind;
+use crate::interface::event::{FailedStart, PathId};
+use crate::interface::fact::What;
+use crate::interface::spec::Strategy;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use crate::records::node::WaitKind;
-use crate::spec::Strategy;
-use crate::trial::Trial;
 use crate::{Engine, Reason, Reply};
 
 /// Whether a job can be run now.

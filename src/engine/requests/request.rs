@@ -3,14 +3,14 @@
 //! Every request is answered exactly once. A request that is still queued when its supervisor exits is
 //! answered with `noproc`.
 
-use crate::effect::{ChildInfo, ChildState, ErrorKind};
-use crate::event::{Key, PathId, ReqId, Verb};
-use crate::fact::What;
+use crate::interface::effect::{ChildInfo, ChildState, ErrorKind};
+use crate::interface::event::{Key, PathId, ReqId, Verb};
+use crate::interface::fact::What;
+use crate::interface::spec::Strategy;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{FOREST_NODE, Msg, NodeIndex, Request, WaitKind, Waiter};
 use crate::records::paths::PathHistory;
 use crate::records::plan::ChildSpec;
-use crate::spec::Strategy;
 use crate::{Engine, Reason, Reply};
 use std::sync::Arc;
 

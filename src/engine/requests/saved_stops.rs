@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::Engine;
-use crate::event::PathId;
+use crate::interface::event::PathId;
 
 impl Engine {
     /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's

@@ -2,7 +2,7 @@
 
 use super::read::parse_number;
 use super::{line_of, name_of, value_of};
-use crate::trial::Trial;
+use crate::changes::trial::Trial;
 use crate::{Gen, Input, ReqId, Time};
 use std::fmt::{self, Display};
 use std::time::Duration;

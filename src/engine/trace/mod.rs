@@ -22,8 +22,8 @@
 mod inputs;
 mod read;
 
-use crate::event::{Event, Exit, FailedStart, Reason, Verb};
-use crate::spec::{
+use crate::interface::event::{Event, Exit, FailedStart, Reason, Verb};
+use crate::interface::spec::{
     AutoShutdown, Child, Children, Exhausted, Kind, Restart, Shutdown, Status, Strategy, Supervisor, Tree,
     Worker,
 };

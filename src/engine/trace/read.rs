@@ -3,8 +3,8 @@
 use super::{
     AUTO_SHUTDOWNS, EXHAUSTED, REASONS, RESTARTS, Replay, ReplayError, STRATEGIES, Trace, inputs, value_of,
 };
-use crate::event::{Apply, Event, Exit, FailedStart, Gen, Key, ReqId, Verb};
-use crate::spec::{
+use crate::interface::event::{Apply, Event, Exit, FailedStart, Gen, Key, ReqId, Verb};
+use crate::interface::spec::{
     Backoff, Child, Children, Ends, InitialStart, Kind, Limit, Order, Ready, Restart, Shutdown, Status,
     Strategy, Supervisor, Tree, Worker,
 };

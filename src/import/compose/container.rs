@@ -4,7 +4,7 @@
 use super::service::{SWARM_ONLY, Service, is_disabled};
 use super::yaml::Node as Yaml;
 use super::{Project, add_assignments, add_flag, merge, shell_word};
-use crate::tree::write::{Node, list, string, table};
+use crate::tree::syntax::write::{Node, list, string, table};
 
 /// The keys that have a single value, each with its `docker run` flag.
 const SCALAR_FLAGS: &[(&str, &str)] = &[

@@ -6,7 +6,7 @@ use super::Project;
 use super::load::Variables;
 use super::service::Service;
 use super::yaml::Node as Yaml;
-use crate::tree::write::{Node, list, string, table};
+use crate::tree::syntax::write::{Node, list, string, table};
 use crate::util::sort::CollectMap;
 
 impl<'a> Project<'a> {

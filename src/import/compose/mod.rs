@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use super::{Asked, Imported, UniqueIds};
-use crate::tree::write::{Node, id, list, string};
+use crate::tree::syntax::write::{Node, id, list, string};
 use load::Loaded;
 use report::Report;
 use service::{Condition, Service};

@@ -4,7 +4,7 @@ use super::container::Run;
 use super::service::Service;
 use super::yaml::Node as Yaml;
 use super::{Project, VOLUMES, add_assignments, add_flag, merge, shell_word};
-use crate::tree::write::{Node, list};
+use crate::tree::syntax::write::{Node, list};
 
 /// A script that creates each of its arguments as a directory, unless something exists there.
 const CREATE_MISSING: &str = "for path; do [ -e \"$path\" ] || mkdir -p \"$path\"; done";

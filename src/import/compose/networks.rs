@@ -7,7 +7,7 @@ use super::container::Run;
 use super::service::{SWARM_ONLY, Service};
 use super::yaml::Node as Yaml;
 use super::{NETWORKS, Project, add_assignments, add_flag};
-use crate::tree::write::Node;
+use crate::tree::syntax::write::Node;
 use crate::util::sort::StableSort;
 
 impl<'a> Project<'a> {

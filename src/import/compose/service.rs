@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::super::{NO_AUTOSTART_NOTE, disable_autostart};
 use super::yaml::Node as Yaml;
 use super::{Project, words};
-use crate::tree::write::{Node, list, string, table};
+use crate::tree::syntax::write::{Node, list, string, table};
 use crate::util::values::{durations, quantities};
 
 /// The keys of `deploy` that only Docker Swarm uses.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Asked, Calendar, Line, Owner, first_word, import_text, split_input, split_line, standard_times};
 use crate::import::{VARIABLE_CLOSE, VARIABLE_OPEN, text};
 use crate::plan::schedule::fuzz::names_a_zone;
-use crate::tree::write::HOST;
+use crate::tree::syntax::write::HOST;
 
 /// Checks that a crontab, in both formats, yields either errors with a position or a tree with one job for
 /// each line. Each job must have a unique ID, the command of its line, and a valid schedule.

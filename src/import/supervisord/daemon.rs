@@ -9,7 +9,7 @@ use super::program::Retries;
 use super::values::{Names, parse_umask};
 use crate::import::ini::Section;
 use crate::plan::supervisord::Port;
-use crate::tree::write::{Node, string, table};
+use crate::tree::syntax::write::{Node, string, table};
 
 const DEFAULT_UMASK: u32 = 0o022;
 

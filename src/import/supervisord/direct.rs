@@ -15,8 +15,8 @@ use crate::import::ini::Section;
 use crate::import::size::Totals;
 use crate::import::{Asked, render_tree};
 use crate::plan::supervisord::{MARKER, Program, RemovedGroups};
-use crate::tree::foreign::Converted;
-use crate::tree::write::{Node, id, string, table};
+use crate::tree::syntax::foreign::Converted;
+use crate::tree::syntax::write::{Node, id, string, table};
 use crate::util::sort::StableSort;
 use crate::util::values::fnv1a;
 

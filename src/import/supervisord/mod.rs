@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ini::Section;
 use super::size::Totals;
 use super::{Asked, Imported, UniqueIds};
-use crate::tree::write::{Node, id, string};
+use crate::tree::syntax::write::{Node, id, string};
 use crate::util::sort::StableSort;
 use source::Source;
 use values::Names;

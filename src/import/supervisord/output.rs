@@ -6,7 +6,7 @@ use super::values::{Names, is_one_variable, parse_size};
 use crate::import::ini::Section;
 use crate::import::{VARIABLE_OPEN, variable};
 use crate::plan::supervisord::{Copies, Program};
-use crate::tree::write::{Node, id, string, table};
+use crate::tree::syntax::write::{Node, id, string, table};
 use crate::util::values::quantities;
 
 /// Where supervisord writes one output stream of a program.

@@ -10,7 +10,7 @@ use crate::import::{NO_AUTOSTART_NOTE, disable_autostart};
 use crate::plan::accounts;
 use crate::plan::command_line::split_plain;
 use crate::plan::supervisord::Program;
-use crate::tree::write::{Node, id, list, string, table};
+use crate::tree::syntax::write::{Node, id, list, string, table};
 use crate::util::values::quantities;
 
 /// The values of `startretries` and `startsecs`.

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::os::container::{Wrapped, wrapped_by};
 use crate::os::keeper::client::Client;
+use crate::os::process::container::{Wrapped, wrapped_by};
 use crate::os::{Os, clock};
 
 /// The window of the kernel's `avg10` averages.

@@ -11,9 +11,9 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::cgroup::Group;
-use crate::os::container::{ContainerProcess, Wrapped, wrapped_by};
 use crate::os::keeper::client::Client;
 use crate::os::keeper::slots::GenerationState;
+use crate::os::process::container::{ContainerProcess, Wrapped, wrapped_by};
 use crate::os::{Os, Stat};
 use crate::plan::container::MAX_PIDS;
 use crate::plan::resources::Controller;

@@ -31,7 +31,9 @@ use std::time::Duration;
 use woodward_keeper::{Host, TRY_AGAIN};
 
 use super::keeper_file::{self, NAME, VARIABLE};
-use crate::os::{clock, notify, run_state, stage, sweep};
+use crate::os::channels::notify;
+use crate::os::own_process::run_state;
+use crate::os::{clock, stage, sweep};
 use crate::util::sync::Locked;
 
 /// The environment variable that loads the library into the program when it is executed again.

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::condition::{ProblemKind, Report, RowFault};
+use crate::record::analysis::condition::{ProblemKind, Report, RowFault};
 use crate::record::format::is_within;
 use crate::record::state::Cause;
 use crate::util::sort::StableSort;

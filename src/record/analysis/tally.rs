@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use woodward_engine::{ByApply, Time};
 
-use crate::record::fact::FactLine;
-use crate::record::meaning::{Command, Failure, Meaning};
+use crate::record::events::fact::FactLine;
+use crate::record::events::meaning::{Command, Failure, Meaning};
 use crate::util::hash::FastMap;
 
 /// The reason why a child was restarted.

@@ -4,10 +4,10 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::meaning::Meaning;
 use crate::record::format::parent;
-use crate::record::kinds::EventKind;
-use crate::record::meaning::Meaning;
 
 #[derive(Default)]
 pub(super) struct InitLog {

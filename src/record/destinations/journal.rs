@@ -37,9 +37,9 @@ use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
 use super::sink_thread::JobHandler;
 use crate::os::is_send_queue_empty;
 use crate::record::EventCallback;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::{self, EventKind, Weight};
 use crate::record::format::leaf;
-use crate::record::kinds::{self, EventKind, Weight};
 use crate::record::output::stream::Batch;
 
 /// A job for the journal thread.

@@ -16,9 +16,9 @@ use super::typed::{
     CauseAndIntent, End, Event, LastLines, Marks, ProgramError, Restart, RevisionCause, RevisionState,
     StartFailure, TreeOutcome,
 };
-use crate::record::condition::ProblemKind;
+use crate::record::analysis::condition::ProblemKind;
+use crate::record::analysis::problems::Severity;
 use crate::record::format;
-use crate::record::problems::Severity;
 use crate::record::state::{Cause, Wanted};
 
 pub(crate) type Fields = Map<String, Value>;

@@ -237,7 +237,7 @@ mod tests {
         let mut ledger = EventStore::new(&Settings::default());
         push(&mut ledger, "t/a", 1, "before");
         push(&mut ledger, "t/b", 1, "of another");
-        let mut set = crate::record::steady::clock_set(5000, 5000);
+        let mut set = crate::record::events::steady::clock_set(5000, 5000);
         set.seq = ledger.next_seq();
         ledger.push(&set, &set.fields_as_json());
         let found: Vec<_> =

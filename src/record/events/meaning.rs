@@ -11,7 +11,7 @@ use woodward_engine::{ByApply, Exit, Reason, RestartReason};
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::typed::{End, Event, External, StartFailure, TreeOutcome};
-use crate::record::condition::ProblemKind;
+use crate::record::analysis::condition::ProblemKind;
 use crate::record::{Who, format};
 
 /// The longest time between a failure and the event that charges it to a dependency, in milliseconds.

@@ -71,7 +71,7 @@ pub(super) fn cause(event: &Event<'_>, line: &FactLine) -> Option<Cause> {
 mod tests {
     use super::super::codec::stated_cause;
     use super::*;
-    use crate::record::meaning::Meaning;
+    use crate::record::events::meaning::Meaning;
 
     impl FactLine {
         /// Returns whether a fallback for earlier releases adds anything to the event.

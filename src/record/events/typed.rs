@@ -20,8 +20,8 @@ use super::external::Change;
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use crate::record::Line;
-use crate::record::condition::ProblemKind;
-use crate::record::problems::Severity;
+use crate::record::analysis::condition::ProblemKind;
+use crate::record::analysis::problems::Severity;
 use crate::record::state::{Cause, Wanted};
 
 events! {

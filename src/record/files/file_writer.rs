@@ -19,10 +19,11 @@ use super::log_file::{LogFile, LogFileHandle};
 use super::loss_tracking::{AppendOutcome, error_message};
 use super::rotate::{PartialWrite, RotatingFile};
 use crate::os::clock;
+use crate::record::EventCallback;
 use crate::record::destinations::sink_thread::JobHandler;
+use crate::record::events::history;
+use crate::record::events::recent::{InheritedEvent, history_marker};
 use crate::record::output::stream::Batch;
-use crate::record::recent::{InheritedEvent, history_marker};
-use crate::record::{EventCallback, history};
 
 /// How often a file that cannot be written is tried again. Its next line may be days away.
 const RETRY_EVERY: Duration = Duration::from_secs(5);

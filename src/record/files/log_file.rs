@@ -202,9 +202,9 @@ impl LogFileHandle {
     }
 
     /// Describes the file for a client that wants to read it.
-    pub(in crate::record) fn describe(&self) -> crate::record::stores::StoredFile {
+    pub(in crate::record) fn describe(&self) -> crate::record::output::stores::StoredFile {
         let (max_size, keep, _) = self.combined_settings();
-        crate::record::stores::StoredFile {
+        crate::record::output::stores::StoredFile {
             name: self.log.path.clone(),
             stamp: self.stamp.name().to_owned(),
             keep: max_size.map(|_| keep),

@@ -8,9 +8,9 @@ use super::filter::{Filter, strip_colours};
 use super::rotated::{self, LogFile, Region};
 use super::search::{Cursor, FoundLine};
 use super::warnings::Warnings;
+use crate::record::files::spans::EXACT;
 use crate::record::format;
-use crate::record::spans::EXACT;
-use crate::record::stores::StoredFile;
+use crate::record::output::stores::StoredFile;
 
 /// A longer line is split, so that memory use does not depend on the file.
 const MAX_LINE: usize = 1 << 20;

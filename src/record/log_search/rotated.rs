@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::program::Program;
-use crate::record::spans::Span;
+use crate::record::files::spans::Span;
 use crate::safe_path::{self, Accept, Entry};
 use crate::util::sort::StableSort;
 

@@ -14,9 +14,9 @@ use super::filter::Filter;
 use super::journal::{self, JournalCursor};
 use super::warnings::{GapCause, Warnings};
 use crate::record::Line;
-use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
-use crate::record::stores::{Store, StoredFile};
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::output::stores::{Store, StoredFile};
 use crate::util::sort::StableSort;
 
 /// The read buffers of all files together take about this many bytes.

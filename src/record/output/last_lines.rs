@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use super::stream::{Source, Stream};
 use crate::os::clock;
 use crate::record::Line;
-use crate::record::fact::FactLine;
-use crate::record::typed::LastLines;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::LastLines;
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 

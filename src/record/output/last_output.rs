@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::stream::Source;
 use crate::os::clock;
-use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::{Record, format};
 use crate::util::sync::Locked;
 

@@ -29,14 +29,14 @@ use super::backpressure::Backpressure;
 use super::line_seconds::LineSeconds;
 use super::rate::TokenBucket;
 use super::stream::{Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, PipeReader, Source, split_lines};
+use crate::os::channels::pipe::LogPipe;
 use crate::os::clock;
-use crate::os::pipe::LogPipe;
 use crate::plan::RateLimit;
 use crate::record::Line;
 use crate::record::destinations::sinks::Sinks;
 use crate::record::destinations::supervisord::strip_ansi;
+use crate::record::events::kinds::EventKind;
 use crate::record::files::log_file;
-use crate::record::kinds::EventKind;
 use crate::util::sync::Locked;
 
 /// How long lines wait for a full sink before they are dropped. The child itself blocks only if its segment

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::stream::{Sink, StreamName};
 use crate::os::clock;
 use crate::plan::{Output, WorkerPlan};
-use crate::record::spans::Span;
+use crate::record::files::spans::Span;
 use crate::record::{Record, TIMEOUT};
 use crate::util::sync::Locked;
 
@@ -55,7 +55,7 @@ impl Record {
     pub(crate) async fn stores(&self, paths: &[String], planned: Vec<&WorkerPlan>) -> Vec<Store> {
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.files_flushed()).await;
         let uid = nix::unistd::geteuid().as_raw();
-        let detached_log = crate::record::console::detached_log();
+        let detached_log = crate::record::destinations::console::detached_log();
         let streams = self.0.streams.locked();
         let mut writers: HashMap<&Path, HashSet<&str>> = HashMap::new();
         let mut stores = Vec::new();

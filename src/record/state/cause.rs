@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use woodward_engine::Exit;
 
 use crate::record::Who;
-use crate::record::fact::exit_before_ready;
+use crate::record::events::fact::exit_before_ready;
 use crate::record::format;
 
 /// The cause of a child's state. A `detail` is text for people. `Display` gives the clause that `status`

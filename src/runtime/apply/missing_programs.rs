@@ -6,8 +6,8 @@ use std::path::Path;
 use super::Batch;
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Plan, WorkerPlan, diff};
+use crate::record::view::State;
 use crate::runtime::Handle;
-use crate::runtime::view::State;
 use crate::util::input::hang;
 use crate::util::report::{Code, Failure};
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::runtime::running_plan::WorkerRef;
 use crate::safe_path;
-use crate::tree::head::literal_tree_id;
+use crate::tree::syntax::head::literal_tree_id;
 use crate::util::input;
 
 pub(super) const REMEDY: &str =

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::machine::Phase;
 use super::{Changes, Following, Refusal, Terms, Update};
+use crate::record::events::kinds::EventKind;
 use crate::record::format::is_within;
-use crate::record::kinds::EventKind;
 use crate::record::state::{Cause, ChildState, Moment};
 use crate::record::waits::{WaitKind, WaitState};
 use crate::runtime::Who;

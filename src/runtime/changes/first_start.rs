@@ -8,8 +8,8 @@ use super::Changes;
 use super::machine::{Cause, ChangeFault, ChangeResult, Event, Machine, Subject};
 use super::watch::{interrupted, tree_down};
 use crate::record::state::{self, Moment};
+use crate::record::view::State;
 use crate::runtime::verdict::{self, Goal, Judge, Phase, Proof, Retries};
-use crate::runtime::view::State;
 use crate::util::task::spawn;
 
 /// How often a tree is judged at most while its root is starting, which thousands of services keep busy.

@@ -9,7 +9,7 @@ use woodward_engine::effect::ErrorKind;
 
 use super::{Outcome, Refusal};
 use crate::record::Line;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::apply::{Forecast, Refused, Reload};
 use crate::util::report::Code;
 use crate::util::task::spawn;

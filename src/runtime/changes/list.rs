@@ -10,7 +10,7 @@ use super::failed_release::FailedRelease;
 use super::machine::{Cause, Machine, Revision, Stage};
 use super::store::{Snapshot, Store, digest_of, revisions_directory};
 use super::{Revisions, report};
-use crate::record::condition::Externals;
+use crate::record::analysis::condition::Externals;
 use crate::record::format::rfc3339;
 use crate::runtime::applied::Applied;
 use crate::runtime::values;

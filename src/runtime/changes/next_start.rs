@@ -15,7 +15,7 @@ use crate::runtime::boot::NextStart;
 use crate::runtime::set;
 use crate::safe_path;
 use crate::settings::boot;
-use crate::tree::files::Files;
+use crate::tree::syntax::files::Files;
 use crate::tree::{self, Options};
 use crate::util::input::hang;
 use crate::util::secrets::{HIDDEN, hide_value};
@@ -102,7 +102,7 @@ impl Revisions {
                 |files: Vec<std::path::PathBuf>| files.into_iter().find(|it| boot::tree_of(it) == tree);
             let installed = command.directory.clone().or_else(boot::directory);
             let entry = installed.and_then(|directory| find_in(boot::entries(&directory)));
-            if let Some(entry) = entry.filter(|entry| !crate::tree::head::is_disabled(entry)) {
+            if let Some(entry) = entry.filter(|entry| !crate::tree::syntax::head::is_disabled(entry)) {
                 return Some(format!(
                     "the next boot will start {tree} again from {}; to prevent that, run woodward disable {tree}",
                     entry.display()

@@ -4,8 +4,8 @@ use super::Changes;
 use super::machine::{Cause, Change, ChangeFault, Machine, Part, Revision, Role, Stage};
 use super::store::digest_of;
 use crate::os::clock;
-use crate::record::fact::FactLine;
-use crate::record::typed::{Event, Marks, Notice};
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::{Event, Marks, Notice};
 use crate::runtime::apply::Refused;
 use crate::util::report::{Code, Failure};
 

@@ -9,13 +9,13 @@ use woodward_engine::effect::ErrorKind;
 use super::machine::{Cause, ChangeFault, ChangeResult, Event, Machine, Subject};
 use super::{Changes, Update};
 use crate::record::Line;
-use crate::record::kinds::EventKind;
+use crate::record::events::kinds::EventKind;
 use crate::record::state::ChildState;
+use crate::record::view::State;
 use crate::runtime::apply::{Forecast, Reload, What};
 use crate::runtime::verdict::{
     self, Announcer, GRACE, Goal, Judge, Phase, Proof, Retries, Unmet, is_below_any,
 };
-use crate::runtime::view::State;
 use crate::runtime::waiting::describe;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;

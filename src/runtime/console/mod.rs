@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::broadcast;
 
 use super::operator::Operator;
-use crate::os::terminal::WindowSize;
+use crate::os::channels::terminal::WindowSize;
 use crate::util::sync::Locked;
 use input::InputError;
 use screen::Screen;

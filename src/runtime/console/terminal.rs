@@ -12,7 +12,7 @@ use super::lines::Lines;
 use super::scanner::{Scanner, Token};
 use super::typed::{Typed, TypedLine};
 use super::{Console, ConsoleEvent, Operator};
-use crate::os::terminal::{Nonblocking, Pty};
+use crate::os::channels::terminal::{Nonblocking, Pty};
 use crate::record::Stream;
 use crate::util::input::hang::Task;
 use crate::util::sync::Locked;
@@ -131,7 +131,7 @@ impl Terminal {
     pub(super) fn note_keys(
         self: &Arc<Terminal>,
         keys: &[u8],
-        echo: crate::os::terminal::Echo,
+        echo: crate::os::channels::terminal::Echo,
         operator: &Arc<Operator>,
     ) {
         let mut text = self.text.locked();

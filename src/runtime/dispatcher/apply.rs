@@ -23,10 +23,9 @@ use super::{Dispatcher, ReplyChannel, ShutdownState, started_files};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::{self, Change, Effect};
-use crate::plan::{Plan, WorkerPlan};
-use crate::record::fact::FactLine;
+use crate::plan::{Plan, WorkerPlan, instantiate, outline};
+use crate::record::events::fact::FactLine;
 use crate::record::format::is_within;
-use crate::tree::{self};
 
 /// A running instance of a template, with its plan under the new template.
 pub(super) struct ReplannedInstance {
@@ -335,7 +334,7 @@ impl Dispatcher {
             else {
                 continue;
             };
-            let plan = tree::instantiate(new, &entry.arguments)
+            let plan = instantiate(new, &entry.arguments)
                 .map_err(|why| Refused::Instance { path: path.clone(), why })?;
             let is_retried = purpose != Purpose::Set && self.engine.has_failed_trial(row.path);
             let is_same =
@@ -418,7 +417,7 @@ enum Spec<'p> {
 
 fn specs(tree: &spec::Tree) -> BTreeMap<String, Spec<'_>> {
     fn collect<'p>(above: &str, supervisor: &'p spec::Supervisor, into: &mut BTreeMap<String, Spec<'p>>) {
-        for child in tree::outline::children(supervisor) {
+        for child in outline::children(supervisor) {
             let path = format!("{above}/{}", child.id);
             if let spec::Kind::Supervisor(below) = &child.kind {
                 collect(&path, below, into);

@@ -17,7 +17,7 @@ use super::super::worker::{Child, WorkerEvent, WorkerState};
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::plan::WorkerPlan;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 
 /// How long the `after_stop` hooks of a one-shot that runs first may take.
 const AFTER_STOP_TIMEOUT: Duration = Duration::from_secs(60);

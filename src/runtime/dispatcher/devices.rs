@@ -7,7 +7,7 @@
 use woodward_engine::Gen;
 
 use super::Dispatcher;
-use crate::record::external::STATE_UNKNOWN;
+use crate::record::events::external::STATE_UNKNOWN;
 use crate::runtime::health::OwnedTask;
 use crate::runtime::inbox::Input;
 use crate::runtime::readiness::device::{self, DeviceEvent};

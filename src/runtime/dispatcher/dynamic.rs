@@ -12,7 +12,7 @@ use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Fact, Input, Key, PathId, Reason, ReqId, Time, Verb};
 
 use super::{Dispatcher, ReplyChannel};
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::InstanceError;
 use crate::runtime::annotations::Annotations;
 use crate::runtime::branch::Definition;

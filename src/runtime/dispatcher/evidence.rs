@@ -9,10 +9,11 @@ use woodward_engine::{Fact, Gen, Incident, Time, What};
 use super::Dispatcher;
 use super::gates::{Ending, Gate, KILL_TIME};
 use super::reporting::secrets;
-use crate::os::{clock, core_dump};
-use crate::record::fact::FactLine;
+use crate::os::clock;
+use crate::os::process::core_dump;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::Event;
 use crate::record::format::span;
-use crate::record::typed::Event;
 use crate::util::secrets::hide;
 use crate::util::task::spawn;
 

@@ -12,7 +12,7 @@ use super::super::groups::Happening;
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::plan::ChildPath;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::record::format::leaf;
 use crate::runtime::Who;
 

@@ -78,8 +78,9 @@ use super::worker::{Child, WorkerContext, WorkerEvent};
 use super::{Ends, Handle, KernelConfig};
 use crate::os::clock;
 use crate::plan::Plan;
+use crate::record::Record;
+use crate::record::events::steady;
 use crate::record::format::rfc3339;
-use crate::record::{Record, steady};
 use crate::util::hash::FastMap;
 use crate::util::sync::Locked;
 use group::ActiveGroups;
@@ -300,7 +301,7 @@ impl Dispatcher {
             Jobs::new(handle.durable.clone(), run.clone(), record.history_directory(), os.has_earlier_run());
         jobs.follow(&handle.plans.load(), clock::wall);
 
-        let credentials = crate::os::credentials::CredentialStore::new(run.as_deref());
+        let credentials = crate::os::process::credentials::CredentialStore::new(run.as_deref());
         // Services that disappeared together with an earlier daemon have left their credentials behind.
         credentials
             .retain(|| os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect());

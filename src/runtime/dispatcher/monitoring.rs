@@ -15,9 +15,9 @@ use super::reporting::secrets;
 use super::workers::LiveGeneration;
 use crate::os::clock;
 use crate::plan::probe_options::MemoryMark;
-use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
-use crate::record::typed;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed;
 use crate::runtime::Who;
 
 /// Returns whether a child counts as down for the health checks of its dependents. A manual service that has

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use woodward_engine::{Effect, Gen, Output, PathId};
 
 use super::{Dispatcher, LiveGeneration};
+use crate::os::channels::notify::NotifyServer;
 use crate::os::clock;
-use crate::os::notify::NotifyServer;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::busy::{SavedOperations, SavedWait};
 use crate::runtime::durable::Durable;
 use crate::runtime::generations::GenerationBound;

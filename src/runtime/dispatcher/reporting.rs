@@ -15,11 +15,11 @@ use super::workers::LiveGeneration;
 use super::{Dispatcher, outdated};
 use crate::os::clock;
 use crate::record::Stream;
-use crate::record::fact::{Extras, FactContext, FactLine};
+use crate::record::events::fact::{Extras, FactContext, FactLine};
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::{CauseAndIntent, Marks};
 use crate::record::format::is_within;
-use crate::record::kinds::EventKind;
 use crate::record::state::Cause;
-use crate::record::typed::{CauseAndIntent, Marks};
 use crate::runtime::running_plan::RunningPlan;
 use crate::util::secrets::hide;
 

@@ -6,7 +6,7 @@ use woodward_engine::{Time, What};
 
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::jobs::result::Situation;
 use crate::runtime::jobs::{JobAction, JobContext};
 

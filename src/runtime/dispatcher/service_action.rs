@@ -15,7 +15,7 @@ use super::Dispatcher;
 use crate::os::stage::handles;
 use crate::os::{Role, Scope, clock};
 use crate::plan::Reload;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::record::format;
 use crate::util::task::spawn;
 

@@ -14,7 +14,7 @@ use super::Dispatcher;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::{Change, Effect};
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::applied::{Applied, OtherFiles};
 use crate::runtime::apply::{Changed, Forecast, What};
 use crate::runtime::inbox::{ApplyStep, Input};

@@ -24,7 +24,7 @@ use super::Dispatcher;
 use crate::os::{self, Hook, ProcessEvent, Role, Scope, clock};
 use crate::plan::ChildPath;
 use crate::plan::KillMode;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::health::HealthMonitor;
 use crate::runtime::inbox::Input;
 use crate::runtime::state_log::{RestoredState, StopSent};

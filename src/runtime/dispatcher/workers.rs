@@ -12,7 +12,7 @@ use super::gates::Gate;
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::plan::ChildPath;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::Who;
 use crate::runtime::health::memory::MemoryWatch;
 use crate::runtime::health::{OwnedTask, Watched};
@@ -78,7 +78,7 @@ impl LiveGeneration {
     }
 
     /// Returns the results of its health checks and its memory mark, if it has either.
-    pub(super) fn health_record(&self) -> Option<&crate::runtime::view::HealthRecord> {
+    pub(super) fn health_record(&self) -> Option<&crate::record::view::HealthRecord> {
         let of_probe = self.watched.as_ref().map(|watched| &watched.health_record);
         of_probe.or_else(|| Some(&self.details.as_ref()?.memory_watch.as_ref()?.record))
     }

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::os::run_state::watch_mount_table;
+use crate::os::own_process::run_state::watch_mount_table;
 use crate::util::mounts;
 use crate::util::sync::Locked;
 

@@ -15,7 +15,7 @@ use super::disk::{Attempt, Outcome};
 use super::mounts::Mounted;
 use super::watch::{Change, Watcher};
 use super::{Content, Data, HANG_TIMEOUT, Need, Shared};
-use crate::record::history::history_file;
+use crate::record::events::history::history_file;
 use crate::util::input::hang;
 use crate::util::sync::Locked;
 use crate::util::task::spawn_blocking;

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use nix::sys::inotify::{AddWatchFlags, WatchDescriptor};
 
 use super::mounts::{MountWatcher, Mounted};
-use crate::os::watches::Watches;
+use crate::os::own_process::watches::Watches;
 use crate::util::sync::Locked;
 
 /// Adds to the events that are watched already. See inotify(7).

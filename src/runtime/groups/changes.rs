@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::os::clock;
 use crate::plan::Plan;
-use crate::record::fact::FactLine;
-use crate::record::typed::Event;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::Event;
 use crate::runtime::apply::{Applier, Refused};
 
 /// How the cluster takes part in an apply.

@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 use super::OwnedTask;
 use crate::plan::probe_options::MemoryMark;
+use crate::record::view::HealthRecord;
 use crate::runtime::inbox::Input;
-use crate::runtime::view::HealthRecord;
 use crate::runtime::worker::{WorkerEvent, WorkerState};
 use crate::util::task::spawn_blocking;
 use crate::util::values::quantities::show_size;

@@ -20,7 +20,7 @@
 
 use std::time::Duration;
 
-use crate::os::pressure::{Pressure, Source};
+use crate::os::cgroups::pressure::{Pressure, Source};
 
 /// The time constant of Linux's `avg10`, in seconds.
 const DECAY: f64 = 10.0;

@@ -33,7 +33,7 @@ use woodward_engine::Time;
 use super::outage::{Blame, DependencyOutage, Evidence};
 use super::schedule::Phase;
 use super::starved::starved;
-use crate::os::pressure::Pressure;
+use crate::os::cgroups::pressure::Pressure;
 use crate::plan::{Check, Health};
 use crate::record::format::span;
 
@@ -464,7 +464,7 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::os::pressure::Source;
+    use crate::os::cgroups::pressure::Source;
     use crate::plan::Probe;
 
     const IDLE: Pressure = Pressure::Stall { source: Source::Group, cpu: 0.0, io: 0.0, memory: 0.0 };

@@ -4,11 +4,11 @@
 use woodward_engine::{Engine, Exit, PathId, Reason, What};
 
 use super::{Job, Jobs};
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::Event;
 use crate::record::format::parent;
-use crate::record::kinds::EventKind;
 use crate::record::state::{Cause, LastRun};
-use crate::record::typed::Event;
 use crate::runtime::health::HealthMonitor;
 
 /// What the dispatcher knows about a job when one of its events is recorded.

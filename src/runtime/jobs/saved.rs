@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::schedule::ledger::JobLedger;
 use crate::plan::schedule::stable_hash;
-use crate::record::other_histories;
+use crate::record::events::other_histories;
 use crate::record::state::{LastRun, older};
 use crate::runtime::durable::{Content, Data, Durable, read_json};
 use crate::util::input::{READ_TIMEOUT, hang};

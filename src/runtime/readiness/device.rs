@@ -130,7 +130,8 @@ struct Watcher {
 impl Watcher {
     fn new() -> io::Result<Watcher> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
-        let readable = crate::os::run_state::watch_readable(inotify.as_fd().try_clone_to_owned()?)?;
+        let readable =
+            crate::os::own_process::run_state::watch_readable(inotify.as_fd().try_clone_to_owned()?)?;
         Ok(Watcher { inotify: Arc::new(inotify), readable, names: Vec::new() })
     }
 

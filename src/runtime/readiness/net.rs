@@ -9,7 +9,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use super::NotReady;
-use crate::os::container::{Wrapped, wrapped_by};
+use crate::os::process::container::{Wrapped, wrapped_by};
 use crate::safe_path;
 use crate::util::input::hang;
 

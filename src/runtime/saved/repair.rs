@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::{Saved, files, overlay};
 use crate::plan::ChildPath;
+use crate::record::events::history_tail;
+use crate::record::events::kinds::EventKind;
 use crate::record::format::from_rfc3339;
-use crate::record::history_tail;
-use crate::record::kinds::EventKind;
 use crate::runtime::{Handle, Who};
 use crate::tree::{self, Options};
 #[cfg(feature = "full")]

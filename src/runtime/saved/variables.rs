@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, variables};
 use crate::os::clock;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::runtime::applied::Source;
 use crate::runtime::apply::{Operation, Purpose, Refused};
 use crate::runtime::changes::release::BY_THE_CLUSTER;

@@ -39,7 +39,8 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use tokio::task::AbortHandle;
 use woodward_engine::Time;
 
-use crate::os::{clock, run_state};
+use crate::os::clock;
+use crate::os::own_process::run_state;
 use crate::record::Record;
 use crate::util::atomic_file;
 use crate::util::task::spawn;

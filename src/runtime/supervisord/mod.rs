@@ -25,7 +25,7 @@ use super::running_plan::RunningPlan;
 use crate::os::{Os, clock};
 use crate::plan::ChildPath;
 use crate::plan::supervisord::{Level, Program};
-use crate::record::fact::Extras;
+use crate::record::events::fact::Extras;
 use crate::record::{ProgramOutput, Record};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;

@@ -19,11 +19,11 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
-use super::view::{Kind, State};
 use crate::plan::ChildPath;
-use crate::record::condition::Roots;
+use crate::record::analysis::condition::Roots;
 use crate::record::format::from_rfc3339;
 use crate::record::state::{ChildState, Moment, Wanted};
+use crate::record::view::{Kind, State};
 pub(crate) use ended::EndedEarly;
 pub(crate) use goal::{GRACE, GRACE_BEFORE_REPLY, Goal, Proof, Retries, Target, Uptimes, is_below_any};
 pub(crate) use ports::TakenPort;

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Goal;
+use crate::os::channels::listeners::Listeners;
 use crate::os::clock;
-use crate::os::listeners::Listeners;
 use crate::plan::{Address, ChildPath, WorkerPlan};
 use crate::record::Line;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::{Event, Notice};
 use crate::record::format::printable;
-use crate::record::typed::{Event, Notice};
 use crate::record::view::State;
 use crate::runtime::Handle;
 use crate::runtime::readiness::probed_address;

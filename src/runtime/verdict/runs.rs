@@ -7,7 +7,7 @@ use woodward_engine::Time;
 
 use super::Goal;
 use crate::record::state::{Cause, ChildState, Moment};
-use crate::runtime::view::{Kind, State};
+use crate::record::view::{Kind, State};
 use crate::util::hash::FastMap;
 
 /// The services that were seen before they had reached their uptime, by path.

@@ -6,10 +6,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Awaited, Judge, Proof, Unmet, Uptimes, Verdict};
 use crate::os::clock;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::Event;
 use crate::record::format::is_within;
 use crate::record::state::Moment;
-use crate::record::typed::Event;
 use crate::runtime::Handle;
 
 /// A judge rests for this many times as long as its last look took, so that it cannot slow a large tree down.

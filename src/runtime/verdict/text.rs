@@ -4,7 +4,7 @@ use std::fmt::{self, Display, Formatter};
 
 use super::{Awaited, Shortfall, Unmet};
 use crate::record::format::span;
-use crate::runtime::view::State;
+use crate::record::view::State;
 use crate::runtime::waiting::{describe, in_parentheses, next_change};
 
 impl Display for Awaited {

@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use tokio::sync::mpsc;
 
 use super::{StartError, WorkerState};
-use crate::os::terminal::{Nonblocking, Pty};
+use crate::os::channels::terminal::{Nonblocking, Pty};
 use crate::os::{ExitStatus, ProcessEvent};
 use crate::record::format;
 use crate::runtime::command::to_engine_exit;

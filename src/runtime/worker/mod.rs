@@ -47,7 +47,7 @@ use woodward_engine::{Exit, Time};
 use super::health::WatchdogMessage;
 use super::readiness::NotReady;
 use crate::os::SpawnError;
-use crate::record::typed::ProgramError;
+use crate::record::events::typed::ProgramError;
 pub(crate) use execution::{Execution, Streams};
 pub(super) use probing::{probe_busy, probe_health, run_busy_command, run_reload_command};
 pub(super) use state::{Adoption, Child, ProbeStart, StepRuns, WorkerContext, WorkerState};

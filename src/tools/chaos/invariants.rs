@@ -12,11 +12,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::os::Members;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::Event;
 use crate::record::format::is_within;
-use crate::record::kinds::EventKind;
-use crate::record::typed::Event;
-use crate::runtime::view::{Row, State};
+use crate::record::view::{Row, State};
 
 /// How long a mismatch must persist to count as a violation, in milliseconds.
 const CONFIRMATION_TIME: u64 = 1500;
@@ -171,7 +171,7 @@ fn may_have_processes(state: State) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::view::Kind;
+    use crate::record::view::Kind;
 
     fn row(path: &str, state: State, generation: u64, pid: Option<i32>) -> Row {
         Row { state, generation, pid, ..crate::control::offline::blank(path) }

@@ -20,11 +20,11 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Problem;
 use crate::os::{Members, clock};
 use crate::plan::ChildPath;
+use crate::record::analysis::why::Why;
+use crate::record::events::kinds::EventKind;
 use crate::record::format::{is_within, parent};
-use crate::record::kinds::EventKind;
-use crate::record::why::Why;
+use crate::record::view::{self, Row, State};
 use crate::runtime::faults::{Done, Kind};
-use crate::runtime::view::{self, Row, State};
 use crate::util::report::{Code, Failure};
 use crate::util::sort::{CollectMap, StableSort};
 use invariants::InvariantChecker;
@@ -468,8 +468,8 @@ fn explains(why: &Why, path: &str, before: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::fact::FactLine;
-    use crate::record::why::Step;
+    use crate::record::analysis::why::Step;
+    use crate::record::events::fact::FactLine;
 
     #[test]
     fn a_voluntary_exit_is_not_blamed_on_the_daemon() {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::schedule::{ChaosPlan, PlannedFault};
 use crate::control::target::invalid_response;
 use crate::os::clock;
-use crate::record::availability::Availability;
+use crate::record::analysis::availability::Availability;
 use crate::record::format::{about, span};
 use crate::runtime::faults::{Done, Kind};
 use crate::ui::availability::pages;

@@ -4,7 +4,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{Container, RUNTIME_TIMEOUT};
-use crate::os::container::ContainerProcess;
+use crate::os::process::container::ContainerProcess;
 use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::container::OUT_OF_MEMORY;
 use crate::util::values::timestamps;

@@ -41,7 +41,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::signal::Signal;
 
-use crate::os::container::{Wrapped, wrapped_by};
+use crate::os::process::container::{Wrapped, wrapped_by};
 use crate::os::sidecar::{self, Side};
 use crate::plan::container::{Engine, name_of, own_words};
 use crate::tools::systemd::attend::{UnitExit, exit_by_signal};

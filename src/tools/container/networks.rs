@@ -4,7 +4,8 @@ use std::fs;
 
 use super::EXIT_NOT_STARTED;
 use super::volumes::RunArguments;
-use crate::os::{container, sidecar};
+use crate::os::process::container;
+use crate::os::sidecar;
 
 /// The fields of docker's `--network name=...,alias=...` that `docker network connect` has as options.
 const FIELDS: [&str; 6] = ["alias", "ip", "ip6", "link-local-ip", "driver-opt", "gw-priority"];

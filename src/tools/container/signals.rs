@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use tokio::sync::mpsc;
 
 use super::{Container, RUNTIME_TIMEOUT};
-use crate::os::container::{announce, find_by_id};
+use crate::os::process::container::{announce, find_by_id};
 use crate::os::sidecar;
 use crate::plan::container::Engine;
 use crate::tools::systemd::attend::exit_by_signal;

@@ -12,7 +12,7 @@ use super::command::{notifies_readiness, with_sockets};
 use super::signals::{next_signal, receive_signals};
 use super::volumes::RunArguments;
 use super::{Container, RUNTIME_TIMEOUT, decode_exit_code, host_paths, memory, terminal};
-use crate::os::container::{announce, name_wrapper};
+use crate::os::process::container::{announce, name_wrapper};
 use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::container::{Engine, own_words};
 use crate::tools::systemd::attend::UnitExit;

@@ -14,10 +14,10 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::{Problem, Step};
 use crate::control::target::invalid_response;
 use crate::control::wait;
-use crate::record::condition::Report;
+use crate::record::analysis::condition::Report;
 use crate::record::state::{ChildState, Moment, Wanted};
+use crate::record::view::{Kind, State};
 use crate::runtime::verdict::{Proof, Uptimes, Verdict, is_below_any};
-use crate::runtime::view::{Kind, State};
 use crate::util::report::Code;
 use crate::util::task::spawn;
 

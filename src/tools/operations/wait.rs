@@ -12,14 +12,14 @@ use std::time::Duration;
 use super::wait_messages::WaitMessages;
 use crate::control::client::{self, Client, routes};
 use crate::control::message::{Problem, Step};
-use crate::control::waiting::{is_in_transition, next_change};
 use crate::os::clock;
 use crate::plan::ChildPath;
-use crate::record::condition::Roots;
+use crate::record::analysis::condition::Roots;
+use crate::record::events::typed::Event;
 use crate::record::format::{is_within, parent, printable, span};
 use crate::record::state::ChildState;
-use crate::record::typed::Event;
-use crate::runtime::view::State;
+use crate::record::view::State;
+use crate::runtime::waiting::{is_in_transition, next_change};
 use crate::util::report::{self, Code, Failure};
 use crate::util::sync::Locked;
 

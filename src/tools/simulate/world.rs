@@ -21,8 +21,8 @@ use woodward_engine::{
 
 use super::fault::{FaultKind, SimulatedFault};
 use crate::plan::{Plan, WorkerPlan};
-use crate::record::external;
-use crate::record::fact::{Extras, FactContext, FactLine};
+use crate::record::events::external;
+use crate::record::events::fact::{Extras, FactContext, FactLine};
 
 const EXEC_DELAY: Duration = Duration::from_millis(1);
 const READY_DELAY: Duration = Duration::from_millis(100);

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use super::installed::runtime_directory;
 use crate::os::sidecar;
 use crate::safe_path;
-use crate::tree::environment_file;
+use crate::tree::service::environment_file;
 use crate::units::forecast::Model;
 use crate::units::native::reserved_variables::{PREFIX, RENAME_FLAG, is_reserved};
 use crate::units::read::Loaded;

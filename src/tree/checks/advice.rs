@@ -17,7 +17,7 @@ use crate::plan::{KillMode, WorkerPlan};
 use crate::safe_path;
 use crate::tree::expansion::expand::{Level, PlannedChild};
 use crate::tree::expansion::variables::Mode;
-use crate::tree::sandbox;
+use crate::tree::service::sandbox;
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::Report;

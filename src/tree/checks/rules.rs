@@ -11,12 +11,11 @@ use super::{hints, restart_with};
 use crate::tree::expansion::expand::{PlannedChild, Reader};
 use crate::tree::expansion::variables::{Context, Mode, Variables};
 use crate::tree::keys::{self, Keys};
-use crate::tree::service::contained;
 use crate::tree::service::health;
+use crate::tree::service::{contained, unit};
 use crate::tree::syntax::decode::{self, Section};
 use crate::tree::syntax::decoded::DecodedTable;
 use crate::tree::syntax::value::{Data, Table, Value};
-use crate::tree::unit;
 use crate::util::diagnostic::source::Span;
 
 /// A name in `after` that is not a sibling.

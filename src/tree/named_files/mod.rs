@@ -334,7 +334,7 @@ fn report(vars: &mut Variables, path: &Path, mention: &Mention, error: &io::Erro
 fn not_code(reader: &Reader, tree: &Path) -> Vec<PathBuf> {
     let mut paths = reader.vars.files_read();
     for file in paths.clone().iter().filter(|file| is_toml(file)) {
-        paths.extend([file.with_extension("d"), super::files::list_of_copied_layers(file)]);
+        paths.extend([file.with_extension("d"), super::syntax::files::list_of_copied_layers(file)]);
     }
 
     paths.extend(OWN_DIRECTORIES.locked().iter().cloned());

@@ -6,7 +6,7 @@ use crate::cluster::store::etcd::{is_full, is_locked, is_separate};
 use crate::cluster::survival::Answer;
 use crate::control::cluster::condition::{ClusterReport, Failsafe, is_retired};
 use crate::control::cluster::sheet::{self, Away, Node, Part, Seen, Sheet, Word};
-use crate::record::condition::Condition;
+use crate::record::analysis::condition::Condition;
 use crate::util::values::durations::{compact, tenths};
 
 /// The layout of a row: the start of the second column, the end of the third, and the start of the last.

@@ -10,11 +10,11 @@ use std::collections::{HashMap, HashSet};
 use std::io::IsTerminal;
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
-use crate::record::condition::{Condition, Conditions, Count, ProblemKind, Status};
+use crate::record::analysis::condition::{Condition, Conditions, Count, ProblemKind, Status};
+use crate::record::analysis::problems::{OpenProblem, Severity};
 use crate::record::format::{self, is_within, leaf, span};
-use crate::record::problems::{OpenProblem, Severity};
 use crate::record::state::{Cause, ChildState};
-use crate::runtime::view::{Held, Kind, State};
+use crate::record::view::{Held, Kind, State};
 use crate::util::values::durations::{compact, remaining};
 
 /// The position at which the `pid` column ends.

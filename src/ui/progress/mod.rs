@@ -7,13 +7,13 @@ use woodward_engine::Exit;
 
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::{Event, External};
 use crate::record::format::printable;
 use crate::record::format::{self, about, leaf, parent};
-use crate::record::kinds::EventKind;
-use crate::record::typed::{Event, External};
+use crate::record::view::{Row, State};
 use crate::runtime::apply::What;
-use crate::runtime::view::{Row, State};
 use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
 use crate::util::report::{Code, Failure};
@@ -115,7 +115,7 @@ impl ProgressPrinter {
                 self.remote_state = Some(printable(&fact.text).into_owned());
                 String::new()
             }
-            Step::Fact(fact) if fact.part::<crate::record::typed::Notice<'_>>().port_taken => {
+            Step::Fact(fact) if fact.part::<crate::record::events::typed::Notice<'_>>().port_taken => {
                 self.has_taken_port = true;
                 format!("warning: {}\n", printable(&fact.text))
             }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::record::Line;
-use crate::runtime::view::Kind;
+use crate::record::view::Kind;
 use serde_json::json;
 
 /// 2026-11-21T03:13:20Z.

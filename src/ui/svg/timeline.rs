@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use super::{MARGIN, Picture, small_width, text_width};
-use crate::record::fact::FactLine;
+use crate::record::analysis::why::{FIRST_STEPS, Why};
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::format::{clock_ms, day, leaf, span};
-use crate::record::kinds::EventKind;
-use crate::record::why::{FIRST_STEPS, Why};
 use crate::ui::style::{width, wrap};
 
 /// The width of the drawing, in characters and in pixels.

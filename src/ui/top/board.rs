@@ -8,11 +8,11 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use crate::plan::ChildPath;
 use crate::record::Line;
-use crate::record::condition::{Condition, RowCondition, Status};
+use crate::record::analysis::condition::{Condition, RowCondition, Status};
+use crate::record::analysis::problems::OpenProblem;
 use crate::record::format::{is_within, leaf, parent};
-use crate::record::problems::OpenProblem;
 use crate::record::state::ChildState;
-use crate::runtime::view::Kind;
+use crate::record::view::Kind;
 use crate::util::sort::StableSort;
 
 /// The number of rows or lines that Page Up and Page Down move by.

@@ -15,8 +15,8 @@ use crate::control::message::Problem;
 use crate::control::offline::{self, LastKnown};
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
-use crate::record::condition::{Report, RowFault, Status};
-use crate::record::problems::{OpenProblem, ProblemList};
+use crate::record::analysis::condition::{Report, RowFault, Status};
+use crate::record::analysis::problems::{OpenProblem, ProblemList};
 use crate::util::report::Code;
 use crate::util::task::spawn;
 

@@ -8,9 +8,9 @@ use ratatui::widgets::{Paragraph, Row, Table, TableState};
 
 use super::board::{Board, ChildRow, Mode, Sort};
 use crate::os::clock;
-use crate::record::condition::{Condition, Count};
+use crate::record::analysis::condition::{Condition, Count};
 use crate::record::format::{from_rfc3339, line_clock, printable};
-use crate::runtime::view::Kind;
+use crate::record::view::Kind;
 use crate::ui::page;
 use crate::ui::problems;
 use crate::ui::style::{self, Colour};
@@ -292,8 +292,8 @@ mod tests {
 
     use super::*;
     use crate::control::offline::blank;
-    use crate::record::condition::{ProblemKind, RowCondition, RowFault};
-    use crate::record::problems::OpenProblem;
+    use crate::record::analysis::condition::{ProblemKind, RowCondition, RowFault};
+    use crate::record::analysis::problems::OpenProblem;
     use crate::record::state::ChildState;
 
     #[test]

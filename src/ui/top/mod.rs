@@ -34,7 +34,7 @@ use crate::control::message::Problem;
 use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::record::Line;
-use crate::record::problems::OpenProblem;
+use crate::record::analysis::problems::OpenProblem;
 use crate::util::report::{Code, Failure};
 
 /// The time between two polls of the daemons.

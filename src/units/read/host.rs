@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Loaded;
 use super::specifiers::Percent;
-use crate::tree::write::HOST;
+use crate::tree::syntax::write::HOST;
 use crate::util::sort::CollectMap;
 
 /// The host and manager that load the units. Specifiers with an unknown value are absent.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use woodward_engine::spec::Status;
 
-use crate::tree;
+use crate::util::values::quantities;
 
 /// The time span `infinity`.
 pub const INFINITY: Duration = Duration::MAX;
@@ -180,7 +180,7 @@ pub fn signal(text: &str) -> Option<i32> {
     } else {
         format!("SIG{text}")
     };
-    tree::quantities::signal(&name).ok().or_else(|| name.parse().ok().filter(|n| (1..=64).contains(n)))
+    quantities::signal(&name).ok().or_else(|| name.parse().ok().filter(|n| (1..=64).contains(n)))
 }
 
 /// Parses an entry of `SuccessExitStatus=` or a similar key: a number, a signal, or one of systemd's status

@@ -9,7 +9,7 @@ use crate::control::client::routes;
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Part;
 use crate::os::clock;
-use crate::record::condition::Condition;
+use crate::record::analysis::condition::Condition;
 use crate::tools::operations::wait::{WaitMonitor, attempts};
 use crate::ui::page::clause;
 use crate::util::report::{Code, Failure};

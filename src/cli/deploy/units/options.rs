@@ -5,7 +5,7 @@ use std::path::Path;
 use super::render_args::RenderArgs;
 use crate::tools::systemd::installed::{Installed, Role};
 use crate::tools::systemd::unit_dir::UnitDir;
-use crate::tree::head;
+use crate::tree::syntax::head;
 use crate::units::manifest::KeptOptions;
 use crate::units::supervised::RunCommand;
 use crate::units::{Release, names};

@@ -9,7 +9,8 @@ use crate::tools::systemd::systemctl::slices_of;
 use crate::tools::systemd::systemctl::{Manager, unit_patterns};
 use crate::tools::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
 use crate::tools::systemd::{claim, enablement};
-use crate::tree::{self, head};
+use crate::tree;
+use crate::tree::syntax::head;
 use crate::units::{Scope, manifest};
 use crate::util::report::{self, Code, Failure};
 

@@ -10,7 +10,7 @@ use crate::cli::installed::{Division, Selected};
 use crate::control::client::Client;
 use crate::control::wait;
 use crate::os::clock;
-use crate::record::condition::Report;
+use crate::record::analysis::condition::Report;
 use crate::record::state::{ChildState, Moment};
 use crate::record::view::State;
 use crate::runtime::verdict::{Proof, Uptimes, Verdict, is_up};

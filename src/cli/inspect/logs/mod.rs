@@ -26,7 +26,7 @@ use crate::record::Line;
 use crate::record::log_search::filter;
 use crate::record::log_search::filter::Filter;
 use crate::record::log_search::search::{Cursor, FoundLine, Search, StreamKey};
-use crate::record::stores::Store;
+use crate::record::output::stores::Store;
 use crate::util::report::{self, Code, Failure, print_stderr};
 use crate::util::sort::StableSort;
 use missed::{key, missed_lines};

@@ -17,7 +17,7 @@ use crate::record::log_search::filter::Filter;
 use crate::record::log_search::journal;
 use crate::record::log_search::search::Search;
 use crate::record::log_search::unit_journal::UnitJournal;
-use crate::record::stores::{Store, StoredFile};
+use crate::record::output::stores::{Store, StoredFile};
 use crate::units::{self, read::Loaded};
 use crate::util::report::{self, Code, Failure};
 

@@ -10,7 +10,7 @@ use super::{
 use crate::cli::installed::{Division, Selected};
 use crate::control::target::invalid_response;
 use crate::os::clock;
-use crate::record::condition::Report;
+use crate::record::analysis::condition::Report;
 use crate::ui::page::{Page, columns, tables};
 use crate::ui::style::Style;
 use crate::util::report::{Code, Failure};

@@ -30,7 +30,7 @@ mod standby;
 use super::machine::Cluster;
 use super::register::{Member, Phase};
 use super::{Effect, Epoch, Name, Term};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

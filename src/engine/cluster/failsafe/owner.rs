@@ -5,7 +5,7 @@ use crate::cluster::groups::{GroupState, Handover};
 use crate::cluster::machine::Cluster;
 use crate::cluster::register::{Member, Why};
 use crate::cluster::{Effect, Epoch, Name};
-use crate::time::Time;
+use crate::interface::time::Time;
 use std::time::Duration;
 
 /// The number of questions within `hold`. They begin after half of it, so a few of them may be lost.

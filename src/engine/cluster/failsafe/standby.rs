@@ -4,7 +4,7 @@ use super::{Message, Promise, entry};
 use crate::cluster::fencing::FenceState;
 use crate::cluster::machine::Cluster;
 use crate::cluster::{Key, Name};
-use crate::time::Time;
+use crate::interface::time::Time;
 
 impl Cluster {
     pub(super) fn handle_question(&mut self, question: Message) {

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use super::blame::{GRACE, INDEPENDENCE, LATE_NOTICE};
 use super::restart::{self, RestartWindow};
-use crate::spec::{Backoff, Exhausted, Limit, Restart};
-use crate::time::Time;
+use crate::interface::spec::{Backoff, Exhausted, Limit, Restart};
+use crate::interface::time::Time;
 
 /// Pairs of a second and the number of restarts in that second, oldest first.
 type RestartCounts = Vec<(u64, u32)>;

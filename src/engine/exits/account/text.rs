@@ -6,8 +6,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use super::{Account, ChildRecord, RestartCounts, Terms};
-use crate::spec::{Backoff, Exhausted, Limit};
-use crate::time::Time;
+use crate::interface::spec::{Backoff, Exhausted, Limit};
+use crate::interface::time::Time;
 
 /// Formats as `intensity=3/10s backoff=1,100ms,2,30000ms,10,60000ms limit=3/60s,park,300000ms retries`.
 impl Display for Terms {

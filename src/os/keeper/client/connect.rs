@@ -15,10 +15,12 @@ use super::Client;
 use super::reader::serve;
 use crate::os::cgroups::cgroup::{self, Cgroups, Group};
 use crate::os::cgroups::limits::Limits;
-use crate::os::held_sockets::HeldSockets;
+use crate::os::channels::held_sockets::HeldSockets;
+use crate::os::failover::lease;
+use crate::os::keeper::hosted;
 use crate::os::keeper::slots::{Slot, SlotState, Table};
 use crate::os::keeper::socket::{Descriptor, malformed, receive, set_nonblocking};
-use crate::os::{Found, Role, hosted, lease};
+use crate::os::{Found, Role};
 use crate::plan::ChildPath;
 use crate::util::task::spawn;
 

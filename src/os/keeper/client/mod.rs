@@ -30,10 +30,11 @@ use super::socket::Descriptor;
 use crate::os::cgroups::cgroup::{Cgroups, Group};
 use crate::os::cgroups::limits::Limits;
 use crate::os::cgroups::remover::Remover;
-use crate::os::held_sockets::HeldSockets;
+use crate::os::channels::held_sockets::HeldSockets;
+use crate::os::failover::lease;
 use crate::os::process::process_tree::{self, ProcessTree};
 use crate::os::stage::Outcome;
-use crate::os::{ExitStatus, Found, Launch, Role, Sink, SpawnError, lease};
+use crate::os::{ExitStatus, Found, Launch, Role, Sink, SpawnError};
 use crate::util::sync::Locked;
 
 pub(in crate::os) struct Client {

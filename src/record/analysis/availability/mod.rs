@@ -33,7 +33,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 use crate::record::format::{is_within, parent};
 use timeline::{Span, Timelines};
 

@@ -1,7 +1,7 @@
 //! Tests each availability rule on a table of events. Times in the tables are in seconds.
 
 use super::*;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
 
 /// One event: its time in seconds, incident, path, kind and fields.
 type Row<'a> = (u64, u64, &'a str, &'a str, &'a [(&'a str, &'a str)]);

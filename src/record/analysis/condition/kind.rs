@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::kinds::{self, EventKind};
+use crate::record::events::kinds::{self, EventKind};
 
 /// Generates [`ProblemKind`] and its conversions from and to names.
 macro_rules! problem_kinds {

@@ -26,10 +26,10 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::fact::FactLine;
-use crate::record::meaning::Meaning;
+use crate::record::events::fact::FactLine;
+use crate::record::events::meaning::Meaning;
+use crate::record::events::typed::Event;
 use crate::record::state::{Cause, ChildState, Moment, RootCause, older};
-use crate::record::typed::Event;
 use crate::record::view::{Kind, Row, State};
 pub(crate) use fault::{CRITICAL_AFTER, Certainty, PROBLEM_AFTER, RowFault};
 pub(crate) use kind::ProblemKind;

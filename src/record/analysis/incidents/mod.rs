@@ -15,12 +15,13 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::os::clock;
-use crate::record::fact::FactLine;
-use crate::record::problems::OpenProblem;
+use crate::record::analysis::problems::OpenProblem;
+use crate::record::events::fact::FactLine;
+use crate::record::events::other_histories;
+use crate::record::events::steady::steady;
 use crate::record::state::ChildState;
-use crate::record::steady::steady;
 use crate::record::view::State;
-use crate::record::{Line, Record, TIMEOUT, other_histories};
+use crate::record::{Line, Record, TIMEOUT};
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 use crate::util::task::spawn_blocking;

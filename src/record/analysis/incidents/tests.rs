@@ -1,6 +1,6 @@
 use super::*;
-use crate::record::history;
-use crate::record::steady::clock_set;
+use crate::record::events::history;
+use crate::record::events::steady::clock_set;
 
 const MINUTE: u64 = 60_000;
 

@@ -10,9 +10,9 @@ use std::path::Path;
 
 use memchr::memmem::Finder;
 
-use crate::record::fact::FactLine;
-use crate::record::history_tail::{self, Mark};
-use crate::record::steady::clock_jump;
+use crate::record::events::fact::FactLine;
+use crate::record::events::history_tail::{self, Mark};
+use crate::record::events::steady::clock_jump;
 
 /// The events from a given time on, and the last event before it.
 pub(super) struct Window {

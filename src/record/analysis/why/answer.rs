@@ -3,12 +3,12 @@
 use woodward_engine::Exit;
 
 use super::{Chain, Present, list_names, was_killed};
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::meaning::{Command, Failure, Meaning};
+use crate::record::events::typed::Event;
 use crate::record::format::{self, clock, from_rfc3339, is_within, parent};
-use crate::record::kinds::EventKind;
-use crate::record::meaning::{Command, Failure, Meaning};
 use crate::record::state::{Cause, ChildState};
-use crate::record::typed::Event;
 use crate::record::view::{Held, State};
 
 /// Returns what happened to the path and why, with full paths.
@@ -271,7 +271,7 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
 
 /// Returns the cause as a clause, such as `because acs/logging/channel was killed` or `by ana`.
 pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<String> {
-    if let Some(elsewhere) = crate::record::external::explain(cause, &chain.events) {
+    if let Some(elsewhere) = crate::record::events::external::explain(cause, &chain.events) {
         return Some(format!("because {elsewhere}"));
     }
     if let Some(Event::TermOver { why, .. }) = chain.lease.map(FactLine::event) {

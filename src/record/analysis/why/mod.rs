@@ -25,13 +25,13 @@ use serde::{Deserialize, Serialize};
 use woodward_engine::Exit;
 
 use crate::record::Line;
-use crate::record::condition::Conditions;
-use crate::record::fact::{FactLine, count_siblings, restart_clause};
+use crate::record::analysis::condition::Conditions;
+use crate::record::events::fact::{FactLine, count_siblings, restart_clause};
+use crate::record::events::kinds::EventKind;
+use crate::record::events::meaning::{Command, Failure, Meaning};
+use crate::record::events::typed::{Event, Restart, TreeOutcome};
 use crate::record::format::{is_within, leaf, parent};
-use crate::record::kinds::EventKind;
-use crate::record::meaning::{Command, Failure, Meaning};
 use crate::record::state::{self, ChildState, Moment, RootCause, older};
-use crate::record::typed::{Event, Restart, TreeOutcome};
 use crate::record::view::Row;
 use crate::util::sort::StableSort;
 

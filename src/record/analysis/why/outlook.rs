@@ -7,10 +7,10 @@ use woodward_engine::spec::{Order, Strategy, restart_group};
 
 use super::answer::{describe_hold, nearest_hold, state_name};
 use super::{Chain, Present, list_names};
-use crate::record::condition::Condition;
+use crate::record::analysis::condition::Condition;
+use crate::record::events::typed::{Event, Restart};
 use crate::record::format::{about, clock, from_rfc3339, is_within, leaf, parent, span};
 use crate::record::state::{Cause, ChildState};
-use crate::record::typed::{Event, Restart};
 use crate::record::view::{Exhausted, Kind, Limit, State};
 
 /// Returns the `now` line, such as `up for 38s`.
@@ -61,7 +61,7 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
 impl super::Why {
     /// Adds the worst of the open `problems` that concern the path to the `now` line. If a deploy has
     /// caused it, the `next` line advises the rollback, because a start would fail again.
-    pub(crate) fn mention_problems(&mut self, problems: &[crate::record::problems::OpenProblem]) {
+    pub(crate) fn mention_problems(&mut self, problems: &[crate::record::analysis::problems::OpenProblem]) {
         use crate::record::format::stamp;
 
         let mut own = problems.iter().filter(|problem| {

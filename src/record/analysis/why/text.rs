@@ -1,8 +1,8 @@
 //! Formats the answer of `woodward why` for a terminal, in 80 columns.
 
 use super::{Step, Why};
+use crate::record::events::typed::Event;
 use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable};
-use crate::record::typed::Event;
 
 const WIDTH: usize = 80;
 /// The width of a timestamp such as `03:12:40.118`.

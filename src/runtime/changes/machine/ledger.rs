@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use crate::record::typed::{RevisionCause as Cause, RevisionState as Stage};
+pub(crate) use crate::record::events::typed::{RevisionCause as Cause, RevisionState as Stage};
 
 /// How many of the revisions that took effect are kept.
 pub(super) const KEPT: usize = 20;

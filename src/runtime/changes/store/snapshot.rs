@@ -9,8 +9,9 @@ use crate::import::supervisord::direct::{LOG_SUFFIX_VARIABLE, Programs, without_
 use crate::record::format::leaf;
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::set;
-use crate::tree::files::{Files, Seen};
-use crate::tree::{self, environment_file};
+use crate::tree;
+use crate::tree::service::environment_file;
+use crate::tree::syntax::files::{Files, Seen};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::secrets::hide_value;
 use crate::util::sort::{CollectMap, StableSort};

@@ -9,9 +9,9 @@ use woodward_engine::{Gen, Time};
 
 use super::BusyServices;
 use crate::os::clock;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::Event;
 use crate::record::format::span;
-use crate::record::kinds::EventKind;
-use crate::record::typed::Event;
 use crate::runtime::busy::drain::{Command, Drain, SavedDrain};
 use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
 use crate::runtime::inbox::Input;

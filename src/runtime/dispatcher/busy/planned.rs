@@ -6,10 +6,10 @@ use std::hash::{BuildHasher, RandomState};
 use woodward_engine::{Gen, Time};
 
 use crate::os::clock;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::typed::{Event, Marks};
 use crate::record::format::rfc3339;
 use crate::record::state::Moment;
-use crate::record::typed::{Event, Marks};
 use crate::record::waits::{AwaitedService, OpenWait, WaitState};
 use crate::runtime::busy::wait::Wait;
 use crate::runtime::busy::{Interruption, Operation, Proceeding, SavedWait, Update, Updates};

@@ -7,9 +7,9 @@ use woodward_engine::Input as EngineInput;
 
 use super::{BusyServices, Owner, Planned};
 use crate::os::clock;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::Event;
 use crate::record::format::is_within;
-use crate::record::kinds::EventKind;
-use crate::record::typed::Event;
 use crate::record::waits::OpenWait;
 use crate::runtime::Who;
 use crate::runtime::busy::{

@@ -10,8 +10,8 @@ use woodward_engine::{Gen, Time};
 use super::BusyServices;
 use crate::os::clock;
 use crate::plan::Busy;
-use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
 use crate::record::state::Delayed;
 use crate::record::view;
 use crate::record::waits::{Protection, WaitReason};
@@ -263,9 +263,9 @@ impl Dispatcher {
         let counts = is_busy || self.busy.settled_at(generation).is_some_and(|at| probed_at > at);
 
         // A service that is listed as making no progress has had its `max` twice, unless a drain may yet help.
-        let is_overdue = watched
-            .overdue_from
-            .is_some_and(|from| crate::os::clock::now() >= from + crate::record::condition::PROBLEM_AFTER);
+        let is_overdue = watched.overdue_from.is_some_and(|from| {
+            crate::os::clock::now() >= from + crate::record::analysis::condition::PROBLEM_AFTER
+        });
         let is_stuck = is_overdue && watched.busy.drain.is_none();
 
         Some(Service {

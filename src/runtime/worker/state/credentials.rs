@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::WorkerState;
 use crate::os::SpawnError;
-use crate::os::credentials::{self, Secrets};
+use crate::os::process::credentials::{self, Secrets};
 use crate::plan::credentials::VARIABLE;
 use crate::util::input::hang::{self, Task};
 use crate::util::task::spawn;

@@ -1,7 +1,7 @@
 //! Saves how to stop a generation if the program that embeds the tree dies. See [`last_stop`].
 
 use super::WorkerState;
-use crate::os::last_stop::{self, StopInstructions};
+use crate::os::keeper::last_stop::{self, StopInstructions};
 use crate::runtime::worker::WorkerEvent;
 
 impl WorkerState {

@@ -9,7 +9,7 @@ use tokio::net::unix::pipe;
 use woodward_engine::Exit;
 
 use super::{Helper, MainProcess, Step, WorkerState};
-use crate::os::notify::Notice;
+use crate::os::channels::notify::Notice;
 use crate::os::{Hook, Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
 use crate::plan::container::{OUT_OF_MEMORY, PULLING};
 use crate::plan::{Check, Health, Output, Probe};
@@ -169,7 +169,7 @@ impl WorkerState {
             }
 
             if let ProcessEvent::Exited(crate::os::ExitStatus::Signal(signal)) = event
-                && crate::os::core_dump::dumps_core(signal)
+                && crate::os::process::core_dump::dumps_core(signal)
                 && let Some(pid) = worker.pid()
             {
                 worker.report(WorkerEvent::Crashed { pid, signal });

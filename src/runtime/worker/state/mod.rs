@@ -43,9 +43,9 @@ use woodward_engine::{Exit, Fate, Gen, Incident, Time};
 
 use super::listening::{Lazy, SlowSockets};
 use super::{StartError, Wake, Worker, WorkerEvent, commands};
-use crate::os::credentials::CredentialStore;
-use crate::os::notify::NotifyServer;
-use crate::os::pressure::Pressure;
+use crate::os::cgroups::pressure::Pressure;
+use crate::os::channels::notify::NotifyServer;
+use crate::os::process::credentials::CredentialStore;
 use crate::os::{self, ExitStatus, Os, Program, SpawnError, clock};
 use crate::plan::container::is_internal_hook;
 use crate::plan::{Probe, WorkerPlan};

@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use super::{Outcome, WorkerState};
-use crate::os::terminal::Pty;
+use crate::os::channels::terminal::Pty;
 use crate::os::{Role, Scope};
 use crate::record::format;
 use crate::runtime::console::OpenTerminal;

@@ -15,7 +15,7 @@ use crate::alert::monitor::finding::{Advice, Finding, Survey};
 use crate::alert::monitor::{Attachment, Monitor, Options};
 use crate::alert::{Alerter, ChannelStatus};
 use crate::daemon::alerts::channels_without_daemon;
-use crate::record::condition::{Condition, ProblemKind, RowFault};
+use crate::record::analysis::condition::{Condition, ProblemKind, RowFault};
 use crate::record::state::LastRun;
 use crate::settings::{self, Settings, Sources};
 use crate::tools::systemd::installed::{Installed, Node, Role, exits};

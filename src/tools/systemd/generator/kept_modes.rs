@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::GeneratedUnit;
-use crate::tree::head;
+use crate::tree::syntax::head;
 use crate::units::escape;
 use crate::units::modes::Modes;
 

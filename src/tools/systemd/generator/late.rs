@@ -9,7 +9,7 @@ use super::{GeneratedUnit, SAVED_FILE, read_saved};
 use crate::runtime::claim::is_unit_running;
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::this_program;
-use crate::tree::head;
+use crate::tree::syntax::head;
 use crate::units::{Scope, escape};
 use crate::util::report::{Code, Failure};
 use crate::util::values::shell_quote;

@@ -6,7 +6,7 @@ use super::nodes::arguments;
 use super::{Installed, Node};
 use crate::record::format::printable;
 use crate::safe_path;
-use crate::tree::environment_file;
+use crate::tree::service::environment_file;
 use crate::units::Scope;
 use crate::units::read::Loaded;
 use crate::util::secrets::{hide, names_a_secret};

@@ -27,7 +27,8 @@ use std::time::Duration;
 use woodward_engine::Time;
 
 use super::probe::{Prober, probe_once};
-use crate::os::{clock, pressure, sidecar};
+use crate::os::cgroups::pressure;
+use crate::os::{clock, sidecar};
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::{Check, Health};
 use crate::record::view;

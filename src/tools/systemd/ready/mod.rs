@@ -538,7 +538,7 @@ impl ProbePipes {
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    crate::os::runtime::long_lived().map_err(|error| cannot("start the async runtime", &error))
+    crate::os::own_process::runtime::long_lived().map_err(|error| cannot("start the async runtime", &error))
 }
 
 fn cannot(what: &str, error: &std::io::Error) -> Failure {

@@ -19,7 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use crate::tree::files::Files;
+use crate::tree::syntax::files::Files;
 use crate::tree::syntax::layers::describe_io_error;
 use crate::tree::syntax::value::{Data, Value};
 use crate::util::diagnostic::Report;

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::super::Loaded;
 use super::ledger::KeyLedger;
-use crate::tree::write::Node;
+use crate::tree::syntax::write::Node;
 use crate::tree::{self, Files, Severity};
 
 /// The tree keys that a service can run without, each with the unit keys that it is converted from. `user`,

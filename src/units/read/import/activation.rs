@@ -14,7 +14,7 @@ use super::super::graph::UnitGraph;
 use super::group::Group;
 use super::worker::ServiceImporter;
 use super::{Left, socket, timer};
-use crate::tree::write::list;
+use crate::tree::syntax::write::list;
 use crate::util::sort::CollectMap;
 
 type Units = BTreeSet<usize>;

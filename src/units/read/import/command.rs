@@ -276,7 +276,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
 
     let mut keys = Vec::new();
     let mut at = 2;
-    let string = crate::tree::write::string;
+    let string = crate::tree::syntax::write::string;
     let number = |value: &str| value.parse::<u32>().ok().map(|number| number.to_string());
     let health = |keys: &[(String, String)]| keys.iter().any(|(key, _)| key.starts_with("health."));
     while let Some(word) = argv.get(at).filter(|word| *word != "--") {
@@ -332,7 +332,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
             // The probe command extends to a lone `;`.
             let rest: Vec<String> = argv[at - 1..].iter().take_while(|word| *word != ";").cloned().collect();
             at += rest.len();
-            keys.push((key, crate::tree::write::list(strip_variables(&rest))));
+            keys.push((key, crate::tree::syntax::write::list(strip_variables(&rest))));
             continue;
         }
 

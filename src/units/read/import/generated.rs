@@ -14,7 +14,7 @@ use super::group;
 use super::worker::ServiceImporter;
 use super::{Found, Imported};
 use crate::plan::ChildPath;
-use crate::tree::write::{Node, string, table};
+use crate::tree::syntax::write::{Node, string, table};
 use crate::units::native::UP;
 use crate::units::native::followers::RESTART_WITH;
 use crate::units::readiness::{DEVICE, EXTERNAL};

@@ -26,7 +26,7 @@ use super::lint::{self, Finding};
 use super::text::Assignment;
 use crate::util::diagnostic::Place;
 
-use crate::tree::write::{self, Node, string, table};
+use crate::tree::syntax::write::{self, Node, string, table};
 use crate::util::sort::CollectMap;
 use activation::Activation;
 use group::{Group, Strategy};

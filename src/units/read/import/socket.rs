@@ -6,7 +6,7 @@ use super::super::graph::UnitGraph;
 use super::super::values;
 use super::ledger::{KeyLedger, no_equivalent};
 use super::relations;
-use crate::tree::write::{string, table};
+use crate::tree::syntax::write::{string, table};
 
 /// One entry of `listen`, as key-value pairs.
 pub type Listen = Vec<(&'static str, String)>;

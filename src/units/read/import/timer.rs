@@ -8,7 +8,7 @@ use super::super::values::{self, INFINITY};
 use super::ledger::{KeyLedger, no_equivalent};
 use super::{Left, relations};
 use crate::plan::schedule::Calendar;
-use crate::tree::write::{list, string, table};
+use crate::tree::syntax::write::{list, string, table};
 use crate::util::sort::StableSort;
 use crate::util::values::durations::show;
 use crate::util::values::quantities;

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::os::clock;
 use crate::safe_path;
 use crate::tools::systemd::systemctl::{Manager, UnitProperties};
-use crate::tree::environment_file;
+use crate::tree::service::environment_file;
 use crate::units::forecast::{Model, is_job};
 use crate::units::native::reserved_variables::PREFIX;
 use crate::units::read::Loaded;

@@ -1,12 +1,12 @@
 //! Counts the time in which a child is up but does no work as downtime.
 
 use super::{Condition, TimelineBuilder, new_cause, shared};
-use crate::record::condition::ProblemKind;
-use crate::record::fact::FactLine;
+use crate::record::analysis::condition::ProblemKind;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::meaning::Meaning;
+use crate::record::events::typed::Event;
 use crate::record::format::is_within;
-use crate::record::kinds::EventKind;
-use crate::record::meaning::Meaning;
-use crate::record::typed::Event;
 
 /// Why a running service does no work. Each has its own end.
 #[derive(Clone, Copy, PartialEq, Eq)]

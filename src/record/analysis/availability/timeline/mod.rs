@@ -28,12 +28,12 @@ use std::sync::Arc;
 use woodward_engine::ByApply;
 
 use crate::plan::ChildPath;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::meaning::{Command, Failure, Meaning};
+use crate::record::events::typed::ProblemEntry;
 use crate::record::format::{is_within, leaf};
-use crate::record::kinds::EventKind;
-use crate::record::meaning::{Command, Failure, Meaning};
 use crate::record::state;
-use crate::record::typed::ProblemEntry;
 use impairments::Impairment;
 
 /// The availability state of a child at one moment, ordered from best to worst.

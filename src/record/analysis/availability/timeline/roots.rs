@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{Cause, Condition, Origin, TimelineBuilder, new_cause, shared};
-use crate::record::fact::FactLine;
-use crate::record::meaning::{BLAME_DELAY, Opened};
+use crate::record::events::fact::FactLine;
+use crate::record::events::meaning::{BLAME_DELAY, Opened};
 
 impl TimelineBuilder {
     /// Notes that a child is down because of the child that its cause names, unless that is the child itself.

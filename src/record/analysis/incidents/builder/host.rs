@@ -1,9 +1,9 @@
 //! Builds the incidents of woodward itself, its host and its cluster.
 
 use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
-use crate::record::fact::FactLine;
-use crate::record::kinds::{self, EventKind, Weight};
-use crate::record::typed::Event;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::{self, EventKind, Weight};
+use crate::record::events::typed::Event;
 
 /// Problems of the host that last for a while: the event that reports one, and the events that end it.
 const LASTING: [(EventKind, &[EventKind]); 12] = [

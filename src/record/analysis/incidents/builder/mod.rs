@@ -17,12 +17,12 @@ use woodward_engine::ByApply;
 use super::{Action, Escalation, Incident, Kind, Outcome, Query, has_failed};
 use crate::plan::ChildPath;
 use crate::record::Who;
-use crate::record::fact::FactLine;
+use crate::record::events::fact::FactLine;
+use crate::record::events::kinds::EventKind;
+use crate::record::events::meaning::{BLAME_DELAY, Command, Failure, Meaning};
+use crate::record::events::typed::{Event, RevisionCause};
 use crate::record::format::{from_rfc3339, is_within, parent};
-use crate::record::kinds::EventKind;
-use crate::record::meaning::{BLAME_DELAY, Command, Failure, Meaning};
 use crate::record::state::ChildState;
-use crate::record::typed::{Event, RevisionCause};
 use crate::record::view::{self, State};
 use crate::util::sort::StableSort;
 

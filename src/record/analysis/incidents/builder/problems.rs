@@ -7,13 +7,13 @@ use std::ops::Bound;
 
 use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
 use crate::plan::ChildPath;
-use crate::record::condition::{ProblemKind, tree_failure};
-use crate::record::fact::FactLine;
+use crate::record::analysis::condition::{ProblemKind, tree_failure};
+use crate::record::analysis::problems::OpenProblem;
+use crate::record::events::fact::FactLine;
+use crate::record::events::meaning::{Command, Opened};
+use crate::record::events::typed::{Event, ProblemEntry};
 use crate::record::format::is_within;
-use crate::record::meaning::{Command, Opened};
-use crate::record::problems::OpenProblem;
 use crate::record::state::Cause;
-use crate::record::typed::{Event, ProblemEntry};
 
 impl Builder {
     pub(super) fn begin_impairment(&mut self, fact: &FactLine) {

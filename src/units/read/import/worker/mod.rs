@@ -19,7 +19,7 @@ use super::super::values::{self, INFINITY};
 use super::command::Variables;
 use super::ledger::{INVALID, KeyLedger, no_equivalent};
 use super::{accepted, relations};
-use crate::tree::write::{string, table};
+use crate::tree::syntax::write::{string, table};
 use crate::util::values::durations::show;
 use crate::util::values::quantities::signal_name;
 

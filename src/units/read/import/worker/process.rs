@@ -9,7 +9,7 @@ use super::{Assignment, ServiceImporter};
 use crate::plan::credentials;
 use crate::plan::sandbox::CAPABILITIES;
 use crate::plan::scheduling::{CpuScheduling, IoScheduling};
-use crate::tree::write::{list, string, table};
+use crate::tree::syntax::write::{list, string, table};
 use crate::units::read::text::BLANKS;
 use crate::units::read::values;
 use crate::util::values::quantities;

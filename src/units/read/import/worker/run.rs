@@ -4,7 +4,7 @@ use super::super::UNWRITTEN;
 use super::super::command::{self, ImportedCommand, Variables};
 use super::super::socket;
 use super::{Assignment, ServiceImporter};
-use crate::tree::write::{list, string, table};
+use crate::tree::syntax::write::{list, string, table};
 use crate::units::escape;
 use crate::units::native::UP;
 use crate::units::read::graph::Service;

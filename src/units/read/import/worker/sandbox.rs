@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::ServiceImporter;
-use crate::tree::write::list;
+use crate::tree::syntax::write::list;
 use crate::units::read::values;
 
 const NOTHING: &[&str] = &[];
