@@ -39,7 +39,7 @@ pub fn crontab(data: &[u8]) {
 
 /// Reads the copy of the applied configuration, and removes its trees.
 pub fn applied_copy(data: &[u8]) {
-    runtime::applied::fuzz::applied_copy(data);
+    runtime::recovery::applied::fuzz::applied_copy(data);
 }
 
 /// Reads the first line as the stored revisions, and the rest as changes, failures and restarts of the
@@ -105,12 +105,12 @@ pub fn notify(data: &[u8]) {
 
 /// Reads the reply to a `corbaloc` probe, and parses the input as a reference.
 pub fn giop_reply(data: &[u8]) {
-    runtime::readiness::fuzz::giop_reply(data);
+    runtime::probes::readiness::fuzz::giop_reply(data);
 }
 
 /// Reads the response to an `http` probe, and resolves its redirect.
 pub fn http_reply(data: &[u8]) {
-    runtime::readiness::fuzz::http_reply(data);
+    runtime::probes::readiness::fuzz::http_reply(data);
 }
 
 /// Decodes a message as requests to the keeper and as its reports. Each record must survive a round trip.

@@ -13,7 +13,7 @@ use super::network::Network;
 use crate::os::failover::lease::Lease;
 use crate::plan::failover::{self, Failover, Site};
 use crate::plan::{Plan, together};
-use crate::runtime::groups::changes::{Notes, Review};
+use crate::runtime::hosts::groups::changes::{Notes, Review};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

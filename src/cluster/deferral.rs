@@ -8,7 +8,7 @@ use woodward_engine::cluster::register::{Order, Why};
 
 use crate::os::Os;
 use crate::runtime::apply::HOOK_TIMEOUT;
-use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation, Update};
+use crate::runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
 use crate::runtime::{Handle, Who, command};
 
 /// Marks a request with `--now`. It is part of the reason, which every release stores and shows unchanged.

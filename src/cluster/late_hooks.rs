@@ -12,7 +12,7 @@ use crate::os::{ExitStatus, TreeGroup, clock};
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::runtime::command;
-use crate::runtime::groups::pending_hooks::PendingHooks;
+use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
 use crate::util::sort::StableSort;
 
 /// Runs all pending hooks of a group, in reverse order of its tree file.

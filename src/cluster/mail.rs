@@ -12,7 +12,7 @@ pub use crate::alert::Settings;
 use crate::alert::monitor::finding::{Finding, Survey};
 use crate::alert::monitor::{Monitor, Options};
 use crate::os::Os;
-use crate::runtime::applied::Source;
+use crate::runtime::recovery::applied::Source;
 use crate::util::sync::Locked;
 
 /// Reports the problems of the cluster. Cheap to clone.

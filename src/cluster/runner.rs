@@ -37,7 +37,7 @@ use crate::os::{Os, TreeGroup};
 use crate::plan::failover::Failover;
 use crate::runtime::Handle;
 use crate::runtime::durable::Data;
-use crate::runtime::groups::{Happening, News, Token, pending_hooks};
+use crate::runtime::hosts::groups::{Happening, News, Token, pending_hooks};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 

@@ -14,7 +14,7 @@ use super::revisions::{parse_terms, problem, refused, resolve_tree, respond, tak
 use super::server::{Peer, ServerState, resolve_one};
 use crate::runtime::apply::{Operation, Refused, Wanted};
 use crate::runtime::changes::Terms;
-use crate::runtime::set::Set;
+use crate::runtime::plans::set::Set;
 use crate::util::report::Code;
 use crate::util::task::spawn;
 

@@ -22,7 +22,7 @@ use crate::record::format;
 use crate::record::state::{Cause, ChildState, Wanted};
 pub(crate) use crate::record::view::blank;
 use crate::record::view::{Held, Kind, State};
-use crate::runtime::last_rows::{self, LastRow, LastRows};
+use crate::runtime::status::last_rows::{self, LastRow, LastRows};
 use crate::util::input;
 use crate::util::report::{Code, Failure};
 use crate::util::sort::StableSort;

@@ -7,7 +7,7 @@ use super::message::Problem;
 use super::params::Params;
 use super::revisions::{problem, refused};
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json, run_blocking};
-use crate::runtime::programs::GroupChange;
+use crate::runtime::supervisord::programs::GroupChange;
 use crate::util::report::Code;
 use crate::util::task::spawn;
 

@@ -17,7 +17,7 @@ use super::params::Params;
 use super::server::{Peer, ServerState};
 use crate::record::events::fact::FactLine;
 use crate::runtime::Who;
-use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation, Update};
+use crate::runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
 use crate::util::report::Code;
 use crate::util::task::spawn;
 

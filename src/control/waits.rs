@@ -10,7 +10,7 @@ use super::revisions::{problem, respond};
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json};
 use crate::record::waits::WaitKind;
 use crate::runtime::Who;
-use crate::runtime::busy::Decision;
+use crate::runtime::probes::busy::Decision;
 use crate::util::report::Code;
 
 /// `GET /v1/waits?id=`.

@@ -52,10 +52,10 @@ use crate::os::{self, Os, clock};
 use crate::plan::supervisord::Level;
 use crate::record::events::fact::FactLine;
 use crate::record::{Places, Record};
+use crate::runtime::embedding::task::Tasks;
 use crate::runtime::faults::Faults;
 #[cfg(feature = "full")]
-use crate::runtime::own_unit::OwnUnit;
-use crate::runtime::task::Tasks;
+use crate::runtime::systemd::own_unit::OwnUnit;
 use crate::runtime::{self, Ends, KernelConfig};
 use crate::settings::{self, Chaos, Flag, Loaded, Refused, Setting, Settings};
 use crate::util::report::{Code, Failure, background, print_stderr};
@@ -304,7 +304,7 @@ async fn supervise(
         handle.durable().close().await;
         handle.record().report_unwritten_history();
         handle.record().let_followers_catch_up().await;
-        runtime::applied::erase_secrets(&args.run);
+        runtime::recovery::applied::erase_secrets(&args.run);
     }
 
     let code = finish(end, &handle, os).await;

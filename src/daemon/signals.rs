@@ -131,7 +131,7 @@ pub(super) async fn handle_signals(
     };
     if handle.own_stop_signals() == 0 {
         log_request(first, "exit");
-        handle.update_directory(crate::runtime::directory::Update::ShutdownRequested);
+        handle.update_directory(crate::runtime::hosts::directory::Update::ShutdownRequested);
     }
 
     // A `shutdown` command arrives as a signal too. It does not count, because Kubernetes sends its one

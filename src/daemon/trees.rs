@@ -178,7 +178,7 @@ pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
 
 /// Returns the tree files in the directory `trees`, sorted by name. Fails if there are none.
 pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let files = match crate::runtime::boot::tree_files_in(trees) {
+    let files = match crate::runtime::recovery::boot::tree_files_in(trees) {
         Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
             return Err(Failure::new(Code::Config, format!("cannot read {}: {error}", trees.display())));
         }

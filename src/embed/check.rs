@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::plan::{Check, Health, Probe};
-use crate::runtime::task::{CHECK_PREFIX, CheckFn};
+use crate::runtime::embedding::task::{CHECK_PREFIX, CheckFn};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -18,7 +18,7 @@ use crate::record::Who;
 use crate::record::events::kinds::EventKind;
 use crate::record::format::is_within;
 use crate::record::state::Moment;
-use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation};
+use crate::runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation};
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict};
 use crate::runtime::{Closed, Handle, Impact};
 use crate::util::task::{Boxed, boxed};
@@ -769,7 +769,7 @@ impl Statuses {
 
         // The supervision thread may be gone, and the caller's runtime may have no timers.
         let (mut timer, elapsed) = tokio::sync::oneshot::channel::<()>();
-        let pause = move || crate::runtime::task::block_on(timer.closed(), LAST_STATUS_INTERVAL);
+        let pause = move || crate::runtime::embedding::task::block_on(timer.closed(), LAST_STATUS_INTERVAL);
         let _ = std::thread::Builder::new().spawn(pause);
         let _ = elapsed.await;
         self.handle.view()

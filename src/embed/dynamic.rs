@@ -15,8 +15,8 @@ use super::{AnyChild, BuildError, Control, Event, Refused, Reply, child};
 use crate::record::format::{leaf, span};
 use crate::record::state::Cause;
 use crate::runtime::InstanceError;
-use crate::runtime::dynamic::{AddedChild, FinalRun, NewChild, RunResult};
-use crate::runtime::task::Tasks;
+use crate::runtime::embedding::dynamic::{AddedChild, FinalRun, NewChild, RunResult};
+use crate::runtime::embedding::task::Tasks;
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries};
 use crate::util::task::boxed;
 

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::record::events::typed;
 use crate::record::state::Cause;
-use crate::runtime::task::causes;
+use crate::runtime::embedding::task::causes;
 
 /// How long the callers of `run_job` may take to collect their results once the tree has terminated.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);

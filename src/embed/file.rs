@@ -6,7 +6,7 @@ use woodward_engine::spec::{self, Children};
 
 use super::BuildError;
 use crate::plan::{ChildPath, Plan, Probe, WorkerPlan};
-use crate::runtime::task::{Body, Tasks};
+use crate::runtime::embedding::task::{Body, Tasks};
 use crate::tree::{self, Diagnostic, Options};
 
 /// The error for a tree file that is unreadable or invalid. It is displayed like the output of

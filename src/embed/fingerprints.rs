@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use crate::plan::container::OWN;
 use crate::plan::scheduling::Scheduling;
 use crate::plan::{Identity, Plan, WorkerPlan};
-use crate::runtime::applied::Applied;
+use crate::runtime::recovery::applied::Applied;
 use crate::util::atomic_file;
 use crate::util::sort::CollectMap;
 

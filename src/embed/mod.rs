@@ -176,7 +176,7 @@ use std::path::{Path, PathBuf};
 
 pub use crate::plan::Probe;
 pub use crate::record::view::State;
-pub use crate::runtime::task::{Context, Outcome};
+pub use crate::runtime::embedding::task::{Context, Outcome};
 pub use actor_handle::ActorHandle;
 pub use check::check;
 pub use child::{Child, Service, Supervisor, Task};
@@ -217,14 +217,14 @@ pub mod details {
     pub use crate::plan::{Check, Health, KillMode, Output, Resources, Sandbox, Stop, WorkerPlan};
     pub use crate::record::events::fact::FactLine as Event;
     pub use crate::record::view::{Kind, Row, View};
-    pub use crate::runtime::task::error_chain;
+    pub use crate::runtime::embedding::task::error_chain;
     pub use woodward_engine::effect::TreeEnd;
     pub use woodward_engine::spec::{AutoShutdown, Exhausted, InitialStart, Order};
     pub use woodward_engine::{Reply, Verb};
 }
 
 use crate::plan::Plan;
-use crate::runtime::task::{Body, Tasks};
+use crate::runtime::embedding::task::{Body, Tasks};
 
 /// Configures and starts a supervision tree.
 ///
@@ -544,7 +544,10 @@ impl Builder {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.tasks.add_check(&format!("{}{name}", crate::runtime::task::CHECK_PREFIX), check::box_check(ask));
+        self.tasks.add_check(
+            &format!("{}{name}", crate::runtime::embedding::task::CHECK_PREFIX),
+            check::box_check(ask),
+        );
         self
     }
 

@@ -38,9 +38,9 @@ use crate::os::{self, Os};
 use crate::record::events::kinds::EventKind;
 use crate::record::view::{Kind, Row, State, View};
 use crate::record::{Places, Record, Who};
+use crate::runtime::embedding::task::{Tasks, block_on};
 use crate::runtime::faults::Faults;
-use crate::runtime::groups::Groups;
-use crate::runtime::task::{Tasks, block_on};
+use crate::runtime::hosts::groups::Groups;
 use crate::runtime::{self, Ends, Handle, KernelConfig};
 use crate::util::task::{Boxed, boxed, spawn, spawn_blocking};
 

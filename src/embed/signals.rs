@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Control;
 use super::events::supervision_ended;
 use crate::os::own_process::stop_signals::{self, StopSignal, StopSignals};
-use crate::runtime::task::Tasks;
+use crate::runtime::embedding::task::Tasks;
 use crate::util::sync::Locked;
 use crate::util::task::boxed;
 

@@ -12,8 +12,8 @@ use crate::plan::ChildPath;
 use crate::record::Observer;
 use crate::record::events::kinds::EventKind;
 use crate::record::state::Cause;
-use crate::runtime::dynamic::AddedChild;
-use crate::runtime::task::Tasks;
+use crate::runtime::embedding::dynamic::AddedChild;
+use crate::runtime::embedding::task::Tasks;
 use crate::util::sync::Locked;
 
 /// The most failures that are kept. Children that are added at run time may have ever new IDs.

@@ -3,98 +3,54 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `dispatcher`, `inbox` | Feed inputs to the engine and carry out its effects. They never wait for a child. |
+//! | `dispatcher` | Feeds inputs to the engine and carries out its effects. It never waits for a child. |
 //! | `worker` | Takes one generation of a child through its hooks, start, readiness and stop. |
-//! | `readiness` | Implements the probes. |
-//! | `health` | Schedules health checks, and tells an unhealthy service from a starved one. |
-//! | `busy` | Defers planned operations while a service is busy. |
-//! | `publish`, `rows`, `compact_view` | Build the view that `status` reads without contacting the dispatcher. |
-//! | `annotations`, `outage` | Derive the cause of each child's state, and how long it has been failing. |
-//! | `lookup`, `path_index` | Answer queries about one path without visiting the rest of its tree. |
-//! | `table`, `running_plan` | Map the engine's keys to plans, and store those plans compactly. |
-//! | [`task`], `dynamic`, `branch` | Run async tasks as children, and add children at run time. |
+//! | `probes` | Finds out whether a service is ready, healthy or busy. |
+//! | `status` | Builds the view that clients read, with the cause of each child's state. |
+//! | `plans` | Maps the engine's keys to plans, stores those compactly, and overrides their limits. |
+//! | `embedding` | Runs async tasks as children, and adds children at run time. |
 //! | `jobs` | Keeps the progress of scheduled jobs, and decides when they are due. |
-//! | `sockets` | Decides which listening sockets stay open. |
 //! | [`faults`] | Injects faults for `woodward chaos`. |
-//! | [`groups`] | Starts and stops failover groups on behalf of the cluster. |
-//! | `directory` | Defines what hosts tell each other through etcd about the services that they depend on. |
+//! | `hosts` | Starts and stops failover groups, and follows services on other hosts. |
 //! | `changes` | Orders all changes, gives each revision its number and outcome, and stores the revisions. |
-//! | [`apply`], [`set`], [`values`] | Read, prepare and switch the plan of a running tree. |
-//! | `changed_code` | Finds the services that are known to run other code than their revision has. |
-//! | `impact` | Asks the engine which children a request affects. |
+//! | [`apply`] | Reads, prepares and switches the plan of a running tree. |
 //! | `verdict` | Decides whether a request has succeeded, for every command. |
-//! | `waiting` | Finds the child that keeps another child from starting. |
-//! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
-//! | `last_rows` | Stores the state of the children whose events the history no longer has. |
-//! | `boot` | Decides which trees a cold start can run. |
-//! | `console`, `operator` | Connect an operator to a service's terminal, or to a command in its environment. |
+//! | `recovery` | Saves what the next daemon needs to take over, and decides what a cold start can run. |
+//! | `access` | Connects an operator to a service's terminal, or to a command in its environment. |
 //! | `saved` | Keeps the stops and variables that survive a reboot and a failover. |
 //! | `durable` | Writes what must survive a reboot, and reports what it cannot read or write. |
-//! | `running_values` | Checks and reports the limits, variables and commands that are really in effect. |
-//! | `programs`, `supervisord` | Change the groups of a `supervisord.conf`, and serve its event listeners. |
+//! | `supervisord` | Changes the groups of a `supervisord.conf`, and serves its event listeners. |
 //! | `command` | Runs helper commands for woodward itself. |
-//! | `own_unit` | Keeps systemd from restarting woodward after a shutdown. |
+//! | `systemd` | Records which unit runs a tree, and keeps systemd from restarting it after a shutdown. |
 //!
 //! Other modules reach all of this through a [`Handle`]. Changes, revisions and supervisord's groups have
 //! types of their own, which its methods `changes`, `revisions` and `program_groups` return.
 
-mod annotations;
-pub mod applied;
+mod access;
 pub mod apply;
-pub(crate) mod apply_first;
-pub(crate) mod boot;
-pub(crate) mod branch;
-pub(crate) mod busy;
-pub(crate) mod changed_code;
 pub(crate) mod changes;
-pub(crate) mod claim;
 pub(crate) mod command;
-mod compact_view;
 mod compat;
-mod console;
-mod deadlines;
-pub(crate) mod directory;
 mod dispatcher;
 pub(crate) mod durable;
-pub(crate) mod dynamic;
+pub(crate) mod embedding;
 pub mod faults;
-mod generations;
-pub mod groups;
-pub(crate) mod health;
-mod impact;
-mod inbox;
+pub(crate) mod hosts;
 pub(crate) mod jobs;
-pub(crate) mod last_rows;
-mod lookup;
-mod operator;
-mod outage;
-#[cfg(feature = "full")]
-pub(crate) mod own_unit;
-mod path_index;
-pub(crate) mod programs;
-mod publish;
-pub(crate) mod readiness;
-mod rows;
-mod runbooks;
-mod running_plan;
-mod running_values;
+pub(crate) mod plans;
+pub(crate) mod probes;
+pub(crate) mod recovery;
 pub(crate) mod saved;
-pub mod set;
-mod sockets;
-mod state_log;
-mod stop_order;
+pub(crate) mod status;
 pub(crate) mod supervisord;
-mod table;
-pub mod task;
+pub(crate) mod systemd;
 #[cfg(test)]
 mod tests;
-pub mod values;
 pub(crate) mod verdict;
-pub(crate) mod waiting;
 mod worker;
 
 #[cfg(any(test, fuzzing))]
-pub(crate) use state_log::fuzz::state_log as fuzz_state_log;
+pub(crate) use recovery::state_log::fuzz::state_log as fuzz_state_log;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(crate) use supervisord::fuzz::event_listener as fuzz_event_listener;
 
@@ -115,18 +71,18 @@ use crate::record::Record;
 use crate::record::view::View;
 pub use crate::record::{Who, view};
 use crate::util::task::spawn;
-use applied::Applied;
-pub(crate) use compact_view::CompactView;
+pub(crate) use access::console::{AttachMode, Attachment, ConsoleEvent, ShownOutput};
+pub(crate) use access::operator::ClientTerminal;
 #[doc(hidden)]
 pub use compat::*;
-pub(crate) use console::{AttachMode, Attachment, ConsoleEvent, ShownOutput};
+pub(crate) use dispatcher::impact::Impact;
+use dispatcher::inbox::{Inbox, Input};
+use embedding::task::Tasks;
 use faults::Faults;
-use groups::Groups;
-pub(crate) use impact::Impact;
-use inbox::{Inbox, Input};
-pub(crate) use operator::ClientTerminal;
-use running_plan::RunningPlan;
-use task::Tasks;
+use hosts::groups::Groups;
+use plans::running_plan::RunningPlan;
+use recovery::applied::Applied;
+pub(crate) use status::compact_view::CompactView;
 pub(crate) use worker::{Execution, Streams};
 
 /// A handle through which the rest of the program talks to the dispatcher. It is cheap to clone.
@@ -135,7 +91,7 @@ pub struct Handle {
     os: Os,
     inbox: Inbox,
     view: Arc<ArcSwap<CompactView>>,
-    publication: Arc<publish::Publication>,
+    publication: Arc<status::publish::Publication>,
     record: Record,
     plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
     applied: Arc<ArcSwap<Applied>>,
@@ -148,12 +104,12 @@ pub struct Handle {
     faults: Faults,
     groups: Groups,
     /// What this host wants from the service directory.
-    directory: tokio::sync::watch::Sender<directory::Wanted>,
+    directory: tokio::sync::watch::Sender<hosts::directory::Wanted>,
     /// The operations that busy services delay, and the latest ones that they have delayed.
     waits: tokio::sync::watch::Sender<Vec<crate::record::waits::OpenWait>>,
     /// The wall clock minus the monotonic clock when the view was published, in milliseconds.
     clock_offset: Arc<std::sync::atomic::AtomicI64>,
-    deadlines: Arc<deadlines::Deadlines>,
+    deadlines: Arc<dispatcher::deadlines::Deadlines>,
     /// The dispatcher's record of the programs of a `supervisord.conf`.
     supervisord: Arc<std::sync::Mutex<std::sync::Weak<supervisord::Supervisord>>>,
 }
@@ -343,7 +299,7 @@ impl Handle {
     /// has. The dispatcher's next turn corrects the timestamps.
     fn clock_jump(&self) -> Option<i64> {
         let by = clock::ahead() - self.clock_offset.load(std::sync::atomic::Ordering::Relaxed);
-        (by.unsigned_abs() >= publish::MIN_CLOCK_JUMP).then_some(by)
+        (by.unsigned_abs() >= status::publish::MIN_CLOCK_JUMP).then_some(by)
     }
 
     /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or
@@ -368,7 +324,7 @@ impl Handle {
         args: &[(String, String)],
         who: Who,
     ) -> Result<Reply, InstanceError> {
-        let (_, reply) = self.add_child(path, dynamic::NewChild::Instance(args.to_vec()), who);
+        let (_, reply) = self.add_child(path, embedding::dynamic::NewChild::Instance(args.to_vec()), who);
         reply.await
     }
 
@@ -441,7 +397,7 @@ impl Handle {
     /// Sends SIGTERM to the keeper, which shuts woodward down. If `who` is given, the trees begin to stop at
     /// once in that user's name.
     pub fn end(&self, who: Option<Who>) {
-        self.update_directory(directory::Update::ShutdownRequested);
+        self.update_directory(hosts::directory::Update::ShutdownRequested);
         who.into_iter().for_each(|who| self.shut_down(who));
         self.own_stop_signals.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let keeper = nix::unistd::Pid::from_raw(self.os.keeper());

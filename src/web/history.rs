@@ -20,7 +20,7 @@ use crate::record::analysis::why::{Known, explain};
 use crate::record::events::fact::FactLine;
 use crate::record::format::is_within;
 use crate::record::output::stores::Store;
-use crate::runtime::applied::Source;
+use crate::runtime::recovery::applied::Source;
 use crate::util::report::Code;
 use crate::util::values::shell_quote;
 

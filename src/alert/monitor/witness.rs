@@ -21,8 +21,8 @@ use crate::record::analysis::condition::{Condition, Conditions};
 use crate::record::analysis::problems::{Severity, Silence};
 use crate::record::state::{Cause, ChildState, Moment, Proof, Wanted};
 use crate::record::view::{self, HealthRecord, Held, Kind, Row, blank};
-use crate::runtime::health::outage::DependencyOutage;
-use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
+use crate::runtime::probes::health::outage::DependencyOutage;
+use crate::runtime::probes::health::watch::{StepContext, Watch, WatchAction};
 
 const SECOND: u64 = 1000;
 const MINUTE: u64 = 60 * SECOND;

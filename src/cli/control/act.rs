@@ -20,7 +20,7 @@ use crate::record::view::State;
 use crate::record::waits::WaitKind;
 use crate::record::work::WorkAtRisk;
 use crate::runtime::apply::{Forecast, PathForecast, What};
-use crate::runtime::waiting::describe;
+use crate::runtime::verdict::waiting::describe;
 use crate::tools::operations::own_wait;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::ui::progress::{ProgressPrinter, is_about_busy};

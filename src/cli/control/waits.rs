@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use crate::control::client::{Client, routes};
 use crate::control::target::Target;
 use crate::record::format::printable;
-use crate::runtime::busy::no_such_wait;
+use crate::runtime::probes::busy::no_such_wait;
 use crate::ui::waits::describe;
 use crate::util::report::{self, Code, Failure};
 

@@ -8,7 +8,7 @@ use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::install::Installation;
 use crate::control::message::Problem;
 use crate::control::target::{self, Target};
-use crate::runtime::boot::tree_files_in;
+use crate::runtime::recovery::boot::tree_files_in;
 use crate::settings;
 use crate::tools::systemd::systemctl::Manager;
 use crate::units::Scope;

@@ -8,7 +8,7 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::target::{self, Target, warn_if_silent};
 use crate::os::clock;
 use crate::record::format::{self, printable};
-use crate::runtime::changed_code::ChangedCode;
+use crate::runtime::changes::changed_code::ChangedCode;
 use crate::runtime::changes::machine::Stage;
 use crate::runtime::changes::{Listed, stored_revisions};
 use crate::ui::page::columns;

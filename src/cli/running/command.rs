@@ -19,7 +19,7 @@ use crate::record::analysis::condition::Report;
 use crate::record::format::parent;
 use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::view::{Kind, State};
-use crate::runtime::waiting::{describe, is_in_transition};
+use crate::runtime::verdict::waiting::{describe, is_in_transition};
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities;
 

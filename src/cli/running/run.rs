@@ -26,7 +26,7 @@ use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id};
 use crate::daemon::{left_out, lost_state};
 use crate::os;
-use crate::runtime::applied::Applied;
+use crate::runtime::recovery::applied::Applied;
 use crate::settings::{self, Flag, Settings};
 #[cfg(feature = "full")]
 use crate::tools::systemd::claim::Claims;

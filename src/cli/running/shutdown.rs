@@ -8,7 +8,7 @@ use crate::control::resolve::listed;
 use crate::control::target::Target;
 use crate::record::format::is_within;
 use crate::record::work::CutWork;
-use crate::runtime::own_unit::Unit;
+use crate::runtime::systemd::own_unit::Unit;
 use crate::tools::operations::shutdown::{Request, shut_down_with_progress};
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};

@@ -12,7 +12,7 @@ use crate::control::target::{self, Target};
 use crate::import::supervisord::direct::Group;
 use crate::plan::supervisord::with_program_names;
 use crate::record::events::typed::Event;
-use crate::runtime::programs::Listing;
+use crate::runtime::supervisord::programs::Listing;
 use crate::util::report::Code;
 
 /// A connection to the tree of one configuration file.

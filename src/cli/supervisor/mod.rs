@@ -2,10 +2,10 @@
 //! output and exit codes are those of supervisor 4.3, because scripts depend on them.
 //!
 //! `tree/syntax/foreign.rs` converts a `supervisord.conf` with `import/direct.rs` while it is read, and the
-//! snapshot keeps the converted text. `runtime/programs.rs` adds or removes one group of that text as an
-//! apply. `plan/supervisord.rs` defines where supervisord's behaviour replaces woodward's, and
-//! `runtime/supervisord` turns the engine's facts into its log lines and listener events.
-//! `control/rpc` serves its XML-RPC interface.
+//! snapshot keeps the converted text. `runtime/supervisord/programs.rs` adds or removes one group of that
+//! text as an apply. `plan/supervisord.rs` defines where supervisord's behaviour replaces woodward's, and
+//! `runtime/supervisord` turns the engine's facts into its log lines and listener events. `control/rpc`
+//! serves its XML-RPC interface.
 
 mod auto_logs;
 mod configuration;

@@ -22,7 +22,7 @@ use super::messages;
 use super::survival::{EtcdState, Evidence};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
 use crate::record::analysis::condition::{Condition, ProblemKind};
-use crate::runtime::applied::Source;
+use crate::runtime::recovery::applied::Source;
 pub(super) use release::ReleaseChange;
 
 /// How long a fault must last, in milliseconds, if waiting does not help.

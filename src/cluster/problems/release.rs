@@ -11,7 +11,7 @@ use crate::cluster::survival::{last_owner, release_obstacle};
 use crate::record::analysis::condition::{Condition, ProblemKind};
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::Event;
-use crate::runtime::applied::Source;
+use crate::runtime::recovery::applied::Source;
 use crate::util::secrets::hide_value;
 
 /// The time for an operator who deploys on one node after another to reach the standby.

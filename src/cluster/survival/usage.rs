@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::os::{TreeGroup, clock};
 use crate::plan::{Check, ChildPath, WorkerPlan, accounts, external, sockets};
-use crate::runtime::readiness::probed_address;
+use crate::runtime::probes::readiness::probed_address;
 use crate::util::fstab::{self, BareMounts};
 use crate::util::input::hang;
 use crate::util::mounts::{self, Mount};

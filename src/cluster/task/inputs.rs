@@ -12,7 +12,7 @@ use crate::cluster::store::Snapshot;
 use crate::os::clock;
 use crate::os::failover::lease::{LeaseEvent, Refusal};
 use crate::record::events::fact::FactLine;
-use crate::runtime::groups::{Happening, News, pending_hooks};
+use crate::runtime::hosts::groups::{Happening, News, pending_hooks};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
 use crate::util::task::boxed;

@@ -59,8 +59,8 @@ use crate::record::Record;
 use crate::record::events::fact::FactLine;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::{Deployment, Releases};
-use crate::runtime::directory;
-use crate::runtime::groups::News;
+use crate::runtime::hosts::directory;
+use crate::runtime::hosts::groups::News;
 use crate::util::task::boxed;
 
 /// How often links are checked, and addresses between lease renewals. A pause has no renewals.

@@ -24,7 +24,7 @@ use crate::record::format::is_within;
 use crate::record::state::Moment;
 use crate::record::state::{ChildState, older};
 use crate::record::view::{Row, State, View};
-use crate::runtime::busy::{Deferral, Interruption};
+use crate::runtime::probes::busy::{Deferral, Interruption};
 use crate::runtime::verdict::{Judge, Proof, Uptimes, Verdict, Wake};
 use crate::runtime::{Handle, Impact};
 #[cfg(feature = "full")]

@@ -23,9 +23,9 @@ use crate::record::events::fact::FactLine;
 use crate::record::output::stores::Store;
 use crate::record::view::Row;
 use crate::record::waits::OpenWait;
-use crate::runtime::changed_code::ChangedCode;
 use crate::runtime::changes::Listed;
-use crate::runtime::programs::Listing;
+use crate::runtime::changes::changed_code::ChangedCode;
+use crate::runtime::supervisord::programs::Listing;
 use crate::settings::Setting;
 #[cfg(feature = "full")]
 pub(crate) use full::*;

@@ -28,7 +28,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::format::parent;
 use crate::record::waits::{OpenWait, WaitKind};
 use crate::record::work::CutWork;
-use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation, Update};
+use crate::runtime::probes::busy::{Cancellation, Deferral, Interruption, Operation, Update};
 use crate::runtime::verdict::{Goal, Judge, Phase, Proof, Uptimes};
 use crate::runtime::{Closed, Impact, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::util::report::{Code, Failure};

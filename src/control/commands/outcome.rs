@@ -19,7 +19,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{End, Event, Marks};
 use crate::record::work::is_about_cut_work;
-use crate::runtime::dynamic::AddedChild;
+use crate::runtime::embedding::dynamic::AddedChild;
 use crate::runtime::verdict::{
     Announcer, EndedEarly, Judge, Phase, TakenPort, Target, Unmet, Verdict, is_below_any,
 };

@@ -8,7 +8,7 @@ use crate::record::analysis::condition::Roots;
 use crate::record::format::{is_within, parent};
 use crate::record::state::{Cause, ChildState};
 use crate::record::view::{Row, State};
-use crate::runtime::waiting::describe;
+use crate::runtime::verdict::waiting::describe;
 use crate::util::report::Code;
 
 /// Returns the error of a command.

@@ -21,7 +21,7 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::Problem;
 use crate::control::target;
 use crate::plan::{Plan, diff};
-use crate::runtime::applied::Applied;
+use crate::runtime::recovery::applied::Applied;
 use crate::tree::named_files::{self, Hashing};
 use crate::tree::syntax::files::list_of_copied_layers;
 use crate::tree::{self, Options, describe_io_error};

@@ -13,7 +13,7 @@ use crate::plan::supervisord::{Level, with_program_names};
 use crate::record::view::State;
 use crate::runtime::Who;
 use crate::runtime::changes::Refusal;
-use crate::runtime::programs::{GroupChange, Listing};
+use crate::runtime::supervisord::programs::{GroupChange, Listing};
 use crate::util::input::limits::RPC_RESPONSE;
 use crate::util::sort::StableSort;
 use crate::util::task::spawn;

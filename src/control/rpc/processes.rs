@@ -17,7 +17,7 @@ use crate::control::processes::{self, CommandError, Info, age, description, loca
 use crate::os::clock;
 use crate::record::events::typed::{Event, ProgramError};
 use crate::record::view::State;
-use crate::runtime::programs::Listing;
+use crate::runtime::supervisord::programs::Listing;
 use crate::runtime::{ServiceAction, ServiceActionError};
 use crate::util::sort::StableSort;
 

@@ -26,9 +26,13 @@ use super::backend::Backend;
 #[cfg(not(feature = "full"))]
 pub(super) use super::small::{Body, ConnectInfo, Path, State};
 use super::upgrade::Upgrades;
-use crate::settings::Setting;
 #[cfg(feature = "full")]
-use crate::{alert::Tester, cluster, runtime::own_unit::OwnUnit};
+use crate::alert::Tester;
+#[cfg(feature = "full")]
+use crate::cluster;
+#[cfg(feature = "full")]
+use crate::runtime::systemd::own_unit::OwnUnit;
+use crate::settings::Setting;
 use access::Access;
 pub(super) use access::Peer;
 pub(super) use queries::{resolve_one, resolve_one_or_all, resolve_recorded};

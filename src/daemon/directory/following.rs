@@ -17,7 +17,7 @@ use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::etcd::keys::{Expiry, KeyEvent, StoredKey};
 use crate::plan::ChildPath;
 use crate::runtime::Handle;
-use crate::runtime::directory::{Topic, Update};
+use crate::runtime::hosts::directory::{Topic, Update};
 use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
 
@@ -227,7 +227,7 @@ mod tests {
         let watch = &watches(&paths)[1];
 
         for path in paths {
-            let key = crate::runtime::directory::offer_key(path, "gas01");
+            let key = crate::runtime::hosts::directory::offer_key(path, "gas01");
             let found = watch.locate(key.strip_prefix(&watch.prefix).unwrap());
             assert_eq!(found, Some((&provider(path), "gas01".to_owned())));
         }

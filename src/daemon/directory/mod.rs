@@ -1,4 +1,4 @@
-//! Connects the dispatcher to the service directory in etcd. See [`crate::runtime::directory`].
+//! Connects the dispatcher to the service directory in etcd. See [`crate::runtime::hosts::directory`].
 //!
 //! A task holds each watch open ([`following`]), and one task writes. While nothing changes, the only requests
 //! are the renewal of a provider's offers, and one every few minutes that keeps a dependent's login.
@@ -22,7 +22,7 @@ use crate::cluster::store::etcd::keys::{Expiry, KeyWrite};
 use crate::cluster::{self, messages};
 use crate::plan::{ChildPath, Plan, external};
 use crate::runtime::Handle;
-use crate::runtime::directory::{Offer, Update, Wanted, claim_key, offer_key};
+use crate::runtime::hosts::directory::{Offer, Update, Wanted, claim_key, offer_key};
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
 use crate::util::task::spawn;

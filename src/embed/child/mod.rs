@@ -12,7 +12,7 @@ use woodward_engine::spec::{self, Backoff, Exhausted, Restart, Shutdown};
 
 use super::check::{Checks, Condition, box_check};
 use crate::plan::{Busy, Check, Health, Probe, WorkerPlan};
-use crate::runtime::task::{Body, CHECK_PREFIX, CheckFn};
+use crate::runtime::embedding::task::{Body, CHECK_PREFIX, CheckFn};
 pub use planner::BuildError;
 pub(super) use planner::{to_branch, to_plan};
 pub(super) use task::{box_body, to_outcome};

@@ -5,8 +5,8 @@ use woodward_engine::spec::{self, AutoShutdown, Exhausted, Order, Restart, Shutd
 
 use super::{AnyChild, Child, Supervisor, Work};
 use crate::plan::{Check, Health, Plan, Probe, SupervisorPlan, WorkerPlan, outline};
-use crate::runtime::branch::Branch;
-use crate::runtime::task::Tasks;
+use crate::runtime::embedding::branch::Branch;
+use crate::runtime::embedding::task::Tasks;
 
 /// The error for an invalid tree definition, such as a duplicate ID or a dependency cycle.
 ///

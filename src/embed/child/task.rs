@@ -8,7 +8,7 @@ use woodward_engine::spec::Shutdown;
 
 use super::{Child, Routine, Task, Work};
 use crate::plan::{Output, Probe, WorkerPlan};
-use crate::runtime::task::{Body, Context, Outcome};
+use crate::runtime::embedding::task::{Body, Context, Outcome};
 
 impl Child<Routine> {
     /// Creates a task. `body` is called at each start to create a new future. `Ok` is a normal exit, and an

@@ -4,7 +4,7 @@
 //! rendered from the record (`text`), and are only for display. `older` alone reads them, for daemons and
 //! files of earlier releases.
 //!
-//! `runtime/annotations.rs` derives the cause from the engine's facts, and
+//! `runtime/status/annotations.rs` derives the cause from the engine's facts, and
 //! `record/analysis/condition/roots.rs` follows causes to their root.
 
 // The small build serves the records, but has few commands that read them.

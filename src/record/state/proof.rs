@@ -1,5 +1,6 @@
 //! The one rule for when a service works again: it has passed its health check or, if it has none, it has
-//! outlived the runs that failed. `runtime/outage.rs` keeps the history from which a [`Proof`] follows.
+//! outlived the runs that failed. `runtime/status/outage.rs` keeps the history from which a [`Proof`]
+//! follows.
 
 use std::time::Duration;
 

@@ -10,13 +10,13 @@ use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::Notice;
 use crate::runtime::Handle;
-use crate::runtime::applied::{Applied, Source};
-use crate::runtime::boot::{InvalidTree, NextStart};
 use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Revision};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Terms, notice};
-use crate::runtime::programs::GroupChange;
-use crate::runtime::set::{self, Set};
+use crate::runtime::plans::set::{self, Set};
+use crate::runtime::recovery::applied::{Applied, Source};
+use crate::runtime::recovery::boot::{InvalidTree, NextStart};
+use crate::runtime::supervisord::programs::GroupChange;
 use crate::util::report::Failure;
 use crate::util::task::spawn_blocking;
 

@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::{Forecast, Refused, Reload, What};
 use crate::plan::ChildPath;
 use crate::plan::Plan;
-use crate::runtime::applied::Source;
+use crate::runtime::recovery::applied::Source;
 
 /// Returns the digest of one tree. `old` is the version and source of the running tree, and `new` is `None`
 /// for a removal.

@@ -1,7 +1,7 @@
 //! Finds the edits of a tree file that have no effect, because a `--var` or a `woodward set` overrides them.
 
-use crate::runtime::applied::{Applied, Source};
-use crate::runtime::{set, values};
+use crate::runtime::plans::{set, values};
+use crate::runtime::recovery::applied::{Applied, Source};
 use crate::tree::{self, Files, Options};
 use crate::util::sort::CollectMap;
 use crate::util::values::shell_quote;

@@ -7,9 +7,10 @@
 //! read from.
 //!
 //! An apply is all or nothing. A file is fully read and validated, also against the other trees, before the
-//! dispatcher sees it. The dispatcher then saves a copy ([`super::applied`]) and hands the plan to the
-//! engine.
+//! dispatcher sees it. The dispatcher then saves a copy ([`super::recovery::applied`]) and hands the plan to
+//! the engine.
 
+pub(crate) mod apply_first;
 mod batch;
 pub(super) mod digest;
 mod going_back;
@@ -30,9 +31,10 @@ use woodward_engine::{Reply, Verb};
 
 use super::changes::machine::{Cause, Event, Revision, Undo};
 use super::changes::{Changes, Progress, Terms, notice};
-use super::inbox::{ApplyStep, Input};
-use super::set::{self, Set};
-use super::{Handle, Who, command, values};
+use super::dispatcher::inbox::{ApplyStep, Input};
+use super::plans::set::{self, Set};
+use super::plans::values;
+use super::{Handle, Who, command};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed;
@@ -144,7 +146,7 @@ pub(crate) struct Applier<'a> {
     /// It is notified of each tree that has been switched.
     pub(super) changes: &'a Changes,
     pub(super) progress: &'a Progress,
-    /// See [`super::apply_first::left_over`].
+    /// See [`apply_first::left_over`].
     pub(super) left_over_one_shots: &'a [(String, i32, u64)],
 }
 

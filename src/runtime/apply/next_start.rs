@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::proposal::source_of;
 use super::{Batch, Proposal};
-use crate::runtime::applied::{Source, StartCommand};
-use crate::runtime::boot::{InvalidTree, NextStart};
+use crate::runtime::recovery::applied::{Source, StartCommand};
+use crate::runtime::recovery::boot::{InvalidTree, NextStart};
 use crate::runtime::saved::Saved;
 use crate::tree::syntax::head;
 use crate::tree::{self, Options};

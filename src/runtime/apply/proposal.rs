@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use super::Refused;
 use crate::plan::{ChildPath, Plan, diff, sockets};
-use crate::runtime::applied::{Applied, Source};
-use crate::runtime::boot;
 use crate::runtime::changes::Refusal;
 use crate::runtime::changes::machine::Revision;
 use crate::runtime::changes::store::Snapshot;
-use crate::runtime::programs::{GroupChange, not_supervisord};
+use crate::runtime::plans::set::{self, Set};
+use crate::runtime::recovery::applied::{Applied, Source};
+use crate::runtime::recovery::boot;
 use crate::runtime::saved::Saved;
-use crate::runtime::set::{self, Set};
+use crate::runtime::supervisord::programs::{GroupChange, not_supervisord};
 use crate::tree::named_files::Hashing;
 use crate::tree::syntax::head;
 use crate::tree::{self, Files, Options, TreeKeys};
@@ -381,7 +381,7 @@ fn read_proposal(
         }));
     }
     if of_tree.is_none() {
-        crate::runtime::claim::check_unclaimed(&id)
+        crate::runtime::systemd::claim::check_unclaimed(&id)
             .map_err(|failure| Unreadable::Invalid { error: failure.message, hint: failure.hint })?;
     }
 

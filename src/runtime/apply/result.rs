@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use woodward_engine::Reply;
 
 use crate::plan::diff::Change;
-use crate::runtime::values::ChangedValue;
+use crate::runtime::plans::values::ChangedValue;
 
 /// The reason why an apply was refused.
 #[derive(Debug, thiserror::Error)]

@@ -5,10 +5,10 @@ use super::*;
 use crate::os::{self, Os};
 use crate::plan::Plan;
 use crate::record::{Places, Record};
-use crate::runtime::applied::{Applied, Source};
+use crate::runtime::embedding::task::Tasks;
 use crate::runtime::faults::Faults;
-use crate::runtime::groups::Groups;
-use crate::runtime::task::Tasks;
+use crate::runtime::hosts::groups::Groups;
+use crate::runtime::recovery::applied::{Applied, Source};
 use crate::runtime::{KernelConfig, start};
 use crate::tree::{self, Options};
 

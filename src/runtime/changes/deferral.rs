@@ -14,7 +14,7 @@ use crate::record::state::{Cause, ChildState, Moment};
 use crate::record::waits::{WaitKind, WaitState};
 use crate::runtime::Who;
 use crate::runtime::apply::{Batch, Operation, Refused, Wanted};
-use crate::runtime::busy::{self, Decision, Deferral, Interruption};
+use crate::runtime::probes::busy::{self, Decision, Deferral, Interruption};
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;

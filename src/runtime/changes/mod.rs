@@ -12,6 +12,7 @@
 //! | [`Applier`] | Reads, prepares and switches the trees of one change. |
 //! | [`Following`] | Delivers the updates of one change to its client. |
 
+pub(crate) mod changed_code;
 mod deferral;
 mod failed_release;
 mod first_start;
@@ -34,8 +35,8 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
 
-use super::apply::{Applier, Batch, Operation, Refused, Reload};
-use super::{Handle, Who, apply_first};
+use super::apply::{Applier, Batch, Operation, Refused, Reload, apply_first};
+use super::{Handle, Who};
 use crate::os::{Os, clock};
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::{self, Notice};
@@ -98,7 +99,7 @@ struct Pending {
     saved_request: Option<deferral::SavedRequest>,
     batch: Option<Batch>,
     /// Keeps busy services drained and protected until the change has finished.
-    deferral: Option<super::busy::Deferral>,
+    deferral: Option<super::probes::busy::Deferral>,
     follower: Option<mpsc::UnboundedSender<Update>>,
     /// Becomes `true` when the preparation is to stop. It is dropped when the change has finished.
     abort: tokio::sync::watch::Sender<bool>,

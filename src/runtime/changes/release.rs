@@ -7,7 +7,7 @@ use woodward_engine::cluster::release::Release;
 
 use super::machine::{Cause, Revision, RevisionLedger};
 use crate::runtime::Handle;
-use crate::runtime::applied::Applied;
+use crate::runtime::recovery::applied::Applied;
 use crate::util::values::fnv1a;
 
 /// The author of the revision that gives a starting group its saved variables.

@@ -13,8 +13,8 @@ use super::machine::Cause;
 use super::machine::{Machine, RevisionLedger};
 use super::new_code::Comparisons;
 use super::store::{Snapshot, Store};
-use crate::runtime::applied::Applied;
 use crate::runtime::durable::Durable;
+use crate::runtime::recovery::applied::Applied;
 use crate::runtime::saved::Saved;
 
 /// The machine with the ledger of each tree, and the files in which they are stored.

@@ -24,9 +24,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::machine::{Machine, RevisionLedger};
-#[cfg(feature = "full")]
-use crate::runtime::applied::Source;
 use crate::runtime::durable::{self, Content, Data, Durable};
+#[cfg(feature = "full")]
+use crate::runtime::recovery::applied::Source;
 use crate::util::atomic_file::{self, PRIVATE};
 #[cfg(feature = "full")]
 use crate::util::diagnostic::source::is_toml;

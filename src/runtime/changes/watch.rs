@@ -13,10 +13,10 @@ use crate::record::events::kinds::EventKind;
 use crate::record::state::ChildState;
 use crate::record::view::State;
 use crate::runtime::apply::{Forecast, Reload, What};
+use crate::runtime::verdict::waiting::describe;
 use crate::runtime::verdict::{
     self, Announcer, GRACE, Goal, Judge, Phase, Proof, Retries, Unmet, is_below_any,
 };
-use crate::runtime::waiting::describe;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 

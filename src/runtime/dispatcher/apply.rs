@@ -11,14 +11,10 @@ use woodward_engine::view::State;
 use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, Verb, spec};
 
 use super::super::Who;
-use super::super::applied::Source;
 use super::super::apply::{
     ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, What, applied_event, digest,
 };
 use super::super::changes::machine::Revision;
-use super::super::groups::Happening;
-use super::super::running_plan::{RunningPlan, WorkerRef};
-use super::super::table::KeyedPlan;
 use super::{Dispatcher, ReplyChannel, ShutdownState, started_files};
 use crate::os::clock;
 use crate::plan::ChildPath;
@@ -26,6 +22,10 @@ use crate::plan::diff::{self, Change, Effect};
 use crate::plan::{Plan, WorkerPlan, instantiate, outline};
 use crate::record::events::fact::FactLine;
 use crate::record::format::is_within;
+use crate::runtime::hosts::groups::Happening;
+use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
+use crate::runtime::plans::table::KeyedPlan;
+use crate::runtime::recovery::applied::Source;
 
 /// A running instance of a template, with its plan under the new template.
 pub(super) struct ReplannedInstance {

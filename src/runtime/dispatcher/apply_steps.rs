@@ -12,8 +12,8 @@ use woodward_engine::{Exit, Gen, Incident};
 
 use super::super::Who;
 use super::super::apply::{Forecast, Refused, digest};
-use super::super::inbox::ApplyStep;
 use super::super::worker::{Child, WorkerEvent, WorkerState};
+use super::inbox::ApplyStep;
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::plan::WorkerPlan;

@@ -8,9 +8,9 @@ use woodward_engine::Gen;
 
 use super::Dispatcher;
 use crate::record::events::external::STATE_UNKNOWN;
-use crate::runtime::health::OwnedTask;
-use crate::runtime::inbox::Input;
-use crate::runtime::readiness::device::{self, DeviceEvent};
+use crate::runtime::dispatcher::inbox::Input;
+use crate::runtime::probes::health::OwnedTask;
+use crate::runtime::probes::readiness::device::{self, DeviceEvent};
 use crate::runtime::worker::WorkerEvent;
 use crate::util::values::encoding;
 

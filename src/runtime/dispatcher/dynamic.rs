@@ -14,9 +14,9 @@ use woodward_engine::{Event, Fact, Input, Key, PathId, Reason, ReqId, Time, Verb
 use super::{Dispatcher, ReplyChannel};
 use crate::record::events::fact::FactLine;
 use crate::runtime::InstanceError;
-use crate::runtime::annotations::Annotations;
-use crate::runtime::branch::Definition;
-use crate::runtime::dynamic::{Addition, FinalRun, NewChild, Progress};
+use crate::runtime::embedding::branch::Definition;
+use crate::runtime::embedding::dynamic::{Addition, FinalRun, NewChild, Progress};
+use crate::runtime::status::annotations::Annotations;
 use crate::tree;
 use crate::util::sort::StableSort;
 

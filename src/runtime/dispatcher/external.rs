@@ -24,10 +24,10 @@ use crate::record::events::external::{self, Change, Link, STATE_UNKNOWN};
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed;
 use crate::record::format::{is_within, parent, span};
-use crate::runtime::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
-use crate::runtime::running_plan::RunningPlan;
-use crate::runtime::state_log::ProviderLife;
-use crate::runtime::stop_order::Dependent;
+use crate::runtime::hosts::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
+use crate::runtime::hosts::stop_order::Dependent;
+use crate::runtime::plans::running_plan::RunningPlan;
+use crate::runtime::recovery::state_log::ProviderLife;
 use crate::runtime::worker::WorkerState;
 use crate::util::sort::CollectMap;
 

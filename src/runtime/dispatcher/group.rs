@@ -1,4 +1,4 @@
-//! The dispatcher's handling of failover groups. See [`crate::runtime::groups`].
+//! The dispatcher's handling of failover groups. See [`crate::runtime::hosts::groups`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use woodward_engine::effect::{ErrorKind, TreeEnd};
 use woodward_engine::view::State;
 use woodward_engine::{Fact, Gen, PathId, Reply, Verb, What};
 
-use super::super::groups::Happening;
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::format::leaf;
 use crate::runtime::Who;
+use crate::runtime::hosts::groups::Happening;
 
 /// The failover groups that are active on this node, by name.
 #[derive(Default)]

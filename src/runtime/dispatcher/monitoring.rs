@@ -1,15 +1,11 @@
 //! Connects the dispatcher to the [`HealthMonitor`]. At the end of each turn, it updates which paths are up,
 //! runs the checks that are due, records the results and reports unhealthy services to the engine.
 //!
-//! [`HealthMonitor`]: super::super::health::HealthMonitor
+//! [`HealthMonitor`]: crate::runtime::probes::health::HealthMonitor
 
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Event, Gen, Time};
 
-use super::super::health::memory::MemoryWatch;
-use super::super::health::{Outcome, TRIGGERED, WatchdogMessage, is_held};
-use super::super::readiness::NotReady;
-use super::super::state_log::NotifiedState;
 use super::Dispatcher;
 use super::reporting::secrets;
 use super::workers::LiveGeneration;
@@ -19,6 +15,10 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed;
 use crate::runtime::Who;
+use crate::runtime::probes::health::memory::MemoryWatch;
+use crate::runtime::probes::health::{Outcome, TRIGGERED, WatchdogMessage, is_held};
+use crate::runtime::probes::readiness::NotReady;
+use crate::runtime::recovery::state_log::NotifiedState;
 
 /// Returns whether a child counts as down for the health checks of its dependents. A manual service that has
 /// never been started does not, because they came up without it.

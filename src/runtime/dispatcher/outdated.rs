@@ -9,9 +9,9 @@ use woodward_engine::adopt::{SavedPath, SavedState};
 use super::Dispatcher;
 use super::reporting::secrets;
 use crate::record::view::State;
-use crate::runtime::applied::Applied;
 use crate::runtime::apply::{Forecast, What};
-use crate::runtime::compact_view::CompactRow;
+use crate::runtime::recovery::applied::Applied;
+use crate::runtime::status::compact_view::CompactRow;
 use crate::util::secrets::hide_arguments;
 
 impl Dispatcher {

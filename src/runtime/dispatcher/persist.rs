@@ -1,4 +1,4 @@
-//! Writes the dispatcher's state to the state log. See [`crate::runtime::state_log`].
+//! Writes the dispatcher's state to the state log. See [`crate::runtime::recovery::state_log`].
 //!
 //! The changes from each decision are collected in one record. It is written before any start is sent to the
 //! keeper, so that no unrecorded generation runs, and again at the end of the turn. Only then are exits
@@ -15,10 +15,10 @@ use super::{Dispatcher, LiveGeneration};
 use crate::os::channels::notify::NotifyServer;
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
-use crate::runtime::busy::{SavedOperations, SavedWait};
 use crate::runtime::durable::Durable;
-use crate::runtime::generations::GenerationBound;
-use crate::runtime::state_log::{
+use crate::runtime::probes::busy::{SavedOperations, SavedWait};
+use crate::runtime::recovery::generations::GenerationBound;
+use crate::runtime::recovery::state_log::{
     LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog, StopSent,
 };
 use crate::util::task::spawn;

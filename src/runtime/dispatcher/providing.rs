@@ -19,8 +19,8 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::typed;
 use crate::record::format::{is_within, span};
 use crate::record::state::Cause;
-use crate::runtime::directory::{Claim, Offer, OfferState, split_claim_key};
-use crate::runtime::stop_order::{Outcome, Provider};
+use crate::runtime::hosts::directory::{Claim, Offer, OfferState, split_claim_key};
+use crate::runtime::hosts::stop_order::{Outcome, Provider};
 use crate::util::sort::CollectMap;
 
 /// The step by which the provider's own stop timeout is postponed while it waits.

@@ -7,7 +7,7 @@
 
 use super::Dispatcher;
 use crate::record::format::is_within;
-use crate::runtime::table::Unplanned;
+use crate::runtime::plans::table::Unplanned;
 use crate::util::sort::StableSort;
 
 /// The most children that are released in one turn, so that a large removal does not delay restarts.

@@ -6,13 +6,9 @@ use std::sync::Arc;
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Blame, Exit, Fact, FailedStart, Reason, Time, What};
 
-use super::super::annotations::Circumstances;
-use super::super::outage::Run;
-use super::super::rows::RuntimeDetails;
-use super::super::sockets;
 use super::super::worker::StartError;
 use super::workers::LiveGeneration;
-use super::{Dispatcher, outdated};
+use super::{Dispatcher, outdated, sockets};
 use crate::os::clock;
 use crate::record::Stream;
 use crate::record::events::fact::{Extras, FactContext, FactLine};
@@ -20,7 +16,10 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{CauseAndIntent, Marks};
 use crate::record::format::is_within;
 use crate::record::state::Cause;
-use crate::runtime::running_plan::RunningPlan;
+use crate::runtime::plans::running_plan::RunningPlan;
+use crate::runtime::status::annotations::Circumstances;
+use crate::runtime::status::outage::Run;
+use crate::runtime::status::rows::RuntimeDetails;
 use crate::util::secrets::hide;
 
 /// A fact from the engine that has not been formatted yet, with the time at which it happened.

@@ -8,7 +8,6 @@ use tokio::sync::oneshot;
 use woodward_engine::view::State;
 use woodward_engine::{Exit, Gen};
 
-use super::super::operator::FoundService;
 use super::super::worker::run_reload_command;
 use super::super::{ServiceAction, ServiceActionError, Who};
 use super::Dispatcher;
@@ -17,6 +16,7 @@ use crate::os::{Role, Scope, clock};
 use crate::plan::Reload;
 use crate::record::events::fact::FactLine;
 use crate::record::format;
+use crate::runtime::access::operator::FoundService;
 use crate::util::task::spawn;
 
 /// If a service exits successfully or dies of a forwarded signal within this time, the signal counts as the

@@ -15,10 +15,10 @@ use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::{Change, Effect};
 use crate::record::events::fact::FactLine;
-use crate::runtime::applied::{Applied, OtherFiles};
 use crate::runtime::apply::{Changed, Forecast, What};
-use crate::runtime::inbox::{ApplyStep, Input};
-use crate::runtime::running_plan::WorkerRef;
+use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
+use crate::runtime::plans::running_plan::WorkerRef;
+use crate::runtime::recovery::applied::{Applied, OtherFiles};
 use crate::tree::named_files::ChangedPath;
 use crate::util::task::{spawn, spawn_blocking};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use woodward_engine::Time;
 
-use super::super::inbox::Inbox;
+use super::inbox::Inbox;
 use crate::os::clock;
 use crate::util::task::spawn;
 

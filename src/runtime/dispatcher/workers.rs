@@ -14,11 +14,11 @@ use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::runtime::Who;
-use crate::runtime::health::memory::MemoryWatch;
-use crate::runtime::health::{OwnedTask, Watched};
-use crate::runtime::inbox::Input;
-use crate::runtime::state_log::{NotifiedState, StopSent};
-use crate::runtime::task::panic_message;
+use crate::runtime::dispatcher::inbox::Input;
+use crate::runtime::embedding::task::panic_message;
+use crate::runtime::probes::health::memory::MemoryWatch;
+use crate::runtime::probes::health::{OwnedTask, Watched};
+use crate::runtime::recovery::state_log::{NotifiedState, StopSent};
 use crate::runtime::worker::{Child, StartError, WorkerEvent, WorkerState};
 
 /// A generation is killed if its worker panics more often than this.
@@ -40,7 +40,7 @@ pub(super) struct LiveGeneration {
     /// The state of its health checks, while it is up.
     pub(super) watched: Option<Box<Watched>>,
     /// Its run, once it has become ready.
-    pub(super) run: Option<super::super::outage::Run>,
+    pub(super) run: Option<crate::runtime::status::outage::Run>,
     pub(super) details: Option<Box<Details>>,
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::plan::schedule::Schedule;
 use crate::plan::schedule::ledger::{Availability, JobLedger};
-use crate::runtime::inbox::Inbox;
+use crate::runtime::dispatcher::inbox::Inbox;
 use crate::util::task::spawn;
 
 /// The future result of a request to the store. The error is a clause for an event.

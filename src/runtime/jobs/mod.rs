@@ -20,11 +20,11 @@ use std::time::Duration;
 use woodward_engine::job::JobStatus;
 use woodward_engine::{Engine, PathId};
 
-use super::compact_view::CompactRow;
+use super::dispatcher::inbox::Inbox;
 use super::durable::Durable;
-use super::groups::Groups;
-use super::inbox::Inbox;
-use super::running_plan::RunningPlan;
+use super::hosts::groups::Groups;
+use super::plans::running_plan::RunningPlan;
+use super::status::compact_view::CompactRow;
 use crate::plan::ChildPath;
 use crate::plan::schedule::Schedule;
 use crate::plan::schedule::ledger::{Availability, Decision, JobLedger};

@@ -9,7 +9,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Event;
 use crate::record::format::parent;
 use crate::record::state::{Cause, LastRun};
-use crate::runtime::health::HealthMonitor;
+use crate::runtime::probes::health::HealthMonitor;
 
 /// What the dispatcher knows about a job when one of its events is recorded.
 pub(in crate::runtime) struct Situation<'a> {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::{Decisions, files};
 use crate::record::format::is_within;
 use crate::runtime::Handle;
+use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::durable::Data;
-use crate::runtime::inbox::Input;
 use crate::util::task::{spawn, spawn_blocking};
 
 impl Handle {

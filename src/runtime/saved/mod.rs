@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use woodward_engine::{Reply, Verb};
 
-use super::applied::Source;
-use super::compact_view::CompactRow;
+use super::dispatcher::inbox::Input;
 use super::durable::Data;
-use super::inbox::Input;
+use super::recovery::applied::Source;
+use super::status::compact_view::CompactRow;
 use super::{Closed, Handle, Who};
 use crate::os::clock;
 use crate::plan::ChildPath;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Decision;
-use crate::runtime::boot::NextStart;
+use crate::runtime::recovery::boot::NextStart;
 use crate::runtime::{Handle, Who};
 use crate::util::report::Failure;
 use crate::util::sort::CollectMap;

@@ -9,6 +9,7 @@ pub(super) mod fuzz;
 mod listener;
 mod pool;
 mod process;
+pub(crate) mod programs;
 mod protocol;
 mod remote;
 
@@ -21,7 +22,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use woodward_engine::{Fact, FailedStart, What};
 
-use super::running_plan::RunningPlan;
+use super::plans::running_plan::RunningPlan;
 use crate::os::{Os, clock};
 use crate::plan::ChildPath;
 use crate::plan::supervisord::{Level, Program};

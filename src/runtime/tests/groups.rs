@@ -10,7 +10,7 @@ use woodward_engine::{Reply, Verb};
 
 use super::{TestRuntime, Who, is_up, kill};
 use crate::runtime::Handle;
-use crate::runtime::groups::{Groups, Happening, News, Token};
+use crate::runtime::hosts::groups::{Groups, Happening, News, Token};
 
 const GROUP: &str = r#"
 id = "g"

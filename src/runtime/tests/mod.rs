@@ -4,10 +4,10 @@ mod groups;
 
 use std::time::Duration;
 
-use super::applied::Applied;
+use super::embedding::task::Tasks;
 use super::faults::Faults;
-use super::groups::Groups;
-use super::task::Tasks;
+use super::hosts::groups::Groups;
+use super::recovery::applied::Applied;
 use super::{Ends, Handle, Input, KernelConfig, Who};
 use crate::os::{self, Os};
 use crate::record::events::kinds::FactKind;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Goal;
 use crate::record::format::span;
 use crate::runtime::Handle;
-use crate::runtime::dynamic::{AddedChild, FinalRun, RunResult};
+use crate::runtime::embedding::dynamic::{AddedChild, FinalRun, RunResult};
 
 /// A dynamic child that ended before it had been ready for long enough.
 #[derive(Debug)]

@@ -13,6 +13,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 mod text;
+pub(crate) mod waiting;
 
 use std::borrow::Cow;
 use std::time::Duration;

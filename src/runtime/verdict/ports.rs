@@ -19,7 +19,7 @@ use crate::record::events::typed::{Event, Notice};
 use crate::record::format::printable;
 use crate::record::view::State;
 use crate::runtime::Handle;
-use crate::runtime::readiness::probed_address;
+use crate::runtime::probes::readiness::probed_address;
 use crate::util::task::spawn_blocking;
 
 /// How long a service whose probe reaches another process is given to listen itself, or to report that it

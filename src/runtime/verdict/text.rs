@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 use super::{Awaited, Shortfall, Unmet};
 use crate::record::format::span;
 use crate::record::view::State;
-use crate::runtime::waiting::{describe, in_parentheses, next_change};
+use crate::runtime::verdict::waiting::{describe, in_parentheses, next_change};
 
 impl Display for Awaited {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {

@@ -15,8 +15,8 @@ use super::{StartError, WorkerState};
 use crate::os::channels::terminal::{Nonblocking, Pty};
 use crate::os::{ExitStatus, ProcessEvent};
 use crate::record::format;
+use crate::runtime::access::operator::{ClientTerminal, Operator};
 use crate::runtime::command::to_engine_exit;
-use crate::runtime::operator::{ClientTerminal, Operator};
 
 /// How long a command has to exit after SIGHUP before it is killed.
 const HANGUP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);

@@ -44,8 +44,8 @@ use std::time::Duration;
 use ractor::{ActorProcessingErr, ActorRef};
 use woodward_engine::{Exit, Time};
 
-use super::health::WatchdogMessage;
-use super::readiness::NotReady;
+use super::probes::health::WatchdogMessage;
+use super::probes::readiness::NotReady;
 use crate::os::SpawnError;
 use crate::record::events::typed::ProgramError;
 pub(crate) use execution::{Execution, Streams};
@@ -53,7 +53,7 @@ pub(super) use probing::{probe_busy, probe_health, run_busy_command, run_reload_
 pub(super) use state::{Adoption, Child, ProbeStart, StepRuns, WorkerContext, WorkerState};
 
 /// The message that tells a worker's actor that its state has changed. It is the unit type for the same
-/// reason as [`Turn`](super::inbox::Turn).
+/// reason as [`Turn`](super::dispatcher::inbox::Turn).
 pub(super) type Wake = ();
 
 /// An event that a worker sends to the dispatcher.
@@ -119,7 +119,7 @@ pub(super) enum WorkerEvent {
     /// The memory in use, in bytes, or `None` if the service has no process to measure.
     Memory(Option<u64>),
     /// News about the device of an external child.
-    Device(super::readiness::device::DeviceEvent),
+    Device(super::probes::readiness::device::DeviceEvent),
 }
 
 /// The reason why a start failed. It is the text that follows `cannot start PATH: `.

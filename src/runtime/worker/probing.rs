@@ -21,11 +21,11 @@ use crate::plan::{Check, Probe, container};
 use crate::record::format;
 use crate::runtime::apply::HOOK_TIMEOUT;
 use crate::runtime::command;
-use crate::runtime::readiness::{
+use crate::runtime::embedding::task::CHECK_PREFIX;
+use crate::runtime::probes::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, LastObservation, NotReady, is_resource_shortage,
     poll_until_ready,
 };
-use crate::runtime::task::CHECK_PREFIX;
 use crate::util::task::spawn;
 use crate::util::values::durations;
 

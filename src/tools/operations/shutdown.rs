@@ -22,7 +22,7 @@ use crate::record::format::printable;
 use crate::record::state::ChildState;
 use crate::record::waits::WaitKind;
 use crate::record::work::{CutWork, WorkAtRisk};
-use crate::runtime::own_unit::{TIMEOUT, Unit, UnitState};
+use crate::runtime::systemd::own_unit::{TIMEOUT, Unit, UnitState};
 use crate::ui::progress::ProgressPrinter;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure, print_stderr};

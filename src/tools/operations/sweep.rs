@@ -17,6 +17,6 @@ pub(crate) fn terminate_leftovers(state: &Path, within: Duration) -> Result<usiz
             .hint("run woodward shutdown, or send SIGTERM to that process")
     })?;
 
-    crate::runtime::applied::erase_secrets(state);
+    crate::runtime::recovery::applied::erase_secrets(state);
     Ok(count)
 }

@@ -19,7 +19,7 @@ use crate::record::events::typed::Event;
 use crate::record::format::{is_within, parent, printable, span};
 use crate::record::state::ChildState;
 use crate::record::view::State;
-use crate::runtime::waiting::{is_in_transition, next_change};
+use crate::runtime::verdict::waiting::{is_in_transition, next_change};
 use crate::util::report::{self, Code, Failure};
 use crate::util::sync::Locked;
 

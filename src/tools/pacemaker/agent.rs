@@ -39,7 +39,7 @@ use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::analysis::condition::{Condition, Report, Status};
 use crate::record::view::{Kind, State};
-use crate::runtime::groups::GIVEN_TOKEN;
+use crate::runtime::hosts::groups::GIVEN_TOKEN;
 use crate::runtime::verdict::Proof;
 use crate::tools::operations::detach::wait_until_up;
 use crate::tools::operations::wait::attempts;

@@ -5,7 +5,7 @@
 //!
 //! | | is visible through | gives way to |
 //! |---|---|---|
-//! | The unit of a tree | its start job, and then its [claim](crate::runtime::claim) | a woodward or another unit that runs the tree |
+//! | The unit of a tree | its start job, and then its [claim](crate::runtime::systemd::claim) | a woodward or another unit that runs the tree |
 //! | `woodward run` | the file `TREE.starting`, and then its daemon | a unit that runs the tree or has a start job |
 //!
 //! If both start at once, as at boot, the unit wins: it waits until `run` has decided.
@@ -22,7 +22,7 @@ use crate::control::target;
 use crate::daemon::existing::{is_in_unit, keeper_of, own_unit, unit_of_process};
 use crate::os::clock;
 use crate::plan::ChildPath;
-use crate::runtime::claim;
+use crate::runtime::systemd::claim;
 use crate::units::Scope;
 use crate::util::report::{Code, Failure, print_stderr};
 

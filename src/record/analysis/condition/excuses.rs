@@ -4,8 +4,9 @@
 //! so it cannot outlast its reason. It covers its own child. Other children share it only by having that
 //! child as their root cause. The table in `docs/concepts/states.md` lists the excuses for operators.
 //!
-//! Two excuses need a history, and follow the same rule in their own machines. `runtime/health/outage.rs`
-//! decides whether a failed check is due to a dependency, and `alert/monitor/silences.rs` what is silenced.
+//! Two excuses need a history, and follow the same rule in their own machines.
+//! `runtime/probes/health/outage.rs` decides whether a failed check is due to a dependency, and
+//! `alert/monitor/silences.rs` what is silenced.
 
 use std::time::Duration;
 

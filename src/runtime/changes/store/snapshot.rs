@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::import::supervisord::direct::{LOG_SUFFIX_VARIABLE, Programs, without_log_suffix};
 use crate::record::format::leaf;
-use crate::runtime::applied::{Applied, Source};
-use crate::runtime::set;
+use crate::runtime::plans::set;
+use crate::runtime::recovery::applied::{Applied, Source};
 use crate::tree;
 use crate::tree::service::environment_file;
 use crate::tree::syntax::files::{Files, Seen};

@@ -1,4 +1,4 @@
-//! Protects the work of busy services from planned operations. See [`crate::runtime::busy`].
+//! Protects the work of busy services from planned operations. See [`crate::runtime::probes::busy`].
 //!
 //! | Module | Job |
 //! |---|---|
@@ -32,7 +32,7 @@ use crate::os::clock;
 use crate::plan::Probe;
 use crate::record::state::Delayed;
 use crate::record::waits::OpenWait;
-use crate::runtime::busy::{Operation, SavedOperations, SavedWait};
+use crate::runtime::probes::busy::{Operation, SavedOperations, SavedWait};
 use planned::Owner;
 pub(super) use planned::Planned;
 

@@ -18,9 +18,9 @@ use crate::record::format::{self, about, from_rfc3339, is_within, rfc3339, span}
 use crate::record::state::Delayed;
 use crate::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
 use crate::runtime::Impact;
-use crate::runtime::busy::wait::{Service, Step};
-use crate::runtime::busy::{Cancellation, Interruption, Operation, Proceeding, Update, cancelled};
 use crate::runtime::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
+use crate::runtime::probes::busy::wait::{Service, Step};
+use crate::runtime::probes::busy::{Cancellation, Interruption, Operation, Proceeding, Update, cancelled};
 use crate::util::task::spawn;
 
 /// How often a restart that waits for its pool is examined. No event marks the end of a minimum uptime.

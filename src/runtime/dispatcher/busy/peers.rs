@@ -1,4 +1,5 @@
-//! Connects planned operations with other hosts. [`crate::runtime::stop_order`] describes the protocol.
+//! Connects planned operations with other hosts. [`crate::runtime::hosts::stop_order`] describes the
+//! protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +16,12 @@ use crate::record::format::{is_within, rfc3339};
 use crate::record::state::Moment;
 use crate::record::waits::{AwaitedService, WaitReason};
 use crate::runtime::Who;
-use crate::runtime::busy::wait::Wait;
-use crate::runtime::busy::{Interruption, Operation, Update};
-use crate::runtime::directory::{Claim, Intent, Offer, Phase};
 use crate::runtime::dispatcher::Dispatcher;
 use crate::runtime::dispatcher::external::printable;
-use crate::runtime::stop_order::{CONFIRM_TIMEOUT, Dependent, SILENCE_TIMEOUT};
+use crate::runtime::hosts::directory::{Claim, Intent, Offer, Phase};
+use crate::runtime::hosts::stop_order::{CONFIRM_TIMEOUT, Dependent, SILENCE_TIMEOUT};
+use crate::runtime::probes::busy::wait::Wait;
+use crate::runtime::probes::busy::{Interruption, Operation, Update};
 
 /// The most services that a claim names for one operation, which bounds the size of its key in etcd.
 const MAX_NAMED: usize = 32;

@@ -11,8 +11,8 @@ use crate::record::events::typed::{Event, Marks};
 use crate::record::format::rfc3339;
 use crate::record::state::Moment;
 use crate::record::waits::{AwaitedService, OpenWait, WaitState};
-use crate::runtime::busy::wait::Wait;
-use crate::runtime::busy::{Interruption, Operation, Proceeding, SavedWait, Update, Updates};
+use crate::runtime::probes::busy::wait::Wait;
+use crate::runtime::probes::busy::{Interruption, Operation, Proceeding, SavedWait, Update, Updates};
 
 pub(in crate::runtime::dispatcher) struct Planned {
     pub id: String,

@@ -12,11 +12,11 @@ use crate::record::events::typed::Event;
 use crate::record::format::is_within;
 use crate::record::waits::OpenWait;
 use crate::runtime::Who;
-use crate::runtime::busy::{
+use crate::runtime::dispatcher::Dispatcher;
+use crate::runtime::probes::busy::{
     Cancellation, Decision, Interruption, Operation, Request, SavedOperations, SavedWait, Update, Updates,
     no_such_wait,
 };
-use crate::runtime::dispatcher::Dispatcher;
 use crate::util::report::{Code, Failure};
 
 /// How long a new daemon keeps an operation that has not been requested again.

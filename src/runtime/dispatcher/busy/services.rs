@@ -15,11 +15,11 @@ use crate::record::events::kinds::EventKind;
 use crate::record::state::Delayed;
 use crate::record::view;
 use crate::record::waits::{Protection, WaitReason};
-use crate::runtime::busy::probe::Prober;
-use crate::runtime::busy::wait::Service;
-use crate::runtime::compact_view::CompactRow;
 use crate::runtime::dispatcher::Dispatcher;
 use crate::runtime::dispatcher::reporting::secrets;
+use crate::runtime::probes::busy::probe::Prober;
+use crate::runtime::probes::busy::wait::Service;
+use crate::runtime::status::compact_view::CompactRow;
 use crate::util::secrets::hide;
 
 /// A generation that has `busy`.

@@ -13,9 +13,9 @@ use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::kinds::EventKind;
 use crate::record::format::is_within;
-use crate::runtime::busy::wait::{Service, Wait};
 use crate::runtime::dispatcher::gates::Gate;
 use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
+use crate::runtime::probes::busy::wait::{Service, Wait};
 use crate::util::sort::StableSort;
 
 /// The timeouts are postponed by this much more than the wait, so that a late turn cannot kill the service.

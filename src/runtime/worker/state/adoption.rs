@@ -16,7 +16,7 @@ use super::{Child, Goal, Helper, MainProcess, Outcome, Readiness, Step, WorkerCo
 use crate::os::{Found, Hook, Role, clock};
 use crate::plan::Probe;
 use crate::runtime::command::to_engine_exit;
-use crate::runtime::state_log::StopSent;
+use crate::runtime::recovery::state_log::StopSent;
 use crate::runtime::worker::WorkerEvent;
 
 /// What is known about a generation of an earlier daemon.

@@ -15,7 +15,7 @@ use crate::plan::container::{OUT_OF_MEMORY, PULLING};
 use crate::plan::{Check, Health, Output, Probe};
 use crate::record::Stream;
 use crate::runtime::command;
-use crate::runtime::health::WatchdogMessage;
+use crate::runtime::probes::health::WatchdogMessage;
 use crate::runtime::worker::WorkerEvent;
 use crate::runtime::worker::commands::{self, ExtraVariables};
 use crate::runtime::worker::listening::Descriptors;

@@ -10,7 +10,7 @@ use super::WorkerState;
 use crate::os::Program;
 use crate::plan::WorkerPlan;
 use crate::plan::container::PULL_NOTICE_INTERVAL;
-use crate::runtime::running_plan::WorkerRef;
+use crate::runtime::plans::running_plan::WorkerRef;
 use crate::runtime::worker::WorkerEvent;
 use crate::util::fstab::{BareMounts, MountPoint};
 use crate::util::input::hang::Task;

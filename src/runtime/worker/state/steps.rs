@@ -14,8 +14,8 @@ use crate::plan::outline::{after_stop_timeout, has_after_stop};
 use crate::plan::{KillMode, Probe};
 use crate::record::format;
 use crate::runtime::command;
-use crate::runtime::groups::pending_hooks::{self, PendingHooks};
-use crate::runtime::inbox::Input;
+use crate::runtime::dispatcher::inbox::Input;
+use crate::runtime::hosts::groups::pending_hooks::{self, PendingHooks};
 use crate::runtime::worker::{StartError, WorkerEvent, commands, probing};
 
 impl WorkerState {

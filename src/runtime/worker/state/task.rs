@@ -12,8 +12,8 @@ use woodward_engine::{Exit, Reason};
 
 use super::throttle::Throttle;
 use super::{MainProcess, WorkerState};
-use crate::runtime::health::WatchdogMessage;
-use crate::runtime::task::{self, Body, Notifier, TaskIdentity};
+use crate::runtime::embedding::task::{self, Body, Notifier, TaskIdentity};
+use crate::runtime::probes::health::WatchdogMessage;
 use crate::runtime::worker::{StartError, WorkerEvent};
 use crate::util::task::spawn;
 

@@ -8,7 +8,7 @@ use super::{Outcome, WorkerState};
 use crate::os::channels::terminal::Pty;
 use crate::os::{Role, Scope};
 use crate::record::format;
-use crate::runtime::console::OpenTerminal;
+use crate::runtime::access::console::OpenTerminal;
 use crate::runtime::worker::WorkerEvent;
 use crate::util::values::encoding;
 

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{GeneratedUnit, SAVED_FILE, read_saved};
-use crate::runtime::claim::is_unit_running;
+use crate::runtime::systemd::claim::is_unit_running;
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::this_program;
 use crate::tree::syntax::head;

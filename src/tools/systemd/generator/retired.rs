@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::GeneratedUnit;
-use crate::runtime::claim::is_unit_running;
+use crate::runtime::systemd::claim::is_unit_running;
 use crate::tools::systemd::systemctl::unit_patterns;
 use crate::units::{Mode, escape};
 

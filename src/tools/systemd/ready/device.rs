@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use crate::os::sidecar::Manager;
-use crate::runtime::readiness::device::{self, DeviceEvent};
+use crate::runtime::probes::readiness::device::{self, DeviceEvent};
 use crate::util::report::{Code, Failure};
 
 /// Follows the device, and returns the reason why it is gone.

@@ -1,5 +1,5 @@
-//! Runs health checks for a service under systemd. woodward's own logic ([`crate::runtime::health::watch`])
-//! decides, and systemd's watchdog stops the service.
+//! Runs health checks for a service under systemd. woodward's own logic
+//! ([`crate::runtime::probes::health::watch`]) decides, and systemd's watchdog stops the service.
 //!
 //! ```text
 //! at the start       WATCHDOG_USEC=    the time to detect a hang, plus LEEWAY;
@@ -32,10 +32,10 @@ use crate::os::{clock, sidecar};
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::{Check, Health};
 use crate::record::view;
-use crate::runtime::health::outage::DependencyOutage;
-use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
-use crate::runtime::health::{LATE_AFTER, describe_failure};
-use crate::runtime::readiness::{LastObservation, NotReady, still_fresh};
+use crate::runtime::probes::health::outage::DependencyOutage;
+use crate::runtime::probes::health::watch::{StepContext, Watch, WatchAction};
+use crate::runtime::probes::health::{LATE_AFTER, describe_failure};
+use crate::runtime::probes::readiness::{LastObservation, NotReady, still_fresh};
 use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
 use crate::units::readiness::{RELIES_ON, STOP_SCRIPT};
 use crate::util::report::print_stderr;

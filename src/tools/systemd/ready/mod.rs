@@ -8,8 +8,9 @@
 //! ExecStopPost=woodward ready --drain                 waits until the sidecar has forwarded the last output
 //! ```
 //!
-//! Probes ([`crate::runtime::readiness`]) and health checks ([`crate::runtime::health::watch`]) behave as
-//! they do in a tree. The modules [`probe`] and [`health`] report their results to systemd.
+//! Probes ([`crate::runtime::probes::readiness`]) and health checks
+//! ([`crate::runtime::probes::health::watch`]) behave as they do in a tree. The modules [`probe`] and
+//! [`health`] report their results to systemd.
 
 mod device;
 pub(crate) mod health;
@@ -30,7 +31,7 @@ use tokio::sync::Notify;
 use crate::os::sidecar::{self, Manager, Passing, Process, Side, State};
 use crate::plan::probe_options::{HttpOptions, ProbeOptions, check_header};
 use crate::plan::{Check, Health, Probe};
-use crate::runtime::readiness::FileStamp;
+use crate::runtime::probes::readiness::FileStamp;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::task::spawn;
 use crate::util::values::quantities;
@@ -420,7 +421,7 @@ fn run_sidecar(prober: Prober, taps: ProbePipes, meeting: Option<UnixListener>, 
         {
             let signalled = signalled.clone();
             spawn(async move {
-                crate::runtime::readiness::newline(pipe).await;
+                crate::runtime::probes::readiness::newline(pipe).await;
                 signalled.notify_one();
             });
         }

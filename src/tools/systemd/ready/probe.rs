@@ -10,7 +10,7 @@ use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::Probe;
 use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
 use crate::record::format::span;
-use crate::runtime::readiness::{
+use crate::runtime::probes::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, poll_until_ready,
 };
 use crate::util::secrets::hide;

@@ -1,0 +1,104 @@
+//! Finds the running services that are known to have other code than their revision: those that were started
+//! from named files which have been withdrawn since, and those that inherit the directory of an earlier
+//! release.
+
+mod earlier_release;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::format::is_within;
+use crate::record::view::State;
+use crate::runtime::Handle;
+use crate::util::input::hang;
+use crate::util::secrets::hide;
+use crate::util::values::shell_quote;
+
+/// The comparison is left out if it takes longer, so that a hung disk cannot hold up `status`.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// A note names at most this many services.
+const MAX_NAMED: usize = 8;
+
+/// A change on disk, and the services of one tree that were started before it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ChangedCode {
+    pub paths: Vec<String>,
+    /// A clause such as `the files of this revision have been restored at /srv/shop/app`.
+    pub change: String,
+    /// What to do, if a restart does not load the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
+}
+
+impl ChangedCode {
+    /// Returns a sentence that ends with the command that loads the new code.
+    pub(crate) fn describe(&self) -> String {
+        let (named, more) = self.paths.split_at(self.paths.len().min(MAX_NAMED));
+        let mut services = named.join(", ");
+        let mut to_restart = shell_quote(named);
+        let was = if named.len() == 1 { "was" } else { "were" };
+
+        if !more.is_empty() {
+            services += &format!(" and {} more", more.len());
+            let mut above = crate::plan::ChildPath::new(&named[0]).ancestors();
+            let common = above.find(|top| self.paths.iter().all(|it| is_within(it, top)));
+            to_restart = common.map_or(to_restart, |top| shell_quote(&[top.to_owned()]));
+        }
+        if let Some(remedy) = &self.remedy {
+            return format!("{services} {was} started in an earlier release: {}; {remedy}", self.change);
+        }
+        format!(
+            "{services} {was} started before a change on disk: {}; to load it, run woodward restart {to_restart}",
+            self.change
+        )
+    }
+}
+
+impl Handle {
+    /// Returns the changes on disk that the running services at and below `top` have not loaded.
+    pub(crate) async fn changed_code(&self, top: &str) -> Vec<ChangedCode> {
+        let applied = self.applied.load_full();
+        let running_generation = |path: &str| {
+            let view = self.states();
+            let child = view.row(path)?;
+            let is_running = matches!(child.state, State::Up | State::Starting) && child.pid.is_some();
+            (is_running && !child.is_outdated).then_some(child.generation)
+        };
+
+        let mut all = Vec::new();
+        for plan in self.plans.load_full().iter() {
+            let mut withdrawn: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+            for (path, other) in &applied.other_files {
+                let is_selected = is_within(path, plan.id()) && is_within(path, top);
+                if is_selected && running_generation(path) == Some(other.generation) {
+                    withdrawn.entry(&other.at).or_default().push(path.clone());
+                }
+            }
+
+            // Changed named files need an apply, and a restart would load them without their migration.
+            if !withdrawn.is_empty() && self.revisions().new_code(plan.id()).await.is_none() {
+                all.extend(withdrawn.into_iter().map(|(at, paths)| {
+                    let change = format!("the files of this revision have been restored at {at}");
+                    ChangedCode { paths, change: hide(plan.secrets(), &change), remedy: None }
+                }));
+            }
+
+            let Some(source) = applied.sources().iter().find(|it| it.id == plan.id()) else { continue };
+            let file: Arc<std::path::Path> = source.file.as_path().into();
+            let find = hang::in_background("changed code", &[], move || earlier_release::find(&file));
+            let Ok(Some(left_behind)) = tokio::time::timeout(TIMEOUT, find).await else { continue };
+
+            let affected = plan.workers_within(top).filter(|it| left_behind.affects(it, &source.file));
+            let paths = affected.map(|it| it.path.to_string()).filter(|it| running_generation(it).is_some());
+            let paths: Vec<String> = paths.collect();
+            if !paths.is_empty() {
+                let change = hide(plan.secrets(), &left_behind.to_string());
+                all.push(ChangedCode { paths, change, remedy: Some(earlier_release::REMEDY.to_owned()) });
+            }
+        }
+        all
+    }
+}

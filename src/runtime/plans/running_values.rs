@@ -1,0 +1,73 @@
+//! Checks and reports what is really in effect: the limits of a running service, the variables of a tree, and
+//! the command of a process that is older than its configuration.
+
+use std::sync::Arc;
+
+use super::set::Set;
+use crate::plan::Plan;
+use crate::runtime::Handle;
+use crate::runtime::apply::{Applier, Refused};
+use crate::runtime::worker::WorkerState;
+use crate::tree::{self, Options};
+use crate::util::secrets::hide_value;
+
+/// Limits that have been written ahead of their plan. Dropping this writes the limits of the service's
+/// current plan, which restores the old ones if the change was refused.
+pub(in crate::runtime) struct TrialLimits(Arc<WorkerState>);
+
+impl Drop for TrialLimits {
+    fn drop(&mut self) {
+        self.0.update_limits();
+    }
+}
+
+impl Applier<'_> {
+    /// Gives a running service its limits from `plan` and reads them back, so that a limit which Linux does
+    /// not enforce is neither applied nor saved. Returns `None` if the service is not running.
+    pub(in crate::runtime) async fn try_limits(
+        &self,
+        set: &Set,
+        plan: &Plan,
+    ) -> Result<Option<TrialLimits>, Refused> {
+        let found = self.runtime.find_service(&set.path).await.map_err(|_| Refused::Closed)?;
+        let worker = found.and_then(|found| found.worker).filter(|worker| worker.pid().is_some());
+        let planned = plan.workers.iter().find(|worker| worker.path == set.path);
+        let Some((worker, planned)) = worker.zip(planned) else { return Ok(None) };
+        let generation = worker.generation.0;
+        let limits = planned.cgroup_limits();
+        let trial = TrialLimits(worker);
+        let keys: Vec<&str> = set.values.iter().map(|(key, _)| key.as_str()).collect();
+        let written = self.runtime.os.limit_anew(&set.path, generation, &limits);
+        match written
+            .map_err(|error| error.to_string())
+            .and_then(|()| self.runtime.os.check_limits(&set.path, &limits, &keys))
+        {
+            Ok(()) => Ok(Some(trial)),
+            Err(why) => Err(Refused::NotSet {
+                path: set.path.clone(),
+                why: format!("Linux does not enforce the new limits ({why}); nothing was changed"),
+            }),
+        }
+    }
+}
+
+impl Handle {
+    /// Returns the command that an outdated generation was started with, if it is known. Its secrets are
+    /// masked.
+    pub(crate) fn outdated_command(&self, generation: u64) -> Option<Vec<String>> {
+        self.applied.load().command_of(generation).map(<[String]>::to_vec)
+    }
+
+    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked, except those that the file
+    /// computes from others. This parses the tree again, which is slow for a large one.
+    pub(crate) fn running_variables(&self, tree: &str) -> Vec<String> {
+        let applied = self.applied.load_full();
+        let Some(source) = applied.sources().iter().find(|source| source.id == tree) else {
+            return Vec::new();
+        };
+        let options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
+        let variables = tree::read_without_keys(&source.file, &options).variables.into_iter();
+        let variables = variables.filter(|known| known.literal || !known.in_file);
+        variables.map(|known| format!("{} = {}", known.name, hide_value(&known.name, &known.value))).collect()
+    }
+}

@@ -1,0 +1,162 @@
+//! Runtime overrides of resource limits (`woodward set`).
+//!
+//! The overrides form a layer on top of the tree file, which exists only in the daemon until it is saved as
+//! `NAME.d/99-set.toml`. The layer is part of the applied configuration, so it survives daemon restarts and
+//! later applies until it is reset.
+
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value};
+
+use crate::plan::resources::LIMITS;
+use crate::plan::{Plan, diff};
+use crate::util::atomic_file;
+use crate::util::input::{READ_TIMEOUT, hang};
+use crate::util::sort::StableSort;
+
+/// A request to change the limits of one service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Set {
+    /// The full path of the service.
+    pub path: String,
+    /// Keys and values in tree file syntax. An empty value removes the override.
+    pub values: Vec<(String, String)>,
+    /// Whether to write the overrides to disk, so that they also apply to the next run.
+    pub save: bool,
+}
+
+/// Returns the path of the override layer of a tree file.
+pub fn layer_of(file: &Path) -> PathBuf {
+    file.with_extension("d").join(crate::tree::OVERRIDE_LAYER)
+}
+
+/// Fails if `text` could not be saved now as the override layer of a tree file. It blocks on the file system.
+pub(in crate::runtime) fn probe_layer(file: &Path, text: String) -> Result<(), String> {
+    let layer = layer_of(file);
+    hang::within(&layer, READ_TIMEOUT, move |layer| atomic_file::probe(layer, text.as_bytes())).map_err(|error| {
+        let layer = layer.display();
+        format!("the change would last only until woodward is restarted, because {layer} cannot be written: {error}")
+    })
+}
+
+/// Returns the text of `layer` with the change applied, or the reason why that is not possible.
+pub fn put(layer: &str, set: &Set) -> Result<String, String> {
+    let known: Vec<&str> = LIMITS.iter().map(|limit| limit.key).collect();
+    if let Some((key, _)) = set.values.iter().find(|(key, _)| !known.contains(&key.as_str())) {
+        return Err(format!("`{key}` cannot change while a service runs; these can: {}", known.join(", ")));
+    }
+
+    let mut root: Table =
+        layer.parse().map_err(|error| format!("its layer (drop-in file) cannot be read: {error}"))?;
+    let mut ids = set.path.split('/').skip(1).peekable();
+    if ids.peek().is_none() {
+        return Err("a tree has no limits of its own; set them on one of its services".to_owned());
+    }
+
+    let mut at = &mut root;
+    for id in ids {
+        let children = at.entry("child").or_insert_with(|| Value::Array(Vec::new()));
+        let Value::Array(children) = children else {
+            return Err("its layer (drop-in file) has no list of children".to_owned());
+        };
+
+        let is = |child: &Value| child.get("id").and_then(Value::as_str) == Some(id);
+        let place = children.iter().position(is).unwrap_or_else(|| {
+            children.push(Value::Table(Table::from_iter([("id".to_owned(), Value::from(id))])));
+            children.len() - 1
+        });
+        let Some(Value::Table(child)) = children.get_mut(place) else {
+            return Err("its layer (drop-in file) is not a valid tree file".to_owned());
+        };
+        at = child;
+    }
+
+    for (key, value) in &set.values {
+        match value.parse::<i64>() {
+            _ if value.is_empty() => drop(at.remove(key)),
+            Ok(number) => drop(at.insert(key.clone(), Value::Integer(number))),
+            Err(_) => drop(at.insert(key.clone(), Value::String(value.clone()))),
+        }
+    }
+
+    prune(&mut root);
+    Ok(root.to_string())
+}
+
+/// Removes the children that have no keys left besides their ID.
+fn prune(table: &mut Table) {
+    if let Some(Value::Array(children)) = table.get_mut("child") {
+        children.iter_mut().filter_map(Value::as_table_mut).for_each(prune);
+        children.retain(|child| child.as_table().is_none_or(|child| child.len() > 1));
+        if children.is_empty() {
+            table.remove("child");
+        }
+    }
+}
+
+/// Returns the keys of the child at `path` whose values differ between two layers.
+pub(in crate::runtime) fn differing(one: &str, other: &str, path: &str) -> Vec<String> {
+    let (one, other) = (child_of(one, path), child_of(other, path));
+    let mut keys: Vec<String> = one.keys().chain(other.keys()).cloned().collect();
+    keys.retain(|key| one.get(key) != other.get(key));
+    keys.stable_sort();
+    keys.dedup();
+    keys
+}
+
+/// Returns the keys that a layer sets for the child at `path`.
+fn child_of(layer: &str, path: &str) -> Table {
+    let Ok(mut at) = layer.parse::<Table>() else { return Table::new() };
+    for id in path.split('/').skip(1) {
+        let Some(Value::Array(children)) = at.remove("child") else { return Table::new() };
+        let child = children.into_iter().find(|child| child.get("id").and_then(Value::as_str) == Some(id));
+        let Some(Value::Table(child)) = child else { return Table::new() };
+        at = child;
+    }
+    at.retain(|key, _| !matches!(key, "id" | "child"));
+    at
+}
+
+/// Returns whether the plans differ only in the child at `path`. That is not so if the child is
+/// generated, for example by `each`, because a layer cannot address it.
+pub fn reaches(old: &Plan, new: &Plan, path: &str) -> bool {
+    old.workers.len() == new.workers.len()
+        && old.workers.iter().zip(&new.workers).all(|(old, new)| {
+            // Any key of the child may differ, because a limit becomes an rlimit where its controller is
+            // missing.
+            old.path == new.path && (old.path == path || diff::worker(old, new).is_empty())
+        })
+}
+
+/// Returns whether the new limits of the child at `path` take effect only after a restart.
+pub fn restarts(old: &Plan, new: &Plan, path: &str) -> bool {
+    let find = |plan: &'_ Plan| plan.workers.iter().position(|worker| worker.path == path);
+    match (find(old), find(new)) {
+        (Some(was), Some(is)) => !diff::is_same(&old.workers[was], &new.workers[is]),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_layer_contains_only_the_current_overrides() {
+        let set = |path: &str, values: &[(&str, &str)]| Set {
+            path: path.to_owned(),
+            values: values.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+            save: false,
+        };
+        let layer =
+            put("", &set("t/g/a", &[("memory_max", "2G"), ("cpu_weight", "200")])).expect("it is one");
+        let layer = put(&layer, &set("t/b", &[("tasks_max", "9")])).expect("it is one");
+        assert_eq!(differing(&layer, "", "t/g/a"), ["cpu_weight", "memory_max"]);
+        assert_eq!(differing(&layer, "", "t/g"), [""; 0]);
+        let layer = put(&layer, &set("t/g/a", &[("memory_max", ""), ("cpu_weight", "")])).expect("it is one");
+        assert_eq!(layer.trim(), "[[child]]\nid = \"b\"\ntasks_max = 9");
+        let wrong = put("", &set("t/a", &[("command", "x")])).expect_err("a restart");
+        assert!(wrong.contains("memory_max"), "{wrong}");
+        assert!(put("", &set("t", &[("memory_max", "1G")])).is_err());
+    }
+}

@@ -1,0 +1,64 @@
+//! The memory mark of a service (`health.memory`).
+//!
+//! The mark is independent of the service's probe: the service still works, so it gets an orderly restart,
+//! and its dependents are judged as usual. Reading the memory use can block, so each watch has a task that
+//! does it.
+
+use std::sync::Arc;
+
+use tokio::time::sleep;
+
+use super::OwnedTask;
+use crate::plan::probe_options::MemoryMark;
+use crate::record::view::HealthRecord;
+use crate::runtime::dispatcher::inbox::Input;
+use crate::runtime::worker::{WorkerEvent, WorkerState};
+use crate::util::task::spawn_blocking;
+use crate::util::values::quantities::show_size;
+
+/// The state of one generation's memory mark.
+pub(in crate::runtime) struct MemoryWatch {
+    pub(in crate::runtime) mark: MemoryMark,
+    /// The results, for a service that has no other health check.
+    pub(in crate::runtime) record: HealthRecord,
+    /// The number of consecutive readings above the mark.
+    above: u32,
+    _readings: OwnedTask,
+}
+
+impl MemoryWatch {
+    /// Starts sending readings to the dispatcher.
+    pub(in crate::runtime) fn start(worker: &Arc<WorkerState>, mark: MemoryMark) -> MemoryWatch {
+        let worker = worker.clone();
+        let readings = OwnedTask::spawn(async move {
+            sleep(mark.start_after).await;
+            loop {
+                sleep(mark.every).await;
+                let of = worker.clone();
+                let read =
+                    move || of.context.os.memory_without_cache(&of.child.path, of.generation.0, of.pid()?);
+                let event = WorkerEvent::Memory(spawn_blocking(read).await.ok().flatten());
+                worker.context.inbox.post(Input::WorkerEvent { generation: worker.generation, event });
+            }
+        });
+        MemoryWatch { mark, record: HealthRecord::default(), above: 0, _readings: readings }
+    }
+
+    /// Counts a reading, and describes it if it is above the mark.
+    pub(in crate::runtime) fn count(&mut self, bytes: Option<u64>) -> Option<String> {
+        let excess = bytes.filter(|bytes| *bytes > self.mark.bytes);
+        self.above = if excess.is_some() { self.above.saturating_add(1) } else { 0 };
+        // A reading above the mark is not a failed check, because a service that fails its checks cannot be
+        // busy.
+        if excess.is_none() {
+            self.record.count_check(true);
+        }
+        let mark = show_size(self.mark.bytes);
+        excess.map(|bytes| format!("memory use of {}M is above the mark of {mark}", bytes.div_ceil(1 << 20)))
+    }
+
+    /// Returns whether the service has been above its mark for long enough.
+    pub(in crate::runtime) fn is_exceeded(&self) -> bool {
+        self.above >= self.mark.misses
+    }
+}

@@ -1,0 +1,6 @@
+//! What a new daemon needs to take over, and which trees a cold start can run.
+
+pub mod applied;
+pub(crate) mod boot;
+pub(super) mod generations;
+pub(super) mod state_log;

@@ -1,0 +1,585 @@
+//! Derives from the facts of each path the cause of its state, and how long it has been failing. The records
+//! of the view are built from both ([`super::rows`]). The cause is also recorded in the events, from which
+//! the views without a daemon read it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use woodward_engine::effect::TreeEnd;
+use woodward_engine::view::State;
+use woodward_engine::{
+    ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason, RestartReason, Time, What, spec,
+};
+
+use super::outage::{FailedRuns, Outage, Run, RunEnd};
+use crate::plan::ChildPath;
+use crate::record::analysis::condition::PROBLEM_AFTER;
+use crate::record::events::fact::Extras;
+use crate::record::format::parent;
+use crate::record::state::{Cause, older};
+use crate::runtime::Who;
+use crate::runtime::plans::table::RestartBudget;
+use crate::runtime::recovery::state_log::SavedAnnotation;
+use crate::runtime::worker::StartError;
+use crate::util::hash::FastMap;
+use crate::util::sort::StableSort;
+
+/// The signals that point to a bug in the program, and not to a lost connection.
+const BUG_SIGNALS: [i32; 7] =
+    [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGABRT, libc::SIGSYS, libc::SIGTRAP];
+
+/// The details of each path's record that are derived from facts.
+#[derive(Default)]
+pub(in crate::runtime) struct Annotations {
+    by_path: FastMap<Box<str>, Annotation>,
+    /// The paths whose annotation has changed since it was written to the state log.
+    changed: Vec<Box<str>>,
+}
+
+#[derive(Default)]
+pub(in crate::runtime) struct Annotation {
+    /// The cause of the last change.
+    pub(in crate::runtime) cause: Option<Box<Cause>>,
+    /// Whether the cause has been set since an event last recorded it.
+    is_unrecorded: bool,
+    /// The cause that [`Cause::Unkillable`] has replaced, which applies again when the child has exited.
+    cause_before_stuck: Option<Box<Cause>>,
+    /// The incident of that change, and the cause that descendants inherit from it.
+    inheritance: Option<(Incident, Inheritance)>,
+    pub(in crate::runtime) outage: Option<Box<Outage>>,
+    pub(in crate::runtime) failed_runs: Option<Box<FailedRuns>>,
+    /// Whether the dependency that it waits for does not explain its exit.
+    pub(in crate::runtime) has_failed_by_itself: bool,
+    /// Whether the main process exited successfully and its background processes were killed.
+    daemonized: bool,
+    /// The operator who stopped the child.
+    pub(in crate::runtime) operator: Option<Who>,
+    /// The operator who held the child. A hold outlasts stops and starts.
+    pub(in crate::runtime) holder: Option<Box<Who>>,
+    /// The backoff delay before the next start.
+    delay: Option<Duration>,
+    /// The error of the most recent failed start.
+    error: Option<StartError>,
+    /// For a supervisor, the latest failure below it, as the cause with which it would give up.
+    failure_below: Option<Arc<(Incident, Cause)>>,
+}
+
+/// The cause that the descendants of a supervisor get when they follow its change.
+#[derive(Clone, Copy)]
+enum Inheritance {
+    /// They get the supervisor's own cause.
+    Same,
+    Stopped,
+    Started,
+    Restarted,
+}
+
+/// What the dispatcher knows about a fact besides its content.
+pub(in crate::runtime) struct Circumstances<'a> {
+    /// The details that are recorded in its event.
+    pub(in crate::runtime) extras: &'a Extras<'a>,
+    pub(in crate::runtime) engine: &'a Engine,
+    pub(in crate::runtime) now: Time,
+    /// The restart limit that applies to the child.
+    pub(in crate::runtime) budget: Option<RestartBudget>,
+    /// The explanation of a failure or of an apply.
+    pub(in crate::runtime) detail: Option<&'a str>,
+    /// The run of the generation, if it has become ready.
+    pub(in crate::runtime) run: Option<Run>,
+}
+
+fn is_requested_restart(what: What) -> bool {
+    what.restart_reason() == Some(RestartReason::Requested)
+}
+
+/// Returns the cause of a supervisor that gave up for a reason that names no service.
+fn gave_up_because(detail: &str) -> Cause {
+    Cause::GaveUp { path: None, essential: false, last: Box::new(Cause::Ended { detail: detail.to_owned() }) }
+}
+
+/// Returns how a run has failed, if the fact is about that.
+fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
+    let end = match what {
+        What::Sick | What::Ended { reason: Reason::Sick, .. } => match known.run {
+            Some(Run { is_unchecked: true, .. }) => RunEnd::NeverWorked,
+            _ => RunEnd::Hang,
+        },
+        What::Ended { reason: Reason::NotReady, .. } | What::StartFailed { .. } => RunEnd::Crash,
+        What::Ended { asked: false, reason, .. } if reason.is_normal() => RunEnd::Harmless,
+        What::Ended { asked: false, .. } => RunEnd::Crash,
+        _ => return None,
+    };
+
+    let Extras { worker, is_external, .. } = *known.extras;
+    let is_service = !is_external && worker.is_some_and(|plan| plan.schedule.is_none());
+    Some(if is_service { end } else { RunEnd::Harmless })
+}
+
+impl Annotations {
+    /// Updates the annotation of `path` for a fact.
+    pub(in crate::runtime) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+        self.follow_runs(path, fact, known);
+        self.follow_outage(path, fact, known);
+
+        let is_stuck = || self.cause(path) == Some(&Cause::Unkillable);
+        match fact.what {
+            What::StoppedByHand => self.set_operator(path, known.extras.who.cloned()),
+            What::StartedByHand => self.set_operator(path, None),
+            What::Held { .. } => self.set_holder(path, known.extras.who),
+            What::Released => self.set_holder(path, None),
+            What::Backoff { until, .. } => self.get_or_insert(path).delay = Some(until.since(known.now)),
+            What::Stuck if !is_stuck() => {
+                let annotation = self.get_or_insert(path);
+                annotation.cause_before_stuck = annotation.cause.take();
+                return self.set_cause(path, Some(Cause::Unkillable));
+            }
+            What::Ended { .. } | What::StartFailed { .. } if is_stuck() => {
+                let before = self.get_or_insert(path).cause_before_stuck.take();
+                self.set_cause(path, before.map(|cause| *cause));
+            }
+            What::TreeEnded { how } => return self.tree_ended(path, fact.incident, how),
+            What::Starting => {
+                if let Some(cause) = self.gave_up(path).cloned() {
+                    self.set_cause(path, Some(Cause::RestartedAfter { last: Box::new(cause) }));
+                }
+            }
+            _ => {}
+        }
+
+        let has_exited = matches!(fact.what, What::Ended { .. } | What::Done | What::StartFailed { .. });
+        let has_daemonized = has_exited
+            && self.by_path.get_mut(path).is_some_and(|found| std::mem::take(&mut found.daemonized));
+        let cause = if has_daemonized { Some(Cause::Daemonized) } else { self.own_cause(path, fact, known) };
+        let Some(cause) = cause else {
+            // A stop request can reach a supervisor that is giving up, and its failure still explains the end.
+            if let (What::Ended { .. }, Some(cause)) = (fact.what, self.gave_up(path).cloned()) {
+                self.pass_failure_up(path, fact, &cause);
+            }
+            if matches!(fact.what, What::Ended { .. } | What::Starting) {
+                self.inherit_cause(path, fact);
+            }
+            return;
+        };
+
+        let inheritance = match fact.what {
+            What::DraggedAlong { .. } => Inheritance::Same,
+            What::StoppedByHand | What::ByApply { what: ByApply::Stopped } => Inheritance::Stopped,
+            What::StartedByHand | What::ByApply { what: ByApply::Started } => Inheritance::Started,
+            _ => Inheritance::Restarted,
+        };
+        self.get_or_insert(path).inheritance = Some((fact.incident, inheritance));
+        self.pass_failure_up(path, fact, &cause);
+        self.set_cause(path, Some(cause));
+    }
+
+    /// Makes a dependency the cause of the child's failure, so that the child has no outage of its own.
+    /// `missing_for` is the time for which the dependency has not been up.
+    ///
+    /// The engine does not count any failure during that time. But a dependency explains neither a bug, nor the
+    /// exit of a service that has long worked without it.
+    pub(in crate::runtime) fn blame(
+        &mut self,
+        path: &str,
+        incident: Incident,
+        dependency: String,
+        missing_for: Duration,
+    ) {
+        let annotation = self.get_or_insert(path);
+        annotation.inheritance = Some((incident, Inheritance::Same));
+        annotation.outage = None;
+
+        let last_run = annotation.failed_runs.take().map(|runs| runs.last).unwrap_or_default();
+        let is_bug = matches!(annotation.cause.as_deref(), Some(Cause::Killed { signal }) if BUG_SIGNALS.contains(signal));
+        annotation.has_failed_by_itself = is_bug || last_run.min(missing_for) >= PROBLEM_AFTER;
+
+        self.changed.push(path.into());
+        self.set_cause(path, Some(Cause::DependencyDown { path: dependency }));
+    }
+
+    /// Notes that a service has passed its health check after `uptime`. Returns whether that ends an outage in
+    /// which its runs never did.
+    pub(in crate::runtime) fn pass_check(&mut self, path: &str, uptime: Duration) -> bool {
+        let Some(annotation) = self.by_path.get_mut(path) else { return false };
+        let is_over = |runs: &FailedRuns| runs.has_never_worked || uptime >= runs.uptime_to_forget();
+        let Some(runs) = annotation.failed_runs.take_if(|runs| is_over(runs)) else { return false };
+
+        self.changed.push(path.into());
+        annotation.outage.take().is_some() && runs.has_never_worked
+    }
+
+    /// Returns for how long a service has done no work, if that includes time in which it was up.
+    pub(in crate::runtime) fn time_without_work(
+        &self,
+        path: &str,
+        what: What,
+        now: Time,
+    ) -> Option<Duration> {
+        let annotation = self.by_path.get(path)?;
+        let runs = annotation.failed_runs.as_ref()?;
+        let applies = match what {
+            What::Ready => runs.has_never_worked,
+            What::Sick | What::Ended { asked: false, .. } => runs.were_useless(),
+            _ => false,
+        };
+
+        applies.then_some(now.since(annotation.outage.as_ref()?.since))
+    }
+
+    /// Returns the cause that a fact gives its child. A start or a requested exit has none of its own.
+    fn own_cause(&self, path: &str, fact: &Fact, known: &Circumstances<'_>) -> Option<Cause> {
+        let detail = || known.detail.map(str::to_owned);
+        let detail_or = |default: &str| known.detail.unwrap_or(default).to_owned();
+        let operator = || known.extras.who.cloned();
+
+        Some(match fact.what {
+            // The cause says more than the exit reason of a supervisor, which is always `shutdown`.
+            What::Ended { asked: false, .. } | What::StartFailed { .. } | What::LimitExceeded { .. }
+                if self.gave_up(path).is_some() =>
+            {
+                self.cause(path)?.clone()
+            }
+            What::Ended { reason: Reason::NotReady, .. }
+            | What::StartFailed { why: FailedStart::TooLate } => Cause::NotReady { detail: detail() },
+            What::Ended { exit, asked: false, .. } => match detail() {
+                Some(detail) if known.extras.is_out_of_memory => Cause::OutOfMemory { detail },
+                Some(detail) => Cause::Ended { detail },
+                None => Cause::of_exit(exit),
+            },
+            What::StartFailed { why: FailedStart::Ended(exit) } => Cause::of_early_exit(exit, known.detail),
+            What::StartFailed { why: FailedStart::Error } => {
+                Cause::StartFailed { detail: detail_or("could not be started") }
+            }
+            What::StartFailed { why: FailedStart::Child } => match self.failure_below(path) {
+                Some((_, cause)) => cause.clone(),
+                None => gave_up_because("a child could not be started"),
+            },
+            What::Sick => Cause::Unhealthy { detail: detail() },
+            What::LimitExceeded { .. } => {
+                let last =
+                    self.cause(path).cloned().unwrap_or_else(|| Cause::Ended { detail: "ended".to_owned() });
+                let Some(RestartBudget { intensity, period, .. }) = known.budget else { return Some(last) };
+
+                // Nothing but the failure is kept, so that causes cannot nest ever deeper.
+                Cause::LimitExceeded { intensity, period, last: Box::new(last.innermost().clone()) }
+            }
+
+            What::DraggedAlong { with } => Cause::RestartedWith { path: known.engine.path(with) },
+            what if is_requested_restart(what) => Cause::Restarted { operator: operator() },
+            What::ByApply { what: ByApply::Stopped } => Cause::Removed,
+            What::ByApply { .. } => Cause::Applied { detail: detail_or("by apply") },
+            What::StoppedByHand => Cause::Stopped { operator: operator(), saved: false },
+            What::StartedByHand => Cause::Started { operator: operator() },
+            _ => return None,
+        })
+    }
+
+    /// Begins, continues or ends the outage of `path`.
+    fn follow_outage(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+        let now = known.now;
+        let of = |path: &str| self.by_path.get(path)?.outage.as_deref().copied();
+
+        let runs =
+            self.by_path.get(path).and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
+
+        let outage = match fact.what {
+            What::Ended { reason: Reason::NotReady, .. }
+            | What::StartFailed { why: FailedStart::TooLate } => {
+                // Only a longer timeout than the default indicates that a slow start is expected.
+                let waited =
+                    known.extras.within.filter(|within| *within <= PROBLEM_AFTER).unwrap_or_default();
+                let began = Time(now.0.saturating_sub(waited.as_secs() * 1000));
+                Some(Outage::after_failure(of(path), began, now).including(runs))
+            }
+            What::Ended { asked: false, .. }
+            | What::Ended { reason: Reason::Sick, .. }
+            | What::StartFailed { .. }
+            | What::Sick => Some(Outage::after_failure(of(path), now, now).including(runs)),
+
+            What::Ready => of(path).map(|outage| outage.ready_at(now)),
+            What::Adopted => of(path).map(|outage| {
+                let up = known.engine.row(fact.path).filter(|row| row.state == State::Up);
+                up.map_or(outage, |row| outage.ready_at(row.since))
+            }),
+            What::Backoff { until, .. } | What::Parked { until: Some(until) } => {
+                of(path).map(|outage| outage.retried_at(until))
+            }
+            // A supervisor that gave up is retried together with its children.
+            What::Starting => of(path).filter(|own| {
+                own.expects_start(now)
+                    || ChildPath::new(path).ancestors().filter_map(of).any(|above| above.expects_start(now))
+            }),
+
+            // A child that was up when it was asked to stop is no longer failing.
+            What::Asked { .. } | What::Ended { .. } => of(path).filter(Outage::is_down),
+            What::Done
+            | What::Declined
+            | What::StoppedByHand
+            | What::StartedByHand
+            | What::ByApply { .. } => None,
+            what if is_requested_restart(what) => None,
+            _ => return,
+        };
+
+        let annotation =
+            if outage.is_some() { Some(self.get_or_insert(path)) } else { self.by_path.get_mut(path) };
+        match (annotation.map(|annotation| &mut annotation.outage), outage) {
+            (Some(Some(stored)), Some(outage)) if stored.since == outage.since => **stored = outage,
+            (None | Some(None), None) | (None, Some(_)) => {}
+            (Some(stored), outage) => {
+                *stored = outage.map(Box::new);
+                self.changed.push(path.into());
+            }
+        }
+    }
+
+    /// Adds a run to the failed runs of `path`, or forgets those.
+    fn follow_runs(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+        let length = known.run.map(|run| known.now.since(run.ready)).unwrap_or_default();
+        let end = run_end(fact.what, known);
+        let annotation =
+            if end.is_some() { Some(self.get_or_insert(path)) } else { self.by_path.get_mut(path) };
+        let Some(annotation) = annotation else { return };
+
+        let before = annotation.failed_runs.as_deref().copied();
+        let after = match (end, fact.what) {
+            (Some(_), _) if before.is_some_and(|runs| runs.generation == fact.generation.0) => before,
+            (Some(end), _) => Some(before.unwrap_or_default().add(fact.generation.0, known.now, length, end)),
+            (None, What::Done | What::Declined) => None,
+            (None, What::Ended { .. }) => before.filter(|runs| length < runs.uptime_to_outlive()),
+            (None, What::StoppedByHand | What::StartedByHand | What::ByApply { .. }) => {
+                before.map(FailedRuns::after_repair)
+            }
+            (None, what) if is_requested_restart(what) => before.map(FailedRuns::after_repair),
+            _ => before,
+        };
+
+        let is_back = fact.what == What::Starting && std::mem::take(&mut annotation.has_failed_by_itself);
+        if after != before || is_back {
+            annotation.failed_runs = after.map(Box::new);
+            self.changed.push(path.into());
+        }
+    }
+
+    /// Ends the outage of `path`, and begins a new one if `since` is given.
+    pub(in crate::runtime) fn reset_outage(&mut self, path: &str, since: Option<Time>) {
+        self.get_or_insert(path).outage = since.map(|since| Box::new(Outage::new(since)));
+        self.changed.push(path.into());
+    }
+
+    /// Passes a failure of `path` up, so that a supervisor that gives up can name the service that caused it.
+    fn pass_failure_up(&mut self, path: &str, fact: &Fact, cause: &Cause) {
+        let gives_up = match fact.what {
+            What::LimitExceeded { then, own_limit } => !(own_limit && then == spec::Exhausted::Park),
+            What::Ended { .. } | What::StartFailed { .. } | What::Sick => false,
+            _ => return,
+        };
+        let cause = match cause {
+            Cause::GaveUp { .. } => cause.clone(),
+            _ => {
+                Cause::GaveUp { path: Some(path.to_owned()), essential: false, last: Box::new(cause.clone()) }
+            }
+        };
+
+        if let Some(supervisor) = parent(path).filter(|_| gives_up) {
+            self.set_cause(supervisor, Some(cause.clone()));
+        }
+
+        let failure = Arc::new((fact.incident, cause));
+        for above in ChildPath::new(path).ancestors() {
+            self.get_or_insert(above).failure_below = Some(failure.clone());
+        }
+    }
+
+    /// Sets the cause of a root so that it shows whether its tree failed.
+    fn tree_ended(&mut self, path: &str, incident: Incident, how: TreeEnd) {
+        let below = self.failure_below(path);
+
+        let cause = match how {
+            TreeEnd::Stopped if self.gave_up(path).is_some() => return self.set_cause(path, None),
+            TreeEnd::Stopped | TreeEnd::Shutdown => return,
+            TreeEnd::Essential(Exit::Code(0) | Exit::Reason(Reason::Normal)) => return,
+            _ if self.gave_up(path).is_some() => return,
+            TreeEnd::Essential(exit) => {
+                let culprit = below.filter(|(of, _)| *of == incident).and_then(|(_, cause)| cause.culprit());
+                Cause::GaveUp {
+                    path: culprit.map(|(path, _)| path.to_owned()),
+                    essential: true,
+                    last: Box::new(culprit.map_or_else(|| Cause::of_exit(exit), |(_, last)| last.clone())),
+                }
+            }
+            TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot => {
+                below.map_or_else(|| gave_up_because("a service failed"), |(_, cause)| cause.clone())
+            }
+        };
+
+        self.set_cause(path, Some(cause));
+    }
+
+    fn failure_below(&self, path: &str) -> Option<&(Incident, Cause)> {
+        self.by_path.get(path)?.failure_below.as_deref()
+    }
+
+    /// Returns the cause if `path` is a supervisor that gave up and has not been started since.
+    pub(in crate::runtime) fn gave_up(&self, path: &str) -> Option<&Cause> {
+        self.cause(path).filter(|cause| matches!(cause, Cause::GaveUp { .. }))
+    }
+
+    /// Gives a child that is started or stopped the cause of its nearest ancestor in the same incident.
+    /// Without one, a stop clears the cause, which came from an earlier incident.
+    fn inherit_cause(&mut self, path: &str, fact: &Fact) {
+        let in_incident = |path: &str| {
+            let (incident, inheritance) = self.by_path.get(path)?.inheritance?;
+            (incident == fact.incident).then_some(inheritance)
+        };
+        if in_incident(path).is_some() {
+            return;
+        }
+        if self.gave_up(path).is_some() {
+            // Readers of the history take a stop without a cause to clear that of an earlier incident.
+            self.get_or_insert(path).is_unrecorded = true;
+            return;
+        }
+
+        let inherited = ChildPath::new(path).ancestors().find_map(|above| {
+            Some(match (in_incident(above)?, self.cause(above)) {
+                (Inheritance::Same, Some(cause)) if !cause.is_failure() => cause.clone(),
+                (Inheritance::Stopped, _) => Cause::StoppedWith { path: above.to_owned() },
+                (Inheritance::Started, _) => Cause::StartedWith { path: above.to_owned() },
+                (Inheritance::Restarted | Inheritance::Same, _) => {
+                    Cause::RestartedWith { path: above.to_owned() }
+                }
+            })
+        });
+
+        if inherited.is_some() || matches!(fact.what, What::Ended { .. }) {
+            self.get_or_insert(path).inheritance =
+                inherited.is_some().then_some((fact.incident, Inheritance::Same));
+            self.set_cause(path, inherited);
+        }
+    }
+
+    /// Records that a service's background processes were killed. The fact of its exit follows next.
+    pub(in crate::runtime) fn mark_daemonized(&mut self, path: &str) {
+        self.get_or_insert(path).daemonized = true;
+    }
+
+    fn set_cause(&mut self, path: &str, cause: Option<Cause>) {
+        let annotation = self.get_or_insert(path);
+        annotation.is_unrecorded |= cause.is_some() || annotation.cause.is_some();
+        if annotation.cause.as_deref() != cause.as_ref() {
+            annotation.cause = cause.map(Box::new);
+            self.changed.push(path.into());
+        }
+    }
+
+    fn set_operator(&mut self, path: &str, hand: Option<Who>) {
+        let annotation = self.get_or_insert(path);
+        if annotation.operator != hand {
+            annotation.operator = hand;
+            self.changed.push(path.into());
+        }
+    }
+
+    fn set_holder(&mut self, path: &str, holder: Option<&Who>) {
+        self.get_or_insert(path).holder = holder.cloned().map(Box::new);
+        self.changed.push(path.into());
+    }
+
+    /// Returns the annotations that have changed since the last call, or all of them with `all`.
+    pub(in crate::runtime) fn take_changed(&mut self, all: bool) -> Vec<SavedAnnotation> {
+        let mut changed = std::mem::take(&mut self.changed);
+        if all {
+            changed = self.by_path.keys().cloned().collect();
+        }
+        changed.stable_sort();
+        changed.dedup();
+        let to_saved = |path: Box<str>| {
+            let annotation = self.by_path.get(&path)?;
+            Some(SavedAnnotation {
+                path: path.into(),
+                reason: annotation.cause.as_deref().map(Cause::to_string),
+                cause: annotation.cause.clone(),
+                failing_since: annotation.outage.as_ref().map(|outage| outage.since.0),
+                failed_runs: annotation.failed_runs.as_deref().copied(),
+                has_failed_by_itself: annotation.has_failed_by_itself,
+                hand: annotation.operator.as_ref().or(annotation.holder.as_deref()).cloned(),
+                holder: annotation.holder.clone(),
+            })
+        };
+        changed.into_iter().filter_map(to_saved).collect()
+    }
+
+    /// Forgets which annotations have changed, if there is no state log to write them to.
+    pub(in crate::runtime) fn discard_changes(&mut self) {
+        self.changed.clear();
+    }
+
+    /// Restores an annotation from the state log.
+    pub(in crate::runtime) fn restore(&mut self, annotation: SavedAnnotation) {
+        let SavedAnnotation {
+            path,
+            reason,
+            cause,
+            failing_since,
+            failed_runs,
+            has_failed_by_itself,
+            hand,
+            holder,
+        } = annotation;
+        let cause = cause.filter(|cause| *cause.innermost() != Cause::Unknown);
+
+        let restored = self.get_or_insert(&path);
+        restored.cause = cause.or_else(|| Some(Box::new(older::cause(&path, &reason?))));
+        let outage = failing_since.map(|since| Outage::new(Time(since)));
+        let has_relapsed = failed_runs.is_some_and(|runs| runs.were_useless());
+        restored.outage =
+            outage.map(|outage| Box::new(if has_relapsed { outage.relapsed() } else { outage }));
+        restored.failed_runs = failed_runs.map(Box::new);
+        restored.has_failed_by_itself = has_failed_by_itself;
+        restored.holder = holder.or_else(|| hand.clone().map(Box::new));
+        restored.operator = hand;
+    }
+
+    /// Returns the cause of a path's last change.
+    pub(in crate::runtime) fn cause(&self, path: &str) -> Option<&Cause> {
+        self.by_path.get(path)?.cause.as_deref()
+    }
+
+    /// Returns whether the cause of `path` has been set since the last call.
+    pub(in crate::runtime) fn take_unrecorded(&mut self, path: &str) -> bool {
+        self.by_path.get_mut(path).is_some_and(|found| std::mem::take(&mut found.is_unrecorded))
+    }
+
+    /// Returns and clears the backoff delay that preceded the current start.
+    pub(in crate::runtime) fn take_delay(&mut self, path: &str) -> Option<Duration> {
+        self.by_path.get_mut(path)?.delay.take()
+    }
+
+    /// Returns the error text to record: the full text, or the short one if the error is the same as last
+    /// time.
+    pub(in crate::runtime) fn error_text_to_record<'a>(
+        &mut self,
+        path: &str,
+        error: &'a StartError,
+    ) -> &'a str {
+        let last = &mut self.get_or_insert(path).error;
+        if last.as_ref() == Some(error) {
+            return &error.short;
+        }
+        *last = Some(error.clone());
+        &error.text
+    }
+
+    /// Drops the annotation of a path that no longer exists.
+    pub(in crate::runtime) fn forget(&mut self, path: &str) {
+        self.by_path.remove(path);
+    }
+
+    pub(in crate::runtime) fn get(&self, path: &str) -> Option<&Annotation> {
+        self.by_path.get(path)
+    }
+
+    fn get_or_insert(&mut self, path: &str) -> &mut Annotation {
+        self.by_path.entry(path.into()).or_default()
+    }
+}

@@ -1,0 +1,444 @@
+//! The compact form in which the published view is stored.
+//!
+//! Most services are simply up. Such a row takes about 50 bytes here, compared with 400 for a full [`Row`].
+//! The full [`View`] is built on demand and freed when its last user drops it.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+use std::num::NonZero;
+use std::sync::{Arc, Mutex, Weak};
+
+use woodward_engine::{Exit, Time};
+
+use crate::record::analysis::condition::{self, Count, Input};
+use crate::record::format::{exit, is_within, parent, rfc3339};
+use crate::record::state::ChildState;
+use crate::record::view::{Kind, Limit, Row, State, View};
+use crate::runtime::plans::path_index::{PathIndex, Paths};
+use crate::util::sort::StableSort;
+use crate::util::sync::Locked;
+
+/// The number of rows in each chunk except the last.
+pub(in crate::runtime) const ROWS_PER_CHUNK: usize = 64;
+
+/// One published version of the view.
+#[derive(Default)]
+pub(crate) struct CompactView {
+    /// The same as [`View::version`].
+    pub(crate) version: u64,
+    pub(in crate::runtime) started: Arc<str>,
+    /// The rows, in chunks, so that a change copies only one chunk.
+    pub(in crate::runtime) chunks: Vec<Arc<Vec<CompactRow>>>,
+    index: Arc<PathIndex>,
+    /// The full view, cached for as long as it is in use.
+    cached: Mutex<Weak<View>>,
+}
+
+/// A status row in compact or full form.
+#[derive(Clone)]
+pub(in crate::runtime) enum CompactRow {
+    Plain(PlainRow),
+    Full(Arc<ChildState>),
+}
+
+/// A row whose other fields all have their default values.
+#[derive(Clone)]
+pub(in crate::runtime) struct PlainRow {
+    pub(in crate::runtime) path: Arc<str>,
+    /// The time of the last state change, in milliseconds since the Unix epoch.
+    pub(in crate::runtime) since: u64,
+    /// The same time on the monotonic clock.
+    pub(in crate::runtime) entered: PackedTime,
+    pub(in crate::runtime) generation: u64,
+    pub(in crate::runtime) pid: Option<NonZero<i32>>,
+    pub(in crate::runtime) restarts: u32,
+    pub(in crate::runtime) exit: Option<Exit>,
+    pub(in crate::runtime) kind: Kind,
+    pub(in crate::runtime) state: State,
+}
+
+/// A monotonic time in the six bytes that a [`PlainRow`] has to spare. They last for 8900 years.
+#[derive(Clone, Copy)]
+pub(in crate::runtime) struct PackedTime([u8; 6]);
+
+impl From<Time> for PackedTime {
+    fn from(time: Time) -> PackedTime {
+        let [low @ .., _, _] = time.0.to_le_bytes();
+        PackedTime(low)
+    }
+}
+
+impl From<PackedTime> for Time {
+    fn from(packed: PackedTime) -> Time {
+        let mut bytes = [0; 8];
+        bytes[..6].copy_from_slice(&packed.0);
+        Time(u64::from_le_bytes(bytes))
+    }
+}
+
+impl CompactView {
+    pub(in crate::runtime) fn new(
+        version: u64,
+        started: Arc<str>,
+        chunks: Vec<Arc<Vec<CompactRow>>>,
+        index: Arc<PathIndex>,
+    ) -> CompactView {
+        CompactView { version, started, chunks, index, cached: Mutex::default() }
+    }
+
+    /// Returns the full view. Concurrent callers share one copy.
+    pub(in crate::runtime) fn view(&self) -> Arc<View> {
+        let mut made = self.cached.locked();
+        if let Some(view) = made.upgrade() {
+            return view;
+        }
+        let whole = |chunk: &Arc<Vec<CompactRow>>| Arc::new(chunk.iter().map(CompactRow::to_row).collect());
+        let chunks = self.chunks.iter().map(whole).collect();
+        let view = Arc::new(View { version: self.version, started: self.started.to_string(), chunks });
+        *made = Arc::downgrade(&view);
+        view
+    }
+
+    /// Yields the full rows one at a time, which avoids allocating megabytes for ten thousand services.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).map(CompactRow::expand)
+    }
+
+    /// Returns the row with this path.
+    pub(crate) fn row(&self, path: &str) -> Option<Cow<'_, ChildState>> {
+        self.paths().position(path).map(|at| self.at(at).expand())
+    }
+
+    /// Yields the rows at and below `top`, in start order.
+    pub(crate) fn within<'a>(&'a self, top: &str) -> impl Iterator<Item = Cow<'a, ChildState>> + use<'a> {
+        self.paths().within(top).into_iter().map(|at| self.at(at).expand())
+    }
+
+    /// Like [`CompactView::rows`], without the services that are simply up.
+    #[cfg(feature = "full")]
+    pub(in crate::runtime) fn notable_rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
+        let is_notable = |row: &&CompactRow| !matches!(row, CompactRow::Plain(row) if row.state == State::Up);
+
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).filter(is_notable).map(CompactRow::expand)
+    }
+
+    /// Yields enough rows to find all faults and conditions, but not to count the services. Of adjacent
+    /// siblings that are simply up, only the youngest matters, because it shows that a start makes progress.
+    #[cfg(feature = "full")]
+    pub(in crate::runtime) fn rows_to_survey(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
+        fn up_since(row: &CompactRow) -> Option<Time> {
+            let CompactRow::Plain(row) = row else { return None };
+            (row.state == State::Up && row.restarts == 0).then(|| row.entered.into())
+        }
+        fn are_alike(a: &CompactRow, b: &CompactRow) -> bool {
+            up_since(a).is_some() && up_since(b).is_some() && parent(a.path()) == parent(b.path())
+        }
+
+        let runs = self.chunks.iter().flat_map(|chunk| chunk.chunk_by(are_alike));
+        runs.filter_map(|run| run.iter().max_by_key(|row| up_since(row))).map(CompactRow::expand)
+    }
+
+    /// Yields the path of every row.
+    #[cfg(feature = "full")]
+    pub(in crate::runtime) fn all_paths(&self) -> impl Iterator<Item = &str> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).map(CompactRow::path)
+    }
+
+    /// Returns the path that equals `end`, or else all paths whose last components are `end`.
+    pub(in crate::runtime) fn paths_matching(&self, end: &str) -> Vec<String> {
+        self.paths().matching(end).into_iter().map(|at| self.at(at).path().to_owned()).collect()
+    }
+
+    /// Returns the positions of the children of the supervisor `above`, in order.
+    pub(in crate::runtime) fn children(&self, above: &str) -> Vec<usize> {
+        let below = self.paths().within(above);
+        let mut children = Vec::new();
+        let mut rest = below.get(1..).unwrap_or_default();
+        while let Some(&child) = rest.first() {
+            children.push(child);
+            let path = self.at(child).path();
+            rest = &rest[rest.partition_point(|&at| is_within(self.at(at).path(), path)).max(1)..];
+        }
+        children
+    }
+
+    /// Returns the positions of the rows at and below `top`, and of all rows that their conditions depend on,
+    /// in order.
+    pub(in crate::runtime) fn around(&self, top: &str) -> Vec<usize> {
+        let paths = self.paths();
+        let mut found = paths.within(top);
+        let mut outside = HashSet::new();
+        let mut with_children = HashSet::new();
+        let mut next = 0;
+
+        while let Some(row) = found.get(next).map(|&at| self.at(at)) {
+            next += 1;
+            let above = parent(row.path()).filter(|above| !is_within(above, top));
+            let mut needed = Vec::from_iter(above.and_then(|above| paths.position(above)));
+
+            // Most rows are plainly up, and are not worth expanding.
+            if !matches!(row, CompactRow::Plain(row) if row.state == State::Up) {
+                for input in condition::inputs(&row.expand()) {
+                    match input {
+                        Input::Row(path) => needed.extend(paths.position(&path)),
+                        Input::Children(path) if with_children.insert(path.clone()) => {
+                            needed.extend(self.children(&path))
+                        }
+                        Input::Children(_) => {}
+                    }
+                }
+            }
+
+            found.extend(
+                needed.into_iter().filter(|&at| !is_within(self.at(at).path(), top) && outside.insert(at)),
+            );
+        }
+
+        found.stable_sort();
+        found
+    }
+
+    /// Returns a view that has only the rows at these positions.
+    pub(in crate::runtime) fn select(&self, positions: impl IntoIterator<Item = usize>) -> CompactView {
+        let rows: Vec<&CompactRow> = positions.into_iter().map(|at| self.at(at)).collect();
+        let chunks =
+            rows.chunks(ROWS_PER_CHUNK).map(|chunk| Arc::new(chunk.iter().copied().cloned().collect()));
+        CompactView::new(self.version, self.started.clone(), chunks.collect(), Arc::default())
+    }
+
+    fn at(&self, position: usize) -> &CompactRow {
+        &self.chunks[position / ROWS_PER_CHUNK][position % ROWS_PER_CHUNK]
+    }
+
+    fn paths<'a>(&'a self) -> Paths<'a, impl Fn(usize) -> &'a str> {
+        let count =
+            self.chunks.split_last().map_or(0, |(last, full)| full.len() * ROWS_PER_CHUNK + last.len());
+        Paths { index: &self.index, count, path_at: |at| self.at(at).path() }
+    }
+
+    /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or
+    /// stopping.
+    pub(in crate::runtime) fn count(&self) -> (usize, usize, bool) {
+        let mut count = Count::default();
+        let mut settled = true;
+        for row in self.chunks.iter().flat_map(|chunk| chunk.iter()) {
+            let (own, state) = match row {
+                CompactRow::Plain(row) => (Count::for_state(row.kind, row.state, false), row.state),
+                CompactRow::Full(row) => (Count::for_row(row), row.state),
+            };
+            count += own;
+            settled &= !matches!(state, State::Waiting | State::Starting | State::Backoff | State::Stopping);
+        }
+        (count.up, count.total, settled)
+    }
+}
+
+impl CompactRow {
+    pub(in crate::runtime) fn path(&self) -> &str {
+        match self {
+            CompactRow::Plain(row) => &row.path,
+            CompactRow::Full(row) => &row.path,
+        }
+    }
+
+    pub(in crate::runtime) fn limit(&self) -> Option<Limit> {
+        match self {
+            CompactRow::Plain(_) => None,
+            CompactRow::Full(row) => row.limit,
+        }
+    }
+
+    fn expand(&self) -> Cow<'_, ChildState> {
+        match self {
+            CompactRow::Plain(row) => {
+                Cow::Owned(ChildState { entered: Some(row.entered.into()), ..ChildState::new(row.to_row()) })
+            }
+            CompactRow::Full(row) => Cow::Borrowed(row),
+        }
+    }
+
+    /// Changes the record, which is in its full form afterwards.
+    pub(in crate::runtime) fn change(&mut self, change: impl FnOnce(&mut ChildState)) {
+        if let CompactRow::Plain(_) = self {
+            *self = CompactRow::Full(Arc::new(self.expand().into_owned()));
+        }
+        if let CompactRow::Full(child) = self {
+            change(Arc::make_mut(child));
+        }
+    }
+
+    /// See [`ChildState::complete_text`].
+    pub(in crate::runtime) fn complete_text(&mut self) {
+        if let CompactRow::Full(child) = self {
+            Arc::make_mut(child).complete_text();
+        }
+    }
+
+    fn to_row(&self) -> Arc<Row> {
+        match self {
+            CompactRow::Plain(row) => Arc::new(row.to_row()),
+            CompactRow::Full(child) => Arc::new(child.row.clone()),
+        }
+    }
+}
+
+impl PlainRow {
+    fn to_row(&self) -> Row {
+        Row {
+            path: self.path.to_string(),
+            kind: self.kind,
+            state: self.state,
+            pid: self.pid.map(NonZero::get),
+            generation: self.generation,
+            restarts: self.restarts,
+            since: rfc3339(self.since),
+            reason: None,
+            held: None,
+            next: None,
+            exit: self.exit.map(exit),
+            strategy: None,
+            order: None,
+            after: Vec::new(),
+            limit: None,
+            waits_for: None,
+            dropped_lines: 0,
+            status_text: None,
+            health: None,
+            manual: false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::state::{Moment, older};
+
+    fn plain(path: &str, state: State) -> PlainRow {
+        let pid = NonZero::new(7);
+        let kind = Kind::Service;
+        PlainRow {
+            path: path.into(),
+            since: 1000,
+            entered: Time(7).into(),
+            generation: 3,
+            pid,
+            restarts: 0,
+            exit: None,
+            kind,
+            state,
+        }
+    }
+
+    fn kept() -> CompactView {
+        let supervisor = Row { kind: Kind::Supervisor, ..plain("t", State::Up).to_row() };
+        let by_hand = Row { manual: true, ..plain("t/c", State::Stopped).to_row() };
+        let rows = [
+            CompactRow::Full(Arc::new(older::read(supervisor))),
+            CompactRow::Plain(plain("t/a", State::Up)),
+            CompactRow::Plain(PlainRow { exit: Some(Exit::Signal(15)), ..plain("t/b", State::Stopped) }),
+            CompactRow::Full(Arc::new(older::read(by_hand))),
+        ];
+        view_of(rows.into())
+    }
+
+    fn view_of(rows: Vec<CompactRow>) -> CompactView {
+        let chunks = rows.chunks(ROWS_PER_CHUNK).map(|chunk| Arc::new(chunk.to_vec())).collect();
+        CompactView::new(5, "then".into(), chunks, Arc::default())
+    }
+
+    #[test]
+    fn a_service_needs_the_same_rows_in_a_small_and_a_large_tree() {
+        for size in [10, 10_000] {
+            let paths = ["t".to_owned()].into_iter().chain((0..size).map(|n| format!("t/s{n}")));
+            let view = view_of(paths.map(|path| CompactRow::Plain(plain(&path, State::Up))).collect());
+            assert_eq!(view.around("t/s1"), [0, 2]);
+            assert_eq!((view.around("t").len(), view.children("t").len()), (size + 1, size));
+        }
+    }
+
+    #[test]
+    #[cfg(feature = "full")]
+    fn a_survey_gets_only_the_youngest_of_the_siblings_that_are_simply_up() {
+        let up = |path, at| PlainRow { entered: Time(at).into(), ..plain(path, State::Up) };
+        let rows = [
+            up("t/g/a", 1),
+            up("t/g/b", 3),
+            up("t/g/c", 2),
+            up("t/a", 1),
+            PlainRow { restarts: 3, ..up("t/b", 2) },
+            plain("t/c", State::Waiting),
+            plain("t/d", State::Waiting),
+        ];
+        let view = view_of(rows.map(CompactRow::Plain).into());
+
+        let paths: Vec<String> = view.rows_to_survey().map(|row| row.path.clone()).collect();
+        assert_eq!(paths, ["t/g/b", "t/a", "t/b", "t/c", "t/d"]);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_rows_around_a_path_give_the_same_conditions_as_the_whole_tree(
+            choices in proptest::array::uniform9((0..8usize, 0..5usize, 0..18usize, 0..27usize))
+        ) {
+            use State::*;
+            use crate::record::analysis::condition::Conditions;
+            use crate::record::view::Health;
+            const PATHS: [&str; 9] = ["t", "t/a", "t/g", "t/g/a", "t/g/b", "t/g/h", "t/g/h/a", "t/b", "t/c"];
+            let row = |(path, (state, reason, waits_for, checks_wait_for)): (&str, (usize, usize, usize, usize))| {
+                let state = [Up, Waiting, Starting, Backoff, Stopping, Stopped, Done, Parked][state];
+                let other = |at: usize| PATHS.get(at).map(|path| (*path).to_owned());
+                let is_supervisor = ["t", "t/g", "t/g/h"].contains(&path);
+                let reasons = ["shutdown", "stopped by ana", "gave up: t/a: exit 1", "exit 1, 4 times in 10m"];
+                CompactRow::Full(Arc::new(older::read(Row {
+                    kind: if is_supervisor { Kind::Supervisor } else { Kind::Service },
+                    reason: reasons.get(reason).map(|text| (*text).to_owned()),
+                    waits_for: other(waits_for),
+                    health: Some(Health { waits_for: other(checks_wait_for), ..Health::default() }.into()),
+                    ..plain(path, state).to_row()
+                })))
+            };
+            let view = view_of(PATHS.into_iter().zip(choices).map(row).collect());
+            let expected = Conditions::compute(view.rows(), Moment::at_wall(90_000));
+            for top in PATHS {
+                let found = Conditions::compute(view.select(view.around(top)).rows(), Moment::at_wall(90_000));
+                for row in view.rows().filter(|row| is_within(&row.path, top)) {
+                    proptest::prop_assert_eq!(found.get(&row), expected.get(&row), "{} around {}", row.path, top);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_plain_row_keeps_its_monotonic_time_in_56_bytes() {
+        assert!(size_of::<CompactRow>() <= 56);
+        assert_eq!(kept().row("t/a").unwrap().entered, Some(Time(7)));
+    }
+
+    #[test]
+    fn compact_rows_expand_to_full_rows() {
+        let kept = kept();
+        let view = kept.view();
+        assert!(view.rows().eq(kept.rows().map(|child| child.row.clone()).collect::<Vec<_>>().iter()));
+        assert_eq!((view.version, view.started.as_str(), view.rows().count()), (5, "then", 4));
+        let row = view.row("t/b").expect("it is there");
+        assert_eq!((row.since.as_str(), row.pid), ("1970-01-01T00:00:01.000Z", Some(7)));
+        assert_eq!((row.exit.as_deref(), row.state), (Some("SIGTERM"), State::Stopped));
+    }
+
+    #[test]
+    fn the_full_view_is_shared_while_in_use_and_then_freed() {
+        let kept = kept();
+        let view = kept.view();
+        assert!(Arc::ptr_eq(&view, &kept.view()));
+        drop(view);
+        assert_eq!(kept.cached.lock().expect("no panic").strong_count(), 0);
+    }
+
+    #[test]
+    fn services_are_counted_and_supervisors_are_not() {
+        assert_eq!(kept().count(), (1, 2, true));
+        let stopping = CompactRow::Plain(plain("t/a", State::Stopping));
+        assert_eq!(view_of(vec![stopping]).count(), (0, 1, false));
+    }
+}

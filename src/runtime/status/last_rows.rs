@@ -1,0 +1,72 @@
+//! Stores the state of every child whenever the history loses events, as it does at each rotation. A child
+//! that has been quiet for long may have no event left, and `status` without a daemon would not know it.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::os::clock;
+use crate::record::state::{Cause, Wanted};
+use crate::record::view::{Row, blank};
+use crate::runtime::Handle;
+use crate::runtime::durable::{self, Content, Data};
+use crate::util::input::{READ_TIMEOUT, hang};
+use crate::util::task::spawn;
+
+/// The least time between two writes, because a small history can be rotated many times a second.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The children of all trees of a daemon at one moment, in the order of `status`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LastRows {
+    /// The moment, in milliseconds since the Unix epoch.
+    pub at: u64,
+    pub children: Vec<LastRow>,
+}
+
+/// As much of a child's record as its events would give.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LastRow {
+    pub row: Row,
+    pub cause: Option<Cause>,
+    pub wanted: Wanted,
+}
+
+fn file(history: &Path) -> PathBuf {
+    history.join("history.rows")
+}
+
+/// Returns the rows that are stored beside a history, if it has ever lost events.
+pub(crate) fn read(history: &Path) -> Option<LastRows> {
+    durable::read_json(&file(history), READ_TIMEOUT).ok()?
+}
+
+impl Handle {
+    /// Starts the task that stores the rows.
+    pub(in crate::runtime) fn keep_last_rows(&self) {
+        let Some(history) = self.record.history_directory() else { return };
+        let handle = self.clone();
+
+        let task = spawn(async move {
+            loop {
+                handle.record.wait_for_history_gap().await;
+                handle.wait_until_view_is_current().await;
+                let json = serde_json::to_vec(&handle.last_rows()).unwrap_or_default();
+                handle.durable.put(Data::LastRows, file(&history), Content::Bytes(json.into()));
+                tokio::time::sleep(PAUSE).await;
+            }
+        });
+        self.inbox.abort_when_closed(hang::Task(task.abort_handle()));
+    }
+
+    fn last_rows(&self) -> LastRows {
+        let mut children = Vec::new();
+        for child in self.states_around("") {
+            let Row { path, kind, state, pid, generation, restarts, since, held, .. } = child.row;
+            let row = Row { kind, state, pid, generation, restarts, since, held, ..blank(&path) };
+            children.push(LastRow { row, cause: child.cause.map(|cause| *cause), wanted: child.wanted });
+        }
+        LastRows { at: clock::wall(), children }
+    }
+}

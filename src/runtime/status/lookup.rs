@@ -1,0 +1,136 @@
+//! Answers queries about one path from the parts of the view and the plans that concern it. The cost depends
+//! on the size of the answer, not on the size of the tree.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use super::runbooks::is_pool;
+use crate::plan::Plan;
+use crate::record::analysis::condition::{Encoding, ExternalStatus, Externals, json_array};
+use crate::record::analysis::why::Why;
+use crate::record::format::{is_within, parent};
+use crate::record::state::ChildState;
+use crate::record::view::{Kind, View};
+use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
+use crate::runtime::{CompactView, Handle};
+use crate::util::sort::StableSort;
+
+impl Handle {
+    /// Returns when the daemon started, as in [`View::started`].
+    pub(crate) fn started(&self) -> String {
+        self.corrected(self.view.load().select([]).view()).started.clone()
+    }
+
+    /// Returns a view with the rows at and below `top`, and the rows that their conditions depend on.
+    pub(crate) fn view_around(&self, top: &str) -> Arc<View> {
+        let view = self.view.load();
+        self.corrected(view.select(view.around(top)).view())
+    }
+
+    /// Returns the typed records of all children. Their wall-clock times can lag briefly when the clock is
+    /// set.
+    pub(crate) fn states(&self) -> Arc<CompactView> {
+        self.view.load_full()
+    }
+
+    /// Like [`Handle::view_around`], with typed records.
+    pub(crate) fn states_around(&self, top: &str) -> Vec<ChildState> {
+        let view = self.view.load();
+        if top.is_empty() {
+            self.corrected_states(&view)
+        } else {
+            self.corrected_states(&view.select(view.around(top)))
+        }
+    }
+
+    /// Returns the records of a view, with their times corrected as in [`Handle::view`].
+    fn corrected_states(&self, view: &CompactView) -> Vec<ChildState> {
+        let mut children: Vec<ChildState> = view.rows().map(Cow::into_owned).collect();
+
+        if let Some(by) = self.clock_jump() {
+            self.inbox.request_turn();
+            children.iter_mut().for_each(|child| child.row.set_forward(by));
+        }
+
+        children
+    }
+
+    /// Returns whether a problem can begin or end without a new view being published.
+    #[cfg(feature = "full")]
+    pub(crate) fn needs_survey(&self) -> bool {
+        use crate::record::state::Wanted;
+        use crate::record::view::State;
+
+        // No event says that a service has become busy.
+        if self.plans.load().iter().any(|plan| plan.workers.iter().any(|worker| worker.busy.is_some())) {
+            return true;
+        }
+
+        self.view.load().notable_rows().any(|child| {
+            child.health.is_some()
+                || child.wanted != Wanted::Down && !matches!(child.state, State::Up | State::Done)
+        })
+    }
+
+    /// Returns the rows, and then the planned workers, whose path equals `end` or ends with these components.
+    pub(crate) fn paths_matching(&self, end: &str) -> (Vec<String>, Vec<Arc<str>>) {
+        let plans = self.plans.load();
+        let planned = plans.iter().flat_map(|plan| plan.workers_matching(end));
+        (self.view.load().paths_matching(end), planned.map(|worker| worker.path.clone()).collect())
+    }
+
+    /// Returns a plan with only the child at `path` and the supervisors above it.
+    pub(crate) fn plan_excerpt(&self, path: &str) -> Option<Arc<Plan>> {
+        let plans = self.plans.load();
+        Some(Arc::new(plans.iter().find(|plan| is_within(path, plan.id()))?.excerpt(path)))
+    }
+
+    /// Explains the state of `path`. `zone` is the UTC offset in seconds.
+    pub(crate) fn why(&self, path: &str, zone: i32) -> Why {
+        let view = self.view.load();
+        let mut positions = view.around(path);
+        // The answer names the siblings that stay up if the supervisor that counts the crashes gives up.
+        let is_supervisor = view.row(path).is_some_and(|row| row.kind == Kind::Supervisor);
+        let supervisor = if is_supervisor { Some(path) } else { parent(path) };
+        positions.extend(supervisor.and_then(parent).map(|above| view.children(above)).unwrap_or_default());
+        positions.stable_sort();
+        positions.dedup();
+        self.record.explain(path, &self.corrected_states(&view.select(positions)), zone)
+    }
+
+    /// Returns the rows at and below `top` with their conditions, as a JSON array.
+    pub(crate) fn status_json(&self, top: &str, encoding: Encoding) -> Vec<u8> {
+        let whole = self.view.load_full();
+        let view = if top.is_empty() { whole.clone() } else { Arc::new(whole.select(whole.around(top))) };
+
+        // An instance is planned by its template, which is beside it.
+        let pool = parent(top).filter(|above| whole.row(above).is_some_and(|row| is_pool(&row)));
+        let plans = self.plans.load_full();
+        let workers: Vec<(&RunningPlan, &WorkerRef)> = plans
+            .iter()
+            .flat_map(|plan| plan.workers_within(pool.unwrap_or(top)).map(|worker| (&**plan, worker)))
+            .collect();
+
+        let external = |(_, worker): &(&RunningPlan, &WorkerRef)| {
+            let provider = worker.external()?.provider.clone();
+            let status = ExternalStatus { external: true, provider, ..ExternalStatus::default() };
+            Some((worker.path.to_string(), status))
+        };
+        let mut externals: Externals = workers.iter().filter_map(external).collect();
+        for (path, link) in super::runbooks::find(workers, &view) {
+            externals.entry(path).or_default().runbook = Some(link);
+        }
+        self.revisions.add_to_status(&mut externals);
+        for wait in self.open_waits() {
+            externals.entry(wait.path.clone()).or_default().waits.push(wait);
+        }
+
+        let dropped = self.record.dropped_within(top);
+        let dropped = |path: &str| dropped.get(path).copied().unwrap_or(0);
+        if self.clock_jump().is_some() {
+            let children = self.corrected_states(&view);
+            return json_array(|| children.iter().map(Cow::Borrowed), top, &externals, dropped, encoding);
+        }
+        json_array(|| view.rows(), top, &externals, dropped, encoding)
+    }
+}

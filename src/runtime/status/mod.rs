@@ -1,0 +1,10 @@
+//! Builds the view that `status` reads without contacting the dispatcher, and answers queries from it.
+
+pub(super) mod annotations;
+pub(super) mod compact_view;
+pub(crate) mod last_rows;
+mod lookup;
+pub(super) mod outage;
+pub(super) mod publish;
+pub(super) mod rows;
+mod runbooks;

@@ -1,0 +1,260 @@
+//! Measures how long a child has been failing, and what its next run must show. The time in its current state
+//! would not do, because every retry enters a new state.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use woodward_engine::Time;
+
+use crate::record::analysis::condition::{CRITICAL_AFTER, PROBLEM_AFTER};
+use crate::record::state::{Proof, STEADY_AFTER};
+
+/// The number of failed runs in a row that are no longer chance.
+const LOOP_RUNS: u32 = 3;
+/// A retry that comes later than this after it was due has waited for something else, such as a hold.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The time since a generation became ready.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::runtime) struct Run {
+    pub(in crate::runtime) ready: Time,
+    /// Whether it has a health check, and has neither passed it nor had an excuse for failing it.
+    pub(in crate::runtime) is_unchecked: bool,
+}
+
+/// How a run has failed.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::runtime) enum RunEnd {
+    /// It has exited with an error, or has never become ready.
+    Crash,
+    /// It has stopped passing its health check.
+    Hang,
+    /// It has failed its health check without having passed it once.
+    NeverWorked,
+    /// It has exited successfully, or is an external child. That says nothing about the next run.
+    Harmless,
+}
+
+/// The runs of a service that have failed since it last outlived such runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::runtime) struct FailedRuns {
+    /// Their number since an operator last started or changed the service.
+    count: u32,
+    /// When the first of those failed, or began if it was short or never worked, on the monotonic clock.
+    since: u64,
+    /// The longest that has crashed.
+    longest: Duration,
+    /// The length of the latest one, and its generation, which may have several events.
+    pub(in crate::runtime) last: Duration,
+    pub(in crate::runtime) generation: u64,
+    /// Whether the latest one never passed its health check.
+    pub(in crate::runtime) has_never_worked: bool,
+}
+
+impl FailedRuns {
+    /// Returns how long a run must last to have outlived these. No two runs fail after exactly the same time.
+    pub(in crate::runtime) fn uptime_to_outlive(&self) -> Duration {
+        (2 * self.longest).clamp(STEADY_AFTER, CRITICAL_AFTER)
+    }
+
+    /// Returns how long a run must last so that its crash does not continue this series. The first crash may
+    /// have ended a long run, which says nothing about the length of the next ones.
+    pub(in crate::runtime) fn uptime_to_forget(&self) -> Duration {
+        self.uptime_to_outlive().max(PROBLEM_AFTER)
+    }
+
+    /// Adds a run that has failed at `now`, after `length`.
+    pub(in crate::runtime) fn add(
+        self,
+        generation: u64,
+        now: Time,
+        length: Duration,
+        end: RunEnd,
+    ) -> FailedRuns {
+        let has_worked = match end {
+            RunEnd::NeverWorked => false,
+            RunEnd::Crash => length >= self.uptime_to_forget(),
+            RunEnd::Hang | RunEnd::Harmless => length >= self.uptime_to_outlive(),
+        };
+        let earlier = if has_worked { FailedRuns::default() } else { self };
+        let is_early_crash = end == RunEnd::Crash && length < CRITICAL_AFTER;
+        let is_useless = end == RunEnd::NeverWorked || end == RunEnd::Crash && length < PROBLEM_AFTER;
+        let lost = if is_useless { length } else { Duration::ZERO };
+
+        FailedRuns {
+            count: earlier.count.saturating_add(u32::from(end != RunEnd::Harmless)),
+            since: if earlier.count == 0 {
+                now.0.saturating_sub(lost.as_millis() as u64)
+            } else {
+                earlier.since
+            },
+            longest: if is_early_crash { earlier.longest.max(length) } else { earlier.longest },
+            last: length,
+            generation,
+            has_never_worked: end == RunEnd::NeverWorked,
+        }
+    }
+
+    /// Starts counting again after a repair, which still has to outlive these runs.
+    pub(in crate::runtime) fn after_repair(self) -> FailedRuns {
+        FailedRuns { longest: self.longest, ..FailedRuns::default() }
+    }
+
+    /// Returns whether the time for which these runs were up counts as downtime.
+    pub(in crate::runtime) fn were_useless(&self) -> bool {
+        self.has_never_worked || self.count >= LOOP_RUNS
+    }
+
+    pub(in crate::runtime) fn proof(&self, needs_check: bool) -> Proof {
+        // A check that has not foreseen repeated crashes cannot show that they are over.
+        let is_check_enough = needs_check && (self.count < 2 || self.has_never_worked);
+
+        Proof {
+            needs_check,
+            uptime: if is_check_enough { Duration::ZERO } else { self.uptime_to_outlive() },
+            is_looping: self.count >= LOOP_RUNS && self.longest < PROBLEM_AFTER,
+        }
+    }
+}
+
+/// A series of failures between which the child never worked.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::runtime) struct Outage {
+    pub(in crate::runtime) since: Time,
+    /// When the current generation became ready.
+    ready: Option<Time>,
+    /// When the next attempt is due. It is unknown after a change of the daemon.
+    retry: Option<Time>,
+    /// Whether a failure came soon after the child was up, so that being up again proves little.
+    has_relapsed: bool,
+}
+
+impl Outage {
+    pub(in crate::runtime) fn new(since: Time) -> Outage {
+        Outage { since, ready: None, retry: None, has_relapsed: false }
+    }
+
+    /// Returns the outage after a failure at `now`. A new outage counts from `began`.
+    pub(in crate::runtime) fn after_failure(earlier: Option<Outage>, began: Time, now: Time) -> Outage {
+        let lasts = |outage: &Outage| outage.ready.is_none_or(|ready| now.since(ready) < STEADY_AFTER);
+        let outage = earlier.filter(lasts).unwrap_or(Outage::new(began));
+        let has_relapsed = outage.has_relapsed || outage.ready.is_some();
+
+        Outage { since: outage.since, ready: None, retry: Some(now), has_relapsed }
+    }
+
+    /// Extends the outage over the failed runs, once they are known to have done no work.
+    pub(in crate::runtime) fn including(self, runs: FailedRuns) -> Outage {
+        if !runs.were_useless() {
+            return self;
+        }
+        Outage { since: self.since.min(Time(runs.since)), ..self.relapsed() }
+    }
+
+    /// Makes the next start count for nothing until it has been shown to work.
+    pub(in crate::runtime) fn relapsed(self) -> Outage {
+        Outage { has_relapsed: true, ..self }
+    }
+
+    pub(in crate::runtime) fn ready_at(self, time: Time) -> Outage {
+        Outage { ready: Some(time), retry: Some(time), ..self }
+    }
+
+    pub(in crate::runtime) fn retried_at(self, time: Time) -> Outage {
+        Outage { retry: Some(time), ..self }
+    }
+
+    /// Returns whether the child has not come up since its last failure.
+    pub(in crate::runtime) fn is_down(&self) -> bool {
+        self.ready.is_none()
+    }
+
+    /// Returns whether a start at `now` is the retry that this outage has been waiting for.
+    pub(in crate::runtime) fn expects_start(&self, now: Time) -> bool {
+        self.retry.is_none_or(|retry| now <= retry + MAX_RETRY_DELAY)
+    }
+
+    /// Returns the start of the outage, unless the child has come up for the first time since then.
+    pub(in crate::runtime) fn failing_since(&self) -> Option<Time> {
+        (self.ready.is_none() || self.has_relapsed).then_some(self.since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the outage of a service that fails at 0, and is then up from and to these seconds.
+    fn after(runs: &[(u64, u64)]) -> Outage {
+        history(runs).0
+    }
+
+    fn history(runs: &[(u64, u64)]) -> (Outage, FailedRuns) {
+        let first = Outage::after_failure(None, Time(0), Time(0));
+        let start =
+            (first, FailedRuns::default().add(0, Time(0), Duration::from_secs(86_400), RunEnd::Crash));
+
+        runs.iter().fold(start, |(outage, failed), (from, to)| {
+            let (ready, end) = (Time(from * 1000), Time(to * 1000));
+            let failed = failed.add(*to, end, end.since(ready), RunEnd::Crash);
+            (Outage::after_failure(Some(outage.ready_at(ready)), end, end).including(failed), failed)
+        })
+    }
+
+    #[test]
+    fn only_a_run_that_outlives_the_failed_ones_ends_an_outage() {
+        for (runs, since) in [
+            (&[(1, 10), (40, 41), (300, 359)][..], 0),
+            (&[(1, 10), (40, 100), (300, 309)], 100),
+            // The second failure may be chance, but the third is not.
+            (&[(1, 26)], 26),
+            (&[(1, 26), (27, 52)], 0),
+            (&[(1, 400), (401, 800), (801, 1200)], 1200),
+        ] {
+            assert_eq!(after(runs).failing_since(), Some(Time(since * 1000)), "{runs:?}");
+        }
+    }
+
+    #[test]
+    fn a_run_must_pass_its_check_or_outlive_the_failed_runs() {
+        let seconds = |runs: FailedRuns, needs_check| runs.proof(needs_check).uptime.as_secs();
+        let once = FailedRuns::default().add(1, Time(0), Duration::from_secs(25), RunEnd::Crash);
+        let twice = once.add(2, Time(0), Duration::from_secs(20), RunEnd::Crash);
+
+        assert_eq!(
+            [seconds(history(&[]).1, false), seconds(once, false), seconds(once.after_repair(), false)],
+            [10, 50, 50]
+        );
+        assert_eq!([seconds(once, true), seconds(twice, true)], [0, 50]);
+    }
+
+    #[test]
+    fn three_short_runs_are_a_loop_unless_they_exit_successfully() {
+        for (length, end, expected) in [
+            (30, RunEnd::Crash, true),
+            (75, RunEnd::Crash, false),
+            (180, RunEnd::NeverWorked, true),
+            (30, RunEnd::Hang, false),
+            (1, RunEnd::Harmless, false),
+        ] {
+            let length = Duration::from_secs(length);
+            let runs = (1..=3).fold(FailedRuns::default(), |runs, n| runs.add(n, Time(0), length, end));
+            assert_eq!(runs.proof(false).is_looping, expected, "{length:?} {end:?}");
+        }
+    }
+
+    #[test]
+    fn a_start_is_trusted_until_the_child_has_relapsed() {
+        let up = |outage: Outage| outage.ready_at(Time(90_000));
+
+        assert_eq!(up(after(&[])).failing_since(), None);
+        assert_eq!(up(after(&[(1, 2)])).failing_since(), Some(Time(0)));
+    }
+
+    #[test]
+    fn a_start_long_after_its_retry_was_due_is_a_first_attempt() {
+        assert!(after(&[]).expects_start(Time(60_000)));
+        assert!(!after(&[]).expects_start(Time(3_600_000)));
+    }
+}

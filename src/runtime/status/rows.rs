@@ -1,0 +1,301 @@
+//! Builds the records of the view from the engine's rows, the plan and the [`Annotations`].
+
+use std::num::NonZero;
+use std::sync::Arc;
+
+use woodward_engine::view::{self, Hold};
+use woodward_engine::{Engine, Exit, Reason, spec};
+
+use super::annotations::{Annotation, Annotations};
+use super::compact_view::{CompactRow, PlainRow};
+use crate::record::events::fact::{probe, strategy};
+use crate::record::events::typed::CauseAndIntent;
+use crate::record::format::{exit, rfc3339};
+use crate::record::state::{Cause, ChildState, Moment, Wanted};
+use crate::record::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
+use crate::runtime::Who;
+use crate::runtime::plans::table::WorkerTable;
+use crate::runtime::probes::readiness::with_last_result;
+
+/// The details of a running generation that the engine does not know.
+#[derive(Default)]
+pub(in crate::runtime) struct RuntimeDetails {
+    pub(in crate::runtime) pid: Option<i32>,
+    pub(in crate::runtime) status: Option<String>,
+    pub(in crate::runtime) health: Option<HealthRecord>,
+    /// Whether `health` has the results of a health check, and not only of a memory mark.
+    pub(in crate::runtime) is_checked: bool,
+    /// The number of output lines that were dropped.
+    pub(in crate::runtime) dropped: u64,
+    /// Why the provider or device of an external child cannot be observed.
+    pub(in crate::runtime) unobserved: Option<Box<str>>,
+    /// Whether an operator has stopped the provider of an external child.
+    pub(in crate::runtime) provider_stopped: bool,
+    /// Why the last attempt of the readiness probe failed.
+    pub(in crate::runtime) probe_failure: Option<String>,
+    /// The bare mount point that holds its start back.
+    pub(in crate::runtime) awaited_mount: Option<std::path::PathBuf>,
+}
+
+impl RuntimeDetails {
+    /// Returns whether there is no status text, health record or dropped output to show.
+    fn fits_plain_row(&self) -> bool {
+        self.status.is_none() && self.health.is_none() && self.dropped == 0
+    }
+}
+
+impl Annotations {
+    /// Returns the cause and what is wanted, as the record of a child shows them. A dynamic child has no row
+    /// when its last events are recorded.
+    pub(in crate::runtime) fn standing(
+        &self,
+        path: &str,
+        row: Option<&view::Row>,
+        table: &WorkerTable,
+    ) -> CauseAndIntent {
+        let Some(row) = row else { return CauseAndIntent { cause: self.cause(path).cloned(), wanted: None } };
+        let is_task = row.key.and_then(|key| table.worker(key)).is_some_and(|worker| worker.plan.task);
+
+        standing(row, shown_state(row, path, is_task), self.get(path), table)
+    }
+
+    /// Builds the published form of a row. `hide` takes a path and a text, and masks the secrets in the text.
+    pub(in crate::runtime) fn build_row(
+        &self,
+        engine: &Engine,
+        row: &view::Row,
+        table: &WorkerTable,
+        mut running: RuntimeDetails,
+        hide: impl Fn(&str, &str) -> String,
+    ) -> CompactRow {
+        let path = engine.path(row.path);
+        let annotation = self.get(&path);
+        let worker = row.key.and_then(|key| table.worker(key));
+        let budget = match worker {
+            Some(worker) => worker.limit,
+            None => table.supervisor_budget(&path),
+        };
+
+        let kind = match worker {
+            None => Kind::Supervisor,
+            Some(worker) if worker.plan.task => Kind::Task,
+            Some(worker) if worker.plan.unit.is_some() => Kind::Unit,
+            Some(worker) if worker.plan.oneshot => Kind::Oneshot,
+            Some(_) => Kind::Service,
+        };
+        let state = shown_state(row, &path, kind == Kind::Task);
+
+        let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
+        let external = worker.and_then(|worker| worker.plan.external());
+        let condition = || condition.map(probe).or_else(|| external?.condition());
+        if external.is_some() && running.status.is_none() {
+            let watched = condition().filter(|_| state != State::Starting);
+            running.status =
+                Some(watched.map_or("external".to_owned(), |what| hide(&path, &format!("external: {what}"))));
+        }
+        let mount = running.awaited_mount.take().map(|point| hide(&path, &point.to_string_lossy()));
+        let waits_for = match row.state {
+            view::State::Starting if mount.is_some() => {
+                mount.as_ref().map(|point| format!("mount point {point} (not mounted)"))
+            }
+            view::State::Starting => condition()
+                .map(|condition| hide(&path, &with_last_result(condition, running.probe_failure.as_deref()))),
+            view::State::Waiting => row.waits_for.map(|id| engine.path(id)),
+            _ => None,
+        };
+
+        let moment = Moment::now();
+        let after = table.after(&path);
+        let is_listening =
+            state == State::Up && running.pid.is_none() && worker.is_some_and(|it| it.plan.lazy);
+
+        if let Some(worker) = worker
+            && row.hold.is_none()
+            && row.next.is_none()
+            && !row.manual
+            && !is_listening
+            && !row.stopped_by_hand
+            && waits_for.is_none()
+            && budget.is_none()
+            && after.is_empty()
+            && annotation.is_none_or(|annotation| annotation.cause.is_none())
+            && running.fits_plain_row()
+        {
+            let planned = &worker.plan.path;
+            return CompactRow::Plain(PlainRow {
+                path: if **planned == *path { planned.clone() } else { path.into() },
+                since: moment.to_wall(row.since),
+                entered: row.since.into(),
+                generation: row.generation.0,
+                pid: running.pid.and_then(NonZero::new),
+                restarts: row.restarts,
+                exit: row.exit,
+                kind,
+                state,
+            });
+        }
+
+        let held = row
+            .hold
+            .map(|hold| held(hold, annotation.and_then(|annotation| annotation.holder.as_deref()), moment));
+        let CauseAndIntent { cause: change, wanted } = standing(row, state, annotation, table);
+        let is_success = wanted == Some(Wanted::Completed);
+        let wanted = wanted.unwrap_or(if is_listening { Wanted::Idle } else { Wanted::usual(kind, state) });
+
+        let reason = match &change {
+            // While an external child is up, where its provider runs matters more than why it last went down.
+            _ if external.is_some() && state == State::Up => None,
+            change => {
+                change.as_ref().map(|cause| cause.describe(is_success && row.exit != Some(Exit::Code(0))))
+            }
+        };
+
+        let obstacle = match (state, external.map(|external| &external.device)) {
+            (State::Waiting, _) => waits_for.clone().map(|path| Cause::WaitingFor { path }),
+            (State::Starting, None) => {
+                mount.clone().map(|device| Cause::DeviceMissing { device, is_mount: true })
+            }
+            (State::Starting, Some(Some(device))) => running
+                .probe_failure
+                .map(|_| Cause::DeviceMissing { device: hide(&path, device), is_mount: false }),
+            (State::Starting, Some(None)) if running.provider_stopped => Some(Cause::ExternalStopped),
+            (State::Starting, Some(None)) => Some(Cause::ExternalDown),
+            (State::Up, Some(_)) => {
+                running.unobserved.map(|why| Cause::ExternalUnknown { detail: why.into() })
+            }
+            _ => None,
+        };
+        let cause = obstacle.or(change).or(row.manual.then_some(Cause::Manual));
+
+        let failed_runs = annotation.and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
+        let proof = worker.map(|worker| failed_runs.proof(running.is_checked && !worker.plan.lazy));
+
+        let whole = Row {
+            after: after.to_vec(),
+            path,
+            kind,
+            state,
+            pid: running.pid,
+            generation: row.generation.0,
+            restarts: row.restarts,
+            since: rfc3339(moment.to_wall(row.since)),
+            reason,
+            held,
+            next: row
+                .next
+                .filter(|_| state != State::Stopped && mount.is_none())
+                .map(|at| rfc3339(moment.to_wall(at))),
+            exit: row.exit.map(exit),
+            strategy: budget.and_then(|budget| budget.strategy).map(|s| strategy(s).to_owned()),
+            order: budget.filter(|budget| budget.by_dependencies).map(|_| "dependencies".to_owned()),
+            limit: budget.map(|a| Limit {
+                used: row.used,
+                intensity: a.intensity,
+                period: a.period,
+                exhausted: Some(exhausted(a.exhausted)),
+            }),
+            waits_for,
+            dropped_lines: running.dropped,
+            status_text: running.status,
+            manual: row.manual,
+            health: running.health,
+        };
+
+        CompactRow::Full(Arc::new(ChildState {
+            wanted,
+            cause: cause.map(Box::new),
+            entered: Some(row.since),
+            is_temporary: worker.is_some_and(|worker| worker.restart == spec::Restart::Temporary),
+            is_parked_without_trial: state == State::Parked
+                && worker.is_some()
+                && external.is_none()
+                && !engine.has_failed_trial(row.path),
+            is_on_trial: engine.is_on_apply_trial(row.path),
+            is_followed: worker.is_none() && engine.has_followers(row.path),
+            failing_since: annotation.and_then(|annotation| annotation.outage.as_ref()?.failing_since()),
+            proof,
+            has_failed_by_itself: annotation.is_some_and(|annotation| annotation.has_failed_by_itself),
+            ..ChildState::new(whole)
+        }))
+    }
+}
+
+fn shown_state(row: &view::Row, path: &str, is_task: bool) -> State {
+    match state(row.state) {
+        State::Stopped if is_task && has_completed(row) => State::Done,
+        // The engine keeps the child parked, but an operator has decided that it is no longer wanted.
+        State::Parked if row.stopped_by_hand && path.contains('/') => State::Stopped,
+        state => state,
+    }
+}
+
+fn standing(
+    row: &view::Row,
+    state: State,
+    annotation: Option<&Annotation>,
+    table: &WorkerTable,
+) -> CauseAndIntent {
+    let cause = last_change(row, state, annotation);
+
+    let is_down = row.manual || is_stopped_by_operator(row, state) || matches!(cause, Some(Cause::Removed));
+    let is_success = state == State::Stopped
+        && table.has_completed(row)
+        && matches!(cause, Some(Cause::Exited { .. } | Cause::Killed { .. } | Cause::Ended { .. }));
+
+    CauseAndIntent {
+        cause,
+        wanted: is_down.then_some(Wanted::Down).or(is_success.then_some(Wanted::Completed)),
+    }
+}
+
+fn is_stopped_by_operator(row: &view::Row, state: State) -> bool {
+    matches!(state, State::Stopping | State::Stopped) && row.stopped_by_hand && !row.manual
+}
+
+/// Returns the cause of a child's last change. A requested stop takes precedence over a failure.
+fn last_change(row: &view::Row, state: State, annotation: Option<&Annotation>) -> Option<Cause> {
+    match annotation.and_then(|annotation| annotation.cause.as_deref()) {
+        Some(stop @ Cause::Stopped { .. }) => Some(stop.clone()),
+        _ if is_stopped_by_operator(row, state) => {
+            let operator = annotation.and_then(|annotation| annotation.operator.clone());
+            Some(Cause::Stopped { operator, saved: false })
+        }
+        Some(Cause::RestartedWith { path }) if state == State::Parked => {
+            Some(Cause::DroppedWith { path: path.clone() })
+        }
+        cause => cause.cloned(),
+    }
+}
+
+/// Returns whether a task has returned successfully without being stopped or held.
+fn has_completed(row: &view::Row) -> bool {
+    row.reason == Some(Reason::Normal) && row.hold.is_none() && !row.stopped_by_hand
+}
+
+fn held(hold: Hold, hand: Option<&Who>, moment: Moment) -> Held {
+    let who = hand.cloned().unwrap_or_default();
+    Held { by: who.by, text: who.text, until: hold.until.map(|at| rfc3339(moment.to_wall(at))) }
+}
+
+fn exhausted(then: spec::Exhausted) -> Exhausted {
+    match then {
+        spec::Exhausted::Escalate => Exhausted::Escalate,
+        spec::Exhausted::Park => Exhausted::Park,
+        spec::Exhausted::Exit => Exhausted::Exit,
+        spec::Exhausted::Failover => Exhausted::Failover,
+        spec::Exhausted::Reboot => Exhausted::Reboot,
+    }
+}
+
+fn state(state: view::State) -> State {
+    match state {
+        view::State::Waiting => State::Waiting,
+        view::State::Starting => State::Starting,
+        view::State::Up => State::Up,
+        view::State::Backoff => State::Backoff,
+        view::State::Stopping => State::Stopping,
+        view::State::Stopped => State::Stopped,
+        view::State::Done => State::Done,
+        view::State::Parked => State::Parked,
+    }
+}

@@ -1,0 +1,48 @@
+//! Finds the `runbook` links of the running services.
+
+use std::collections::HashMap;
+
+use super::compact_view::CompactView;
+use crate::record::format::parent;
+use crate::record::view::Row;
+use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
+use crate::util::secrets::hide;
+
+#[cfg(feature = "full")]
+impl crate::runtime::Handle {
+    /// Returns the links by path. An instance has the link of its template.
+    pub(crate) fn runbooks(&self) -> HashMap<String, String> {
+        let plans = self.plans.load();
+        let workers = plans.iter().flat_map(|plan| plan.workers.iter().map(|worker| (&**plan, worker)));
+        find(workers, &self.view.load())
+    }
+}
+
+/// Returns whether a row is that of a supervisor whose children are instances of a template.
+pub(in crate::runtime) fn is_pool(row: &Row) -> bool {
+    row.strategy.as_deref() == Some("simple_one_for_one")
+}
+
+/// Returns the links of these workers, and of their instances in `view`.
+pub(in crate::runtime) fn find<'a>(
+    workers: impl IntoIterator<Item = (&'a RunningPlan, &'a WorkerRef)>,
+    view: &CompactView,
+) -> HashMap<String, String> {
+    let link = |(plan, worker): (&RunningPlan, &WorkerRef)| {
+        worker.runbook.as_ref().map(|link| (worker.path.to_string(), hide(plan.secrets(), link)))
+    };
+    let mut links: HashMap<String, String> = workers.into_iter().filter_map(link).collect();
+    if links.is_empty() {
+        return links;
+    }
+    let mut templates: HashMap<String, String> = HashMap::new();
+    for row in view.rows() {
+        if is_pool(&row) {
+            let template = links.iter().find(|(path, _)| parent(path) == Some(row.path.as_str()));
+            templates.extend(template.map(|(_, link)| (row.path.clone(), link.clone())));
+        } else if let Some(link) = parent(&row.path).and_then(|above| templates.get(above)) {
+            links.insert(row.path.clone(), link.clone());
+        }
+    }
+    links
+}
