@@ -174,7 +174,7 @@ pub(crate) fn terminate_remaining(code: u8) -> u8 {
         verbose: false,
     };
     let mut init = Init::new(command, 0, Terminal { fd: None, group: 0 });
-    init.handle_command_exit(code);
+    init.handle_command_exit(code, None);
     init.run()
 }
 
@@ -260,7 +260,8 @@ impl Init {
             }
             let code = exit_code(status);
             if pid == self.pid && matches!(self.state, State::Running) {
-                self.handle_command_exit(code as u8);
+                let signal = libc::WIFSIGNALED(status).then_some(libc::WTERMSIG(status));
+                self.handle_command_exit(code as u8, signal);
             } else if self.keeper() == Some(pid) {
                 self.handle_tree_exit(code as u8);
             } else if self.command.verbose {
@@ -269,10 +270,10 @@ impl Init {
         }
     }
 
-    fn handle_command_exit(&mut self, code: u8) {
+    fn handle_command_exit(&mut self, code: u8, signal: Option<i32>) {
         self.terminal.take_back(self.pid);
         if self.tree.is_some() {
-            self.report_exit_beside_tree(code);
+            self.report_exit_beside_tree(code, signal);
         } else if self.command.verbose {
             log_line(&format!("{} exited with code {code}", program_name(&self.command)));
         }

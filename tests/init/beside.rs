@@ -60,8 +60,7 @@ fn the_transcript_of_a_container() {
     assert_transcript(
         &own_log(&init),
         "woodward: box ready
-         woodward: sh exited with status 0; stopping the tree
-         woodward: box tree ended: stopped on request",
+         woodward: sh exited with status 0; stopping the tree",
     );
 }
 
@@ -75,7 +74,7 @@ fn the_log_reports_a_failed_step_and_no_command_that_never_ran() {
         log.contains("box/step start failed: exit 1") && log.contains("box/step is not retried"),
         "{log}"
     );
-    assert!(!log.contains("manually") && !log.contains("with status"), "{log}");
+    assert!(["manually", "with status", "essential"].iter().all(|text| !log.contains(text)), "{log}");
 }
 
 #[test]
@@ -128,6 +127,7 @@ fn sigpipe_kills_the_command_but_not_the_process_that_waits_for_the_tree() {
 
     assert_eq!(init.exit_code(), 128 + libc::SIGPIPE, "{}", init.output());
     assert_eq!(init.read("log"), "started\nran\nstopped\n");
+    assert!(init.output().contains("sh failed with status 141 (SIGPIPE)"), "{}", init.output());
 }
 
 #[test]

@@ -98,6 +98,15 @@ fn oom_kills() -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
 }
 
+/// Returns a suffix such as ` (SIGABRT)`.
+fn describe_signal(signal: i32) -> String {
+    let names = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM";
+    match (1..=libc::SIGTERM).zip(names.split(' ')).find(|(number, _)| *number == signal) {
+        Some((_, name)) => format!(" (SIG{name})"),
+        None => format!(" (signal {signal})"),
+    }
+}
+
 fn is_stop_signal(signal: i32) -> bool {
     signal > 0 && STOP_SIGNALS >> (signal - 1) & 1 == 1
 }
@@ -145,7 +154,7 @@ impl Init {
     }
 
     /// Reports how the command has ended. The tree knows only of a request to stop.
-    pub(super) fn report_exit_beside_tree(&self, code: u8) {
+    pub(super) fn report_exit_beside_tree(&self, code: u8, signal: Option<i32>) {
         let Some(tree) = self.tree.as_ref().filter(|tree| tree.has_begun.load(Ordering::Relaxed)) else {
             return;
         };
@@ -156,9 +165,10 @@ impl Init {
             has_failed && i32::from(code) == 128 + libc::SIGKILL && oom_kills() > tree.oom_kills;
 
         let how = if has_failed { "failed" } else { "exited" };
+        let signal = signal.map(describe_signal).unwrap_or_default();
         let cause = if is_oom_kill { ", most likely because the container ran out of memory" } else { "" };
         let then = if tree.keeper.is_some() && !tree.is_stopping { "; stopping the tree" } else { "" };
-        log_line(&format!("{} {how} with status {code}{cause}{then}", program_name(&self.command)));
+        log_line(&format!("{} {how} with status {code}{signal}{cause}{then}", program_name(&self.command)));
     }
 
     /// Stops the tree because the command has exited with `code`. Returns the exit code of the init, or `None`

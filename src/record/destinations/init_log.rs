@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::Meaning;
+use crate::record::events::typed::{Event, TreeOutcome};
 use crate::record::format::parent;
 
 #[derive(Default)]
@@ -39,6 +40,11 @@ impl InitLog {
             }
             // An operator's reason for a shutdown is recorded with the request to stop.
             EventKind::Asked => event.operator().is_some(),
+            // The end of the container's command arrives as a request too, and has been reported.
+            EventKind::TreeEnded => !matches!(
+                event.event(),
+                Event::TreeEnded { how: Some(TreeOutcome::Stopped), cause: None, .. }
+            ),
             EventKind::Adopted
             | EventKind::Started
             | EventKind::MainProcess
