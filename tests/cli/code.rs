@@ -48,7 +48,7 @@ fn woodward_says_that_it_cannot_deploy_or_restore_code_without_the_key_files() {
 
     assert!(!check(&bed, &["apply", "--var", "n=2"], 0, &[]).contains("`files`"));
     for command in [&["rollback", "--dry-run"][..], &["rollback"]] {
-        check(&bed, command, 0, &["going back restores no code"]);
+        check(&bed, command, 0, &["going back changes no files"]);
     }
 }
 

@@ -76,11 +76,11 @@ fn a_bad_deploy() {
          shop/worker  restarted, up after N, pid N (environment.RELEASE changed)
          note: revision 2 of shop was rolled back, but is still on disk at DIR/shop.toml, and the next start, \
          such as at a boot, would run it; restore or fix the files, and run woodward apply DIR/shop.toml
-         last output of the failed release:
+         last output of shop/web in the failed release:
          | no module named shop
          shop is up
          cannot apply: shop/web failed (exit 1 before it was ready); rolled back to the previous configuration
-         hint: find the cause with woodward events shop/web and woodward logs shop/web");
+         hint: fix the cause and apply again; for more output, run woodward logs shop/web");
     check(&bed, &["shutdown"], 0, &[]);
 }
 

@@ -36,7 +36,7 @@ fn a_failed_start_is_parked_and_undo_restores_the_last_release_that_worked() {
     for expected in ["| no such table", "t/web is parked (exit 3", "woodward rollback t"] {
         assert!(text.contains(expected), "{text}");
     }
-    assert!(!text.contains("t is up"), "{text}");
+    assert!(!text.contains("t is up") && !text.contains("is running, but"), "{text}");
     kill_the_daemon(&bed);
     assert_eq!(bed.state("t/web"), "parked");
     apply(&bed, &["--var", "run=exit 4"], 1);
@@ -285,7 +285,7 @@ fn a_tree_started_through_a_symlink_follows_the_link() {
 fn a_rollback_labels_the_output_of_the_failed_release() {
     let bed = Bed::up(SITE);
     let text = apply(&bed, &["--rollback", "--var", "run=echo no database; exit 1"], 1);
-    let (_, output) = text.split_once("\nlast output of the failed release:\n").expect(&text);
+    let (_, output) = text.split_once("\nlast output of t/web in the failed release:\n").expect(&text);
     assert!(output.trim_start().starts_with("| no database\n"), "{text}");
     bed.stop();
 }

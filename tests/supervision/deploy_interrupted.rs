@@ -198,7 +198,7 @@ fn the_hints_after_a_rollback_lead_to_the_failure() {
     bed.write("fail", "");
     let text = apply(&bed, &["--var", "r=9", "--rollback"], 1);
     assert!(!text.contains("is parked"), "{text}");
-    assert!(text.contains("woodward events t/w0 and woodward logs t/w0"), "{text}");
+    assert!(text.contains("for more output, run woodward logs t/w0"), "{text}");
     assert!(bed.client_ok(&["events", "t/w0"]).contains("exit 1"));
     assert!(bed.client_ok(&["logs", "t/w0"]).contains("release 9"));
 

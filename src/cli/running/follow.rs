@@ -97,8 +97,8 @@ struct Follower<'a> {
     /// The path of the last of them and the text of its start, until its result is known.
     running_first: Option<(String, String)>,
     forecasts: Vec<Forecast>,
-    /// The trees that run, each with whether its change has succeeded.
-    running: Vec<(String, bool)>,
+    /// The trees that run, each with the error if its change has failed.
+    running: Vec<(String, Option<String>)>,
     /// The trees that do not run here, each with its summary.
     inactive: Vec<(String, String)>,
     revisions: BTreeMap<String, u64>,
@@ -244,8 +244,8 @@ impl<'a> Follower<'a> {
         // Without a heading, the lines would appear to come from the service or the release that was named last.
         let heading = match &step {
             Step::Outcome { lines, .. } if !lines.is_empty() => {
-                let source = if self.is_rolling_back { "the failed release" } else { &lines[0].path };
-                format!("{}last output of {source}:\n", self.printer.flush())
+                let release = if self.is_rolling_back { " in the failed release" } else { "" };
+                format!("{}last output of {}{release}:\n", self.printer.flush(), lines[0].path)
             }
             _ => String::new(),
         };
@@ -254,7 +254,7 @@ impl<'a> Follower<'a> {
         match step {
             Step::Outcome { path, row: Some(row), problem, .. } if output.wait && row.state == State::Up => {
                 // A running root does not mean that its services are up, so the summary is made later.
-                self.running.push((path, problem.is_none()));
+                self.running.push((path, problem.map(|problem| problem.error)));
                 text
             }
             Step::Outcome { path, problem: None, .. } if output.wait && !output.json => {
@@ -288,12 +288,19 @@ impl<'a> Follower<'a> {
         if let Some(digest) = digest.filter(|_| is_text && self.route.is_apply()) {
             report::print(&format!("to apply exactly this, add --expect {digest}\n"));
         }
-        for (tree, succeeded) in self.running.iter().filter(|_| is_text) {
-            let forecast = self.forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
-            let is_certain = (*succeeded || self.is_rolling_back) && !self.has_taken_port;
-            let subject = if *succeeded { self.subject(tree) } else { tree.clone() };
+        for (tree, error) in self.running.iter().filter(|_| is_text) {
+            let succeeded = error.is_none();
+            let forecast = self.forecasts.iter().rfind(|forecast| succeeded && forecast.tree == *tree);
+            let is_certain = (succeeded || self.is_rolling_back) && !self.has_taken_port;
+            let subject = if succeeded { self.subject(tree) } else { tree.clone() };
             let summary = final_summary(client, endpoint, tree, &subject, forecast, is_certain);
-            report::print(&self.style.for_locale(&summary));
+
+            // The error follows, and may name the same services.
+            let down = summary.trim_end().split_once(", but ").map(|(_, down)| down);
+            let is_repeated = error.as_deref().zip(down).is_some_and(|(error, down)| error.contains(down));
+            if !is_repeated {
+                report::print(&self.style.for_locale(&summary));
+            }
         }
         for (tree, summary) in self.inactive.drain(..) {
             let elsewhere = locate_remote(client, endpoint, &tree);

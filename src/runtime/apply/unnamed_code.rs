@@ -27,7 +27,8 @@ impl Proposal {
         let mut unnamed = workers().filter(|worker| has_unnamed_code(worker));
 
         if self.purpose == Purpose::Undo {
-            let text = "going back restores no code: services without `files` start from what is on disk now";
+            let text =
+                "going back changes no files: services without `files` run the code that is on disk now";
             return unnamed.any(|worker| !stays(worker)).then(|| text.to_owned());
         }
 

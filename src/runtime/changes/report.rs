@@ -207,7 +207,7 @@ impl Changes {
     /// restored configuration.
     fn hint_after_rollback(&self, path: &str) -> String {
         match self.runtime.view().row(path) {
-            Some(_) => format!("find the cause with woodward events {path} and woodward logs {path}"),
+            Some(_) => format!("fix the cause and apply again; for more output, run woodward logs {path}"),
             None => format!(
                 "the rollback removed {path}; to examine it, apply again without --rollback and run woodward why {path}"
             ),

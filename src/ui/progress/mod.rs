@@ -122,7 +122,8 @@ impl ProgressPrinter {
             Step::Fact(fact) => self.format_event(fact),
             Step::Outcome { path, row, problem, lines } => {
                 let own_start = self.children.get_mut(path).and_then(|child| {
-                    let is_up = problem.is_none() && row.as_ref().is_some_and(|row| row.state == State::Up);
+                    let is_up = problem.is_none()
+                        && row.as_ref().is_some_and(|row| matches!(row.state, State::Up | State::Done));
                     child.withheld.take_if(|_| is_up)
                 });
                 let mut out = self.flush();
@@ -253,6 +254,12 @@ impl ProgressPrinter {
             }
             // The one-shot has not run, because it has run first or because a rollback skips it.
             EventKind::Done if child.operation.is_none() && self.verb == "apply" => None,
+            EventKind::Done if is_requested && self.verb == "start" && child.withheld.is_none() => {
+                let after = child.end(fact.at);
+                let (description, summary) = (format!("done{after}"), format!("finished{after}"));
+                child.withheld = Some(Withheld::Start { description, summary });
+                None
+            }
             kind @ (EventKind::Done | EventKind::Declined | EventKind::StartFailed) => {
                 let after = child.end(fact.at);
                 child.withheld.take_if(is_stop);

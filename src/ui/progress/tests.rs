@@ -198,6 +198,16 @@ fn a_failed_restart_reports_the_services_that_stay_down_and_a_crash_after_the_st
 }
 
 #[test]
+fn the_run_of_a_job_is_reported_once() {
+    let steps = [
+        fact(0, "t/job", "starting", ""),
+        fact(901, "t/job", "done", "done"),
+        outcome(row("t/job", State::Done, None), None, &[]),
+    ];
+    assert_eq!(print_steps("start", "t/job", &steps).0, "t/job is done; finished after 901ms\n");
+}
+
+#[test]
 fn losing_the_daemon_is_reported_as_a_failure() {
     let (_, end) = print_steps("stop", "t/a", &[fact(0, "t/a", "asked", "")]);
     assert_eq!(end.unwrap_err().code, Code::TryAgain);
