@@ -33,7 +33,7 @@ fn a_failed_start_is_parked_and_undo_restores_the_last_release_that_worked() {
     let bed = Bed::up(SITE);
     let db = bed.pid("t/db");
     let text = apply(&bed, &["--var", "run=echo no such $(echo table); exit 3"], 1);
-    for expected in ["| no such table", "t/web is parked (exit 3", "woodward rollback t"] {
+    for expected in ["| no such table", "t/web is parked (exit 3", "replaced and run woodward rollback t"] {
         assert!(text.contains(expected), "{text}");
     }
     assert!(!text.contains("t is up") && !text.contains("is running, but"), "{text}");

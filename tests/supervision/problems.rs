@@ -155,9 +155,11 @@ fn the_alert_for_a_failed_deploy_advises_a_rollback_and_is_repeated() {
     let alert = message(&bed, "after the deploy of revision 2");
     assert_eq!(alert["problems"][0]["command"], "woodward rollback t");
     assert!(!alert["text"].to_string().contains("woodward start"), "{alert}");
+    assert!(alert["why"].to_string().contains("restore any code that was replaced"), "{alert}");
     assert_eq!(message(&bed, "Still open: t/web")["severity"], "critical");
     let why = bed.client_ok(&["why", "t/web"]);
     assert!(why.contains("woodward rollback t") && !why.contains("woodward start"), "{why}");
+    assert!(why.contains("after restoring any replaced code"), "{why}");
 
     bed.client_ok(&["rollback", "t"]);
     assert_eq!(bed.state("t/web"), "up");

@@ -322,6 +322,7 @@ impl EventReader {
         if !self.without_rollback.contains(tree) {
             finding.advice = Some(Advice { command, text });
             finding.fault.needs_rollback = true;
+            finding.fault.cause.push_str(" Before a rollback, restore any code that was replaced.");
         }
 
         finding

@@ -190,8 +190,9 @@ impl Changes {
                 }
                 None if change.order.rollback => failure.message.push_str("; no rollback was done"),
                 None if fault.is_revertible() && revision.is_some() && !is_going_back && can_go_back => {
-                    let undo =
-                        format!("go back with woodward rollback {tree}, or fix the cause and apply again");
+                    let undo = format!(
+                        "restore any code that was replaced and run woodward rollback {tree}, or fix the cause and apply again"
+                    );
                     failure.hint = Some(undo);
                 }
                 None => {}

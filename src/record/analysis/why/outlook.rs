@@ -88,7 +88,8 @@ impl super::Why {
 
         self.now = Some(parts.join("; "));
         if problem.needs_rollback && !problem.recovering {
-            self.next = Some(format!("run {}, or fix the cause and apply again", problem.next_step));
+            let rollback = format!("run {} after restoring any replaced code", problem.next_step);
+            self.next = Some(format!("{rollback}, or fix the cause and apply again"));
         }
     }
 }
