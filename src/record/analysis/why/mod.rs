@@ -283,6 +283,9 @@ impl<'a> Chain<'a> {
                 Event::TreeEnded { .. } if self.lease.is_some() => {
                     "tree ended: the lease was lost".to_owned()
                 }
+                Event::Plain(EventKind::Done) if self.is_passed_over(at) => {
+                    "not run at this point; it counts as done".to_owned()
+                }
                 _ => fact.text.clone(),
             },
             fact: (**fact).clone(),
@@ -296,6 +299,15 @@ impl<'a> Chain<'a> {
             fact: fact.clone(),
         });
         earlier.chain(shown.map(step)).collect()
+    }
+
+    /// Returns whether an apply has completed the one-shot of the event at index `at` without starting it. That
+    /// happens to an `apply_first` one-shot, which runs before an apply and not at all in a rollback.
+    fn is_passed_over(&self, at: usize) -> bool {
+        let path = &self.events[at].path;
+        let has = |kind: EventKind| self.events[..at].iter().any(|it| it.path == *path && it.has_kind(kind));
+
+        (has(EventKind::StartedByApply) || has(EventKind::RestartedByApply)) && !has(EventKind::Starting)
     }
 
     /// Returns whether an event concerns this path and is not covered better by another event.

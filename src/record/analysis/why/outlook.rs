@@ -26,8 +26,10 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
 
     let lasts = since.map(|ms| format!(" for {}", about(Duration::from_millis(ms)))).unwrap_or_default();
     let mut text = format!("{}{lasts}", state_name(row.state));
-    if let Some(health) = &row.health {
-        text.push_str(&format!(", health checks passed: {}", health.now().words(known.zone)));
+    if let Some(health) = row.health.as_ref().map(|health| health.now())
+        && (health.asked > 0 || health.waits_for.is_some() || health.last_failure.is_some())
+    {
+        text.push_str(&format!(", health checks passed: {}", health.words(known.zone)));
     }
     if let Some(protection) = row.protection.as_ref().filter(|it| it.drained) {
         text.extend(protection.clauses().iter().map(|clause| format!("; {clause}")));

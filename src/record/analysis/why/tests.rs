@@ -413,6 +413,7 @@ fn the_now_line_includes_health_check_results() {
         let rows = [&row];
         explain(&Known { path: "t/a", facts: &[], rows: &rows, lines: &[], now: AT + 38_000, zone: 0 }).now
     };
+    assert_eq!(of(Health::default()).as_deref(), Some("up for 38s"));
     let good = Health { good: 7, asked: 7, ..Health::default() };
     assert_eq!(of(good.clone()).as_deref(), Some("up for 38s, health checks passed: 7 of 7"));
     let waits = Health { waits_for: Some("t/db".to_owned()), ..good.clone() };
@@ -466,4 +467,16 @@ fn a_crash_under_a_hold_still_explains_the_restart_after_the_release() {
     let later = |generation, kind| FactLine { incident: 9, ..fact(5, "t/a", generation, kind, "") };
     let facts = [killed(), later(1, "released"), later(2, "starting"), later(2, "ready")];
     assert_eq!(answer_of(&facts), "t/a was restarted because it was killed");
+}
+
+#[test]
+fn a_migration_that_an_apply_passes_over_is_not_shown_as_a_run() {
+    for (kinds, has_run) in
+        [(&["restarted_by_apply", "done"][..], false), (&["restarted_by_apply", "starting", "done"], true)]
+    {
+        let facts: Vec<FactLine> = kinds.iter().map(|kind| fact(0, "t/migrate", 1, kind, kind)).collect();
+        let text = check("t/migrate", &facts, &[], &[], AT);
+
+        assert_eq!(text.contains("not run at this point"), !has_run, "{text}");
+    }
 }
