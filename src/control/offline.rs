@@ -444,8 +444,7 @@ impl LastKnown {
 
         // The usual next step is `status`, which would only show this problem again.
         let mut list = ProblemList::derive(&self.report(), self.last_seen);
-        let last_boot = self.all_events.iter().rev().find_map(FactLine::boot);
-        let has_rebooted = last_boot.zip(boot).is_some_and(|(last, now)| last != now);
+        let has_rebooted = self.is_of_earlier_boot(boot);
         let is_booting = has_rebooted && u128::from(uptime) < condition::PROBLEM_AFTER.as_millis();
 
         let is_unsupervised = |kind: &condition::ProblemKind| *kind == condition::ProblemKind::Unsupervised;
@@ -460,12 +459,24 @@ impl LastKnown {
         list
     }
 
+    /// Returns whether its last daemon is known to have run in another boot than `boot`.
+    fn is_of_earlier_boot(&self, boot: Option<&str>) -> bool {
+        let last_boot = self.all_events.iter().rev().find_map(FactLine::boot);
+        last_boot.zip(boot).is_some_and(|(last, now)| last != now)
+    }
+
     /// Corrects the rows for the absence of a daemon: a service with a live process is up, and nothing is
     /// starting, stopping or waiting.
     fn reconcile_with_processes(&mut self, noted: &[Noted]) {
         // If two processes have the same name, the first one wins.
         let noted: HashMap<&str, i32> =
             noted.iter().rev().map(|noted| (noted.name.as_str(), noted.pid)).collect();
+        let detail = if self.is_of_earlier_boot(clock::boot().as_deref()) {
+            "went down with the host"
+        } else {
+            "exited while no daemon was running"
+        };
+
         for row in self.rows.iter_mut().filter(|row| row.kind != Kind::Supervisor) {
             let known = noted.get(row.path.as_str()).copied();
             // External children and supervisors without children never have a process.
@@ -477,9 +488,7 @@ impl LastKnown {
                 (Some(_), _) => row.state = State::Up,
                 (None, State::Up | State::Stopping | State::Starting) if had_process => {
                     row.state = State::Stopped;
-                    row.set_cause(Some(Cause::Ended {
-                        detail: "exited while no daemon was running".to_owned(),
-                    }));
+                    row.set_cause(Some(Cause::Ended { detail: detail.to_owned() }));
                 }
                 (None, State::Stopped | State::Done | State::Parked) => {}
                 (None, _) => row.state = State::Stopped,
@@ -819,7 +828,11 @@ mod tests {
         let last = replay(vec![
             FactLine::new(1, 0, "", 0, started, String::new()),
             FactLine::note(2, 1, "t", 1, "starting", String::new()),
+            FactLine::note(3, 1, "t/a", 2, "starting", String::new()),
+            FactLine::note(4, 1, "t/a", 2, "started", String::new()).with("pid", i32::MAX),
         ]);
+        assert_eq!(last.rows[1].reason.as_deref(), Some("went down with the host"));
+
         let cause =
             |boot, uptime| last.problems_in_boot(Some(boot), uptime).problems.pop().map(|it| it.cause);
 
