@@ -20,6 +20,7 @@ use crate::record::events::fact::{self, FactLine};
 use crate::record::events::kinds::EventKind;
 use crate::record::format::{is_within, span};
 use crate::record::state::Moment;
+use crate::record::{EXCERPT_WINDOW, masked_excerpt};
 use crate::util::secrets::{hide, hide_arguments};
 use crate::util::values::shell_quote;
 
@@ -55,6 +56,7 @@ pub(super) async fn show<H: DaemonApi>(
     let plan = server.daemon.plan_excerpt(&path);
     let planned = plan.as_deref().and_then(|plan| ChildPlan::find(plan, &path));
     let record = &server.daemon;
+    let lines = record.lines(std::slice::from_ref(&path), EXCERPT_WINDOW);
     let mut shown = Shown {
         path: path.clone(),
         rows: Vec::new(),
@@ -68,11 +70,7 @@ pub(super) async fn show<H: DaemonApi>(
             .map(|planned| planned.settings(&record.set_values(&path)))
             .unwrap_or_default(),
         runs: last_runs(&record.steady_facts(&path), &path),
-        lines: record
-            .lines(std::slice::from_ref(&path), MAX_LINES)
-            .iter()
-            .map(|line| (**line).clone())
-            .collect(),
+        lines: masked_excerpt(&lines, MAX_LINES, plan.as_deref()),
         goes_along: Vec::new(),
         stays_up: Vec::new(),
     };

@@ -76,7 +76,7 @@ use output::backpressure::{Backpressure, Deliveries};
 #[cfg(feature = "full")]
 pub(crate) use output::last_lines::COUNT as LAST_LINES;
 use output::last_lines::LineTimes;
-pub(crate) use output::last_lines::excerpt;
+pub(crate) use output::last_lines::{WINDOW as EXCERPT_WINDOW, excerpt, masked_excerpt};
 use output::line_seconds::LineSeconds;
 use output::line_splitter::LineSplitter;
 use output::logger::Logger;

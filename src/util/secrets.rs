@@ -155,6 +155,16 @@ pub(crate) fn in_arguments(arguments: &[impl AsRef<str>]) -> Vec<String> {
     find(&text).into_iter().map(|range| text[range].to_owned()).collect()
 }
 
+/// Returns the secrets inside a value, such as the password of a URL, which a service may print on their own.
+/// The mask of a very short one would give it away, and so would that of one which the value repeats.
+pub(crate) fn in_value(value: &str) -> Vec<String> {
+    let found = find(value).into_iter().map(|range| &value[range]);
+    let is_distinct = |secret: &&str| secret.len() >= 4 && value.matches(*secret).nth(1).is_none();
+
+    // The limit keeps a huge value from taking quadratic time.
+    found.take(100).filter(is_distinct).map(str::to_owned).collect()
+}
+
 /// Returns whether `text` contains a secret of a recognised form.
 #[cfg(feature = "full")]
 pub(crate) fn are_in(text: &str) -> bool {

@@ -174,6 +174,8 @@ fn the_excerpt_of_a_node_crash_names_the_missing_module() {
     let error = "Error: Cannot find module 'no-such-module'";
     check(&bed, &["start", "app"], 1, &[error]);
     check(&bed, &["why", "app"], 0, &[error]);
+    let status = bed.client(&["status", "app"]);
+    assert!(String::from_utf8_lossy(&status.stdout).contains(error), "{status:?}");
     check(&bed, &["events", "--json"], 0, &[error]);
     bed.stop();
 }

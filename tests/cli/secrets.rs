@@ -172,6 +172,21 @@ fn the_key_of_a_webhook_is_private_and_gone_after_a_shutdown() {
 }
 
 #[test]
+fn the_excerpt_of_a_failed_apply_masks_the_password_of_a_url() {
+    let tree = "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n";
+    let bed = Bed::up(tree);
+    bed.write("env", "DATABASE_URL=postgres://app:hush-url@db/shop\n");
+    bed.write("app.sh", "echo refused hush-url; exit 1");
+    let app = "id = 'app'\ncommand = 'sh ${dir}/app.sh'\nenvironment_file = 'env'\nready.log = 'listening'";
+    bed.write("tree.toml", &format!("{tree}[[child]]\n{app}"));
+
+    for command in [&["apply"][..], &["why", "app"], &["status", "app"], &["start", "app"]] {
+        assert_masked(&bed, command, "refused (not shown)");
+    }
+    bed.stop();
+}
+
+#[test]
 fn hosts_from_an_environment_file_are_shown() {
     let bed = Bed::new();
     bed.write("env", "ADDRESS=192.0.2.17\nDB_HOST=db01.example\nMAIL_HOST=ana:hush@mail\nKEY=hush.example");

@@ -13,6 +13,7 @@ use crate::alert::Alerter;
 use crate::alert::transport::DeliveryError;
 use crate::os::clock;
 use crate::record::format::{is_within, printable};
+use crate::record::{EXCERPT_WINDOW, excerpt};
 use crate::runtime::Handle;
 use crate::util::secrets::hide;
 use crate::util::task::boxed;
@@ -161,13 +162,13 @@ fn last_lines(runtime: &Handle, path: &str) -> Vec<String> {
     let plans = runtime.plan_headers();
     let secrets =
         plans.iter().find(|plan| is_within(path, &plan.tree.id)).map_or(&[][..], |plan| &plan.secrets);
-    let lines = runtime.record().lines(&[path.to_owned()], QUOTED_LINES);
+    let lines = excerpt(&runtime.record().lines(&[path.to_owned()], EXCERPT_WINDOW), QUOTED_LINES);
     lines.iter().map(|line| printable(&hide(secrets, &line.text)).into_owned()).collect()
 }
 
 /// Returns whether the lines that a message would quote for `path` have the system's text for a full disk.
 pub(super) fn reports_full_disk(runtime: &Handle, path: &str) -> bool {
-    let lines = runtime.record().lines(&[path.to_owned()], QUOTED_LINES);
+    let lines = excerpt(&runtime.record().lines(&[path.to_owned()], EXCERPT_WINDOW), QUOTED_LINES);
 
     lines.iter().any(|line| line.text.to_lowercase().contains("no space left on device"))
 }

@@ -134,7 +134,7 @@ impl<H: DaemonApi> Backend<H> {
 
         let mut lines = self.lines(&path, usize::MAX);
         lines.retain(|line| line.generation == generation);
-        crate::record::excerpt(&lines, count)
+        crate::record::masked_excerpt(&lines, count, self.plan_excerpt(&path[0]).as_deref())
     }
 
     /// Returns the first `count` lines that were printed at and below `path` since the wall clock showed `since`.

@@ -4,12 +4,15 @@
 use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::stream::{Source, Stream};
 use crate::os::clock;
+use crate::plan::Plan;
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::LastLines;
+use crate::util::secrets::hide;
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 
@@ -18,7 +21,7 @@ pub(crate) const COUNT: usize = 5;
 /// Each stored line is cut to this many characters, because a crash loop must not flood the history.
 const MAX_CHARS: usize = 300;
 /// The number of lines in which the beginning of a stack trace is looked for.
-const WINDOW: usize = 50;
+pub(crate) const WINDOW: usize = 50;
 
 /// Returns the `count` lines that explain a crash best, which are usually the last ones. Node.js and Java print
 /// the error above its stack trace, so the excerpt then begins there, and only its last line is the final one.
@@ -32,6 +35,16 @@ pub(crate) fn excerpt<L: Borrow<Line>>(lines: &[L], count: usize) -> Vec<Line> {
         }
         _ => lines[tail..].iter().copied().cloned().collect(),
     }
+}
+
+/// Like [`excerpt`], with the secrets of `plan` masked as in the history.
+pub(crate) fn masked_excerpt(lines: &[Arc<Line>], count: usize, plan: Option<&Plan>) -> Vec<Line> {
+    let secrets = plan.map_or(&[][..], |plan| &plan.secrets[..]);
+    let mut lines = excerpt(lines, count);
+    for line in &mut lines {
+        line.text = hide(secrets, &line.text);
+    }
+    lines
 }
 
 /// Returns the index of the line that names the error, if the lines end with a stack trace.

@@ -287,7 +287,7 @@ impl Changes {
         self.runtime.record.read_out(&path).await;
         let mut lines = self.runtime.record.lines(&path, usize::MAX);
         lines.retain(|line| line.generation == generation);
-        crate::record::excerpt(&lines, LAST_LINES)
+        crate::record::masked_excerpt(&lines, LAST_LINES, self.runtime.plan_excerpt(&path[0]).as_deref())
     }
 }
 

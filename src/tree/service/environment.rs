@@ -27,7 +27,7 @@ use crate::tree::syntax::decoded::TypedValue;
 use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::source::Span;
-use crate::util::secrets::{is_address, is_path, is_quantity, is_setting, names_a_secret};
+use crate::util::secrets::{in_value, is_address, is_path, is_quantity, is_setting, names_a_secret};
 use crate::util::sort::CollectMap;
 use crate::util::values::encoding;
 
@@ -201,10 +201,11 @@ impl Environments {
     /// match unrelated text, so they are masked only if they have the name of a secret.
     pub fn secrets(&self) -> std::collections::BTreeSet<String> {
         let pairs = self.files.values().flat_map(|contents| &contents.pairs);
+        let parts = pairs.clone().flat_map(|(_, value)| in_value(value));
         let secrets = pairs.filter(|(name, value)| {
             may_be_secret(name, value) && value.len() >= if is_secret_name(name) { 4 } else { 8 }
         });
-        secrets.map(|(_, value)| value.clone()).collect()
+        secrets.map(|(_, value)| value.clone()).chain(parts).collect()
     }
 
     /// Returns the variables from the root's `environment_file`. The whole tree depends on them, so a refused

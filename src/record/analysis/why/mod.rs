@@ -411,7 +411,9 @@ impl<'a> Chain<'a> {
         // The in-memory log has whole lines, but it may have lost them, or their times, since the crash.
         let stored = ended.last_lines();
         let is_intact = last.len() >= stored.len() && last.iter().all(|line| line.at > 0);
-        if is_intact || stored.is_empty() { last } else { stored }
+        // Only the stored lines have their secrets masked.
+        let has_secret = stored.iter().any(|line| line.text.contains(crate::util::secrets::HIDDEN));
+        if (is_intact && !has_secret) || stored.is_empty() { last } else { stored }
     }
 }
 
