@@ -17,7 +17,6 @@ use crate::plan::ChildPath;
 use crate::record::format::is_within;
 use crate::record::state::{Cause, ChildState};
 use crate::record::view::State;
-use crate::record::waits::WaitKind;
 use crate::record::work::WorkAtRisk;
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::verdict::waiting::describe;
@@ -390,12 +389,6 @@ fn send_one(
         .with_all("", &request.query)
         .optional("text", args.message.as_ref())
         .flag("no_wait", args.no_wait);
-
-    match request.command {
-        "restart" => own_wait::expect(&endpoint.socket, WaitKind::Restart, &[path.to_owned()]),
-        "stop" => own_wait::expect(&endpoint.socket, WaitKind::Stop, &[path.to_owned()]),
-        _ => {}
-    }
 
     let mut printer = ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
     let mut along = Vec::new();

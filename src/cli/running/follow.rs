@@ -15,7 +15,6 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{Marks, Notice};
 use crate::record::format::printable;
 use crate::record::view::{Kind, Row, State};
-use crate::record::waits::WaitKind;
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::plans::values::ChangedValue;
 use crate::runtime::verdict::waiting::describe;
@@ -64,9 +63,6 @@ pub(in crate::cli) fn send_and_follow(
         let mut follower = Follower::new(endpoint, route, output, wait);
         wait.waiting_for("the daemon to check and prepare the change");
         let mut tells_bridge = !output.json && std::env::var_os(REQUESTER_VARIABLE).is_some();
-        if !route.has("dry_run") {
-            own_wait::expect(&endpoint.socket, WaitKind::Apply, &[]);
-        }
         let streamed = own_wait::stream(client, endpoint, route.clone(), |json, step| {
             if std::mem::take(&mut tells_bridge) {
                 report::print_stderr(FILES_READ);

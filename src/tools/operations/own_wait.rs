@@ -15,11 +15,8 @@ use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{self, Client, Endpoint};
 use crate::control::message::{Problem, Step};
 use crate::control::target::invalid_response;
-use crate::os::clock;
 use crate::os::own_process::signal_pipe::SignalPipe;
 use crate::record::events::kinds::EventKind;
-use crate::record::format::from_rfc3339;
-use crate::record::waits::{OpenWait, WaitKind};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sync::Locked;
 
@@ -29,40 +26,10 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// How many requests in a row may end without a line before the command gives up.
 const MAX_EMPTY_RESPONSES: u32 = 3;
 
-/// How long an interrupt waits to learn whether a request has caused a wait.
-const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(2);
-const INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
-
 /// The socket and the ID of the wait that this process has caused.
 static OWN_WAIT: Mutex<Option<(PathBuf, String)>> = Mutex::new(None);
-/// The request that is under way, until it is known whether it waits.
-static EXPECTED: Mutex<Option<Expected>> = Mutex::new(None);
-/// What an interrupt prints if there is no wait. It is locked while an interrupt is being handled.
+/// What an interrupt prints if there is no such wait.
 static INTERRUPT_TEXT: Mutex<Option<String>> = Mutex::new(None);
-
-/// A wait that a request may cause. The daemon reports it only when a probe has found a service busy.
-#[derive(Clone)]
-struct Expected {
-    socket: PathBuf,
-    kind: WaitKind,
-    paths: Vec<String>,
-    since: u64,
-}
-
-impl Expected {
-    /// Returns the ID of the wait if the daemon lists it. A listed apply may be that of another client, which
-    /// is ahead in the queue.
-    fn find(&self) -> Option<String> {
-        let is_own = |wait: &OpenWait| {
-            wait.kind == self.kind
-                && wait.kind != WaitKind::Apply
-                && wait.can_cancel
-                && (self.paths.is_empty() || self.paths.contains(&wait.path))
-                && from_rfc3339(&wait.since) >= Some(self.since)
-        };
-        Some(block_on(routes::waits().call(&self.socket))?.ok()?.into_iter().find(is_own)?.id)
-    }
-}
 
 /// The line on standard error by which a command under `-H` names its wait to the bridge.
 #[derive(Serialize, Deserialize)]
@@ -99,7 +66,6 @@ pub(crate) fn stream(
                     own = None;
                     forget();
                 }
-                Step::Plan { .. } if own.is_none() => forget(),
                 _ => {}
             }
             on_step(text, step);
@@ -133,20 +99,9 @@ fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bo
     false
 }
 
-/// Call this before a request that may wait for busy services, so that Ctrl-C and SIGTERM also cancel a wait
-/// that the daemon has not reported yet. The operation is on one of `paths`, or on any path if there are none.
-pub(crate) fn expect(socket: &Path, kind: WaitKind, paths: &[String]) {
-    if std::env::var_os(client::REQUESTER_VARIABLE).is_none() {
-        *EXPECTED.locked() =
-            Some(Expected { socket: socket.to_owned(), kind, paths: paths.to_vec(), since: clock::wall() });
-        catch_interrupts();
-    }
-}
-
 /// Makes Ctrl-C, SIGTERM and `--timeout` cancel this wait before they terminate the process.
 pub(crate) fn cancel_on_interrupt(socket: &Path, id: &str) {
     *OWN_WAIT.locked() = Some((socket.to_owned(), id.to_owned()));
-    *EXPECTED.locked() = None;
 
     if std::env::var_os(client::REQUESTER_VARIABLE).is_some()
         && let Ok(line) = serde_json::to_string(&OwnWait { socket: socket.to_owned(), id: id.to_owned() })
@@ -179,11 +134,9 @@ fn catch_interrupts() {
     });
 }
 
-/// Undoes [`expect`] and [`cancel_on_interrupt`]. It blocks while an interrupt is being handled, which
-/// decides the exit status.
+/// Undoes [`cancel_on_interrupt`]. It blocks while an interrupt is being handled, which decides the exit
+/// status.
 pub(crate) fn forget() {
-    *EXPECTED.locked() = None;
-    let _interrupt = INTERRUPT_TEXT.locked();
     *OWN_WAIT.locked() = None;
 }
 
@@ -192,20 +145,11 @@ fn cancel_at_signal(signals: SignalPipe) {
     // A second Ctrl-C terminates the process even if the daemon hangs.
     drop(signals);
 
-    let text = INTERRUPT_TEXT.locked();
-    for () in attempts(INTERRUPT_INTERVAL, INTERRUPT_TIMEOUT) {
-        let Some(expected) = EXPECTED.locked().clone() else { break };
-        if let Some(id) = expected.find() {
-            cancel_on_interrupt(&expected.socket, &id);
-            break;
-        }
-    }
-
     cancel(|result| {
         match result {
             Some(Ok(())) => print_stderr("the operation was cancelled"),
             Some(Err(failure)) => print_stderr(failure.render()),
-            None => text.iter().for_each(print_stderr),
+            None => INTERRUPT_TEXT.locked().iter().for_each(print_stderr),
         }
         // If the signal is ignored, the command goes on to report the outcome.
         let _ = Signal::try_from(i32::from(number)).and_then(raise);

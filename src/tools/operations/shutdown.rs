@@ -20,7 +20,6 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::format::printable;
 use crate::record::state::ChildState;
-use crate::record::waits::WaitKind;
 use crate::record::work::{CutWork, WorkAtRisk};
 use crate::runtime::systemd::own_unit::{TIMEOUT, Unit, UnitState};
 use crate::ui::progress::ProgressPrinter;
@@ -84,9 +83,6 @@ pub(crate) fn shut_down_with_progress(
     let mut begun = false;
     let mut unwritten = Vec::new();
     wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
-    if request.when_idle {
-        own_wait::expect(&endpoint.socket, WaitKind::Shutdown, &[]);
-    }
     let streamed = client.follow(endpoint, route, |text| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
         match &step {

@@ -19,20 +19,6 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A group that another node has not begun to stop after this time is probably delayed there.
 const REMOTE_HINT_DELAY: Duration = Duration::from_secs(5);
 
-/// Call this before the request, so that Ctrl-C cancels a handover of `groups` as soon as it waits on this node.
-pub(super) fn expect_handover(member: &Connection, groups: &[String]) {
-    if let Backend::Woodward { endpoint, .. } = &member.backend
-        && is_active_here(&member.status, groups)
-    {
-        own_wait::expect(&endpoint.socket, WaitKind::Handover, groups);
-    }
-}
-
-fn is_active_here(sheet: &Sheet, groups: &[String]) -> bool {
-    let mut parts = groups.iter().filter_map(|group| sheet.group(group));
-    parts.any(|part| part.node.as_ref() == Some(&sheet.node) && part.phase.as_deref() == Some("active"))
-}
-
 /// Polls the cluster status until `done` returns a value, and lets Ctrl-C cancel a waiting handover of
 /// `groups`. Returns `None` if `within` passes first.
 pub(super) fn follow_handover<T>(
@@ -56,9 +42,6 @@ pub(super) fn follow_handover<T>(
                     own_wait::forget();
                     report_expired(known.as_ref(), None);
                     return Ok(Some(result));
-                }
-                if known.is_none() && !is_active_here(sheet, groups) {
-                    own_wait::forget();
                 }
                 if hint_at.take_if(|at| *at <= answered_at).is_some() {
                     point_to_owner(sheet, groups);
