@@ -65,8 +65,6 @@ impl Supervisor {
         command.arg(format!("--description=Retry of {unit}"));
         command.arg(format!("--on-active={}ms", after.as_millis()));
         command.args(["--timer-property=AccuracySec=100ms", &format!("--timer-property=PartOf={unit}")]);
-        // A short delay ends while the unit is still stopping, when systemd would refuse to open its sockets.
-        command.args([format!("--property=After={unit}"), format!("--property=PartOf={unit}")]);
 
         if unit != self.unit {
             command.arg(format!("--timer-property=PartOf={}", self.unit));
@@ -77,7 +75,7 @@ impl Supervisor {
     }
 
     pub(super) fn cancel_retry(&self, unit: &str) {
-        self.systemctl(&["stop", "--no-block"], &[format!("{}-*", transient_name("retry", unit))]);
+        self.systemctl(&["stop", "--no-block"], &[format!("{}-*.timer", transient_name("retry", unit))]);
     }
 
     /// Returns whether the timer has requested this start of a child.
