@@ -135,8 +135,13 @@ impl Acs {
 
     fn boot(self) -> Acs {
         let acs = self.start();
-        acs.bed.wait_until_up();
+        acs.wait_for_boot(&["is-up"]);
         acs
+    }
+
+    /// Waits until `command` succeeds. A boot starts dozens of Python programs, and several tests boot at once.
+    fn wait_for_boot(&self, command: &[&str]) {
+        self.bed.wait_within(wait::long_timeout(), "the boot", |bed| bed.client(command).status.success());
     }
 
     fn with_layer(self, text: &str) -> Acs {
@@ -421,7 +426,7 @@ fn components_that_do_not_work_are_named_and_a_failing_alarm_service_stops_nothi
     acs.choose("break-frodoContainer_supplier", "");
 
     let acs = acs.start();
-    acs.bed.wait("the containers", |bed| bed.client(&["is-up", "acs/containers"]).status.success());
+    acs.wait_for_boot(&["is-up", "acs/containers"]);
     acs.bed.wait("the alarm service to be parked", |bed| bed.row("acs/alarm")["state"] == "parked");
     acs.wait_for_reason("acs/components", "frodoContainer_supplier is not active");
 
@@ -508,7 +513,7 @@ fn a_second_instance_has_its_own_name_and_starts_without_its_repository() {
     fs::remove_file(acs.file("ace/TAO/orbsvcs/IFR_Service/tao_ifr_service")).expect("a stand-in");
 
     let acs = acs.start();
-    acs.bed.wait("the containers", |bed| bed.client(&["is-up", "acs3/containers"]).status.success());
+    acs.wait_for_boot(&["is-up", "acs3/containers"]);
     let ports = fs::read_to_string(acs.file("tmp/ACS_INSTANCE.3/USED_CONTAINER_PORTS")).expect("the ports");
     assert!(ports.contains("bilboContainer 3350 127.0.0.1\n"), "{ports}");
     acs.bed.stop();
