@@ -69,7 +69,7 @@ pub(crate) fn unlink(args: &Args) -> ExitCode {
     let Some(follower) = Follower::new(args) else { return ExitCode::FAILURE };
     let supervisor = &follower.supervisor;
     let own = supervisor.run_of(follower.unit);
-    if follower.standing(&own) != FollowerState::Running {
+    if follower.state(&own) != FollowerState::Running {
         return ExitCode::SUCCESS;
     }
 
@@ -123,19 +123,12 @@ impl<'a> Follower<'a> {
     /// Takes the next step, and returns whether there is more to wait for.
     fn advance(&self) -> bool {
         let supervisor = &self.supervisor;
+        let Some((state, lost)) = self.observe() else { return false };
 
-        // An admission removes the notes, so the order matters. A follower that seems to be outdated and
-        // running is not a new run, and one that has just stopped waiting does not seem to be gone.
-        let was_waiting = supervisor.is_waiting(self.unit);
-        let standing = match self.standing(&supervisor.run_of(self.unit)) {
-            FollowerState::Exited if supervisor.was_stopped(self.unit) => FollowerState::Gone,
-            FollowerState::Exited | FollowerState::Gone if was_waiting => FollowerState::Waiting,
-            standing => standing,
-        };
-        let Some((lost, _)) = supervisor.read_outdated(self.unit) else { return false };
-
-        match (standing, self.supply(lost)) {
+        match (state, self.supply(lost)) {
             (FollowerState::Changing, _) | (FollowerState::Running, Supply::Starting(_)) => {}
+            // Another helper has stopped or restarted the follower while its dependencies were being queried.
+            _ if self.observe() != Some((state, lost)) => {}
             (FollowerState::Gone, _) => {
                 supervisor.forget_outdated(self.unit);
                 return false;
@@ -176,7 +169,23 @@ impl<'a> Follower<'a> {
         true
     }
 
-    fn standing(&self, own: &UnitProperties) -> FollowerState {
+    /// Returns the state of the follower and when it lost a dependency, unless it is no longer outdated.
+    fn observe(&self) -> Option<(FollowerState, Time)> {
+        let supervisor = &self.supervisor;
+
+        // An admission removes the notes, so the order matters. A follower that seems to be outdated and
+        // running is not a new run, and one that has just stopped waiting does not seem to be gone.
+        let was_waiting = supervisor.is_waiting(self.unit);
+        let state = match self.state(&supervisor.run_of(self.unit)) {
+            FollowerState::Exited if supervisor.was_stopped(self.unit) => FollowerState::Gone,
+            FollowerState::Exited | FollowerState::Gone if was_waiting => FollowerState::Waiting,
+            state => state,
+        };
+
+        supervisor.read_outdated(self.unit).map(|(lost, _)| (state, lost))
+    }
+
+    fn state(&self, own: &UnitProperties) -> FollowerState {
         if own.has_job() && self.supervisor.is_being_stopped(self.unit) {
             return FollowerState::Changing;
         }
@@ -197,7 +206,7 @@ impl<'a> Follower<'a> {
     }
 
     fn is_running(&self) -> bool {
-        self.standing(&self.supervisor.run_of(self.unit)) == FollowerState::Running
+        self.state(&self.supervisor.run_of(self.unit)) == FollowerState::Running
     }
 
     fn supply(&self, lost: Time) -> Supply<'a> {
