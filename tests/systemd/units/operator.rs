@@ -104,6 +104,17 @@ fn a_stop_while_the_service_is_being_parked_cancels_its_retry() {
 }
 
 #[test]
+fn a_retry_that_is_due_before_the_service_is_parked_starts_it() {
+    let keys = "limit = { intensity = 0, retry_after = '1s' }\nlisten = [{ unix = '/run/a' }]";
+    let mut bed = Bed::with_tree("", &service("child", "a", keys), "");
+    bed.sh("cd /etc/systemd/system; mkdir t-a.service.d");
+    bed.sh("printf '[Service]\\nExecStopPost=sleep 2\\n' >t-a.service.d/slow.conf; systemctl daemon-reload");
+
+    let first = bed.sh("systemctl start t.target; systemctl show -P MainPID t-a; systemctl kill -s KILL t-a");
+    bed.wait(&format!("systemctl -q is-active t-a && [ $(systemctl show -P MainPID t-a) != {first} ]"));
+}
+
+#[test]
 fn a_disabled_child_stays_down_until_it_is_enabled() {
     let tree = [
         &service("child", "a", "listen = [{ unix = '/run/a' }]"),

@@ -12,6 +12,12 @@ use crate::os::clock;
 use crate::units::native::guards::PARKED;
 use crate::util::report::print_stderr;
 
+/// The command of a retry. Its arguments are the file `UNIT.retried`, the unit, and the `systemctl` command.
+/// A short delay can end while the unit is still being parked, when systemd would refuse to open its sockets.
+const RETRY_SCRIPT: &str = r#"unit=$1; shift
+while "$@" is-active "$unit" | grep -q activating; do sleep 0.2; done
+true >"$0"; exec "$@" --no-block start "$unit""#;
+
 /// Returns why a child is parked, if it is.
 pub(crate) fn reason(state_dir: &Path, unit: &str) -> Option<String> {
     fs::read_to_string(file(state_dir, unit)).ok()
@@ -66,16 +72,19 @@ impl Supervisor {
         command.arg(format!("--on-active={}ms", after.as_millis()));
         command.args(["--timer-property=AccuracySec=100ms", &format!("--timer-property=PartOf={unit}")]);
 
-        if unit != self.unit {
+        if unit == self.unit {
+            command.arg(SYSTEMCTL).args(self.scope_flag()).args(["--no-block", "start", unit]);
+        } else {
             command.arg(format!("--timer-property=PartOf={}", self.unit));
-            command.args(["/bin/sh", "-c", r#"true >"$0"; exec "$@""#]).arg(self.retried_file(unit));
+            command.args([unit, &self.unit].map(|other| format!("--property=PartOf={other}")));
+            command.args(["/bin/sh", "-c", RETRY_SCRIPT]).arg(self.retried_file(unit));
+            command.args([unit, SYSTEMCTL]).args(self.scope_flag());
         }
-        command.arg(SYSTEMCTL).args(self.scope_flag()).args(["--no-block", "start", unit]);
         self.run(&mut command);
     }
 
     pub(super) fn cancel_retry(&self, unit: &str) {
-        self.systemctl(&["stop", "--no-block"], &[format!("{}-*.timer", transient_name("retry", unit))]);
+        self.systemctl(&["stop", "--no-block"], &[format!("{}-*", transient_name("retry", unit))]);
     }
 
     /// Returns whether the timer has requested this start of a child.
