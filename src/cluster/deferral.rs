@@ -70,17 +70,17 @@ async fn wait(
     wanted: &mut oneshot::Receiver<()>,
     on_cancel: impl Fn(),
 ) -> Result<(), String> {
-    if let Update::Over(result) = deferral.next().await {
-        return result.map_err(|why| why.to_string());
+    let result = match deferral.next().await {
+        Update::Over(result) => result,
+        Update::Event(_) => tokio::select! {
+            biased;
+            _ = wanted => return Err("it was cancelled or superseded while it was waiting for a busy service".to_owned()),
+            result = deferral.over() => result,
+        },
+    };
+
+    if matches!(result, Err(Cancellation::Because(_))) {
+        on_cancel();
     }
-    tokio::select! {
-        biased;
-        _ = wanted => Err("it was cancelled or superseded while it was waiting for a busy service".to_owned()),
-        result = deferral.over() => {
-            if matches!(result, Err(Cancellation::Because(_))) {
-                on_cancel();
-            }
-            result.map_err(|why| why.to_string())
-        }
-    }
+    result.map_err(|why| why.to_string())
 }

@@ -8,9 +8,9 @@ use serde::{Deserialize, Deserializer};
 use super::cluster::sheet::Part;
 use super::message::Problem;
 
-/// Returns whether a daemon has refused the parameter `by`, which it does before it changes anything.
-pub(super) fn refuses_requester(problem: &Problem) -> bool {
-    problem.error.contains("unknown `by=`")
+/// Returns whether a daemon has refused the parameter `name`, which it does before it changes anything.
+pub(crate) fn refuses_parameter(problem: &Problem, name: &str) -> bool {
+    problem.error.contains(&format!("unknown `{name}=`"))
 }
 
 /// Returns whether a daemon has refused a cluster command, or a parameter of one, that is newer than itself.

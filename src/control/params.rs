@@ -69,6 +69,13 @@ impl Params {
         }
     }
 
+    /// Removes the ID that the client has chosen for its wait for busy services.
+    pub(super) fn take_wait_id(&mut self) -> Result<Option<String>, Problem> {
+        self.parsed("wait_id", "8 hexadecimal digits", |text| {
+            (text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| text.to_owned())
+        })
+    }
+
     /// Removes a comma-separated list, each of whose items must be valid. Unlike in [`Params::parsed`], an
     /// empty value is an error, so that a precondition is not dropped because a script's variable was empty.
     pub(super) fn take_list(

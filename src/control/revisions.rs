@@ -161,9 +161,10 @@ pub(super) fn parse_terms(peer: &Peer, mut params: Params) -> Result<(Terms, boo
     let expect = params.take_list("expect", "a digest of 16 hexadecimal digits from a dry run", is_digest)?;
     let now = params.flag("now")?;
     let is_attached = wait && !params.keeps_waiting;
+    let wait_id = params.take_wait_id()?;
     let who = peer.requester(&mut params);
     params.finish()?;
-    Ok((Terms { who, dry, expect, timeout, now, is_attached, ..Terms::default() }, wait))
+    Ok((Terms { who, dry, expect, timeout, now, is_attached, wait_id, ..Terms::default() }, wait))
 }
 
 /// Streams the updates of a change. A refusal that comes before any other update is the response itself.

@@ -1,4 +1,4 @@
-//! `POST /v1/shutdown?when_idle=`: stops all services in order, then the daemon. Events are streamed as they
+//! `POST /v1/shutdown?when_idle=&wait_id=`: stops all services in order, then the daemon. Events are streamed as they
 //! happen, until the daemon exits.
 
 use std::sync::Arc;
@@ -29,6 +29,7 @@ pub(super) async fn shut_down<H: DaemonApi>(
     let who = peer.requester(&mut params);
     let when_idle = params.flag("when_idle")?;
     let is_attached = !params.keeps_waiting;
+    let wait_id = params.take_wait_id()?;
     params.finish()?;
 
     if server.upgrades.is_none() {
@@ -47,7 +48,7 @@ pub(super) async fn shut_down<H: DaemonApi>(
     let runtime = server.daemon.handle()?;
     let path = runtime.plan_headers().first().map(|plan| plan.tree.id.to_string()).unwrap_or_default();
     let interruption = Interruption { operation: Operation::Shutdown, path: path.clone(), who: who.clone() };
-    let mut deferral = runtime.defer(interruption, false);
+    let mut deferral = runtime.continue_wait(interruption, false, wait_id);
     spawn(async move {
         let begun = match wait_until_idle(&mut deferral, &sender, is_attached).await {
             Ok(()) => begin(&server, who).await,

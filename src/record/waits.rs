@@ -1,6 +1,13 @@
 //! The typed list of the operations that wait for busy services.
 
+use std::hash::{BuildHasher, RandomState};
+
 use serde::{Deserialize, Serialize};
+
+/// Returns a random ID for a wait, which is short enough to type.
+pub(crate) fn new_id() -> String {
+    format!("{:08x}", RandomState::new().hash_one(0_u8) >> 32)
+}
 
 /// A planned operation that busy services delay, or have delayed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -122,20 +122,11 @@ fn waits(host: &Bed) -> Value {
     serde_json::from_slice(&host.client(&["waits", "--json"]).stdout).unwrap_or_default()
 }
 
-fn catches_ctrl_c(client: &Child) -> bool {
-    let status = fs::read_to_string(format!("/proc/{}/status", client.id())).unwrap_or_default();
-    let caught =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigCgt:")?.trim(), 16).ok());
-
-    caught.is_some_and(|signals| signals & (1 << (libc::SIGINT - 1)) != 0)
-}
-
 /// Starts a command, and returns it with the ID of its wait once it waits for this many busy cameras.
 fn begin_waiting(host: &Bed, args: &[&str], cameras: usize) -> (Child, String) {
     let client = host.command().args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let client = client.expect("the program starts");
 
-    host.wait("the client to learn of its wait", |_| catches_ctrl_c(&client));
     host.wait("the operation to wait for the cameras", |bed| {
         let services = waits(bed)[0]["services"].as_array().cloned().unwrap_or_default();
         services.iter().filter(|service| service["reason"] == "busy").count() == cameras
@@ -165,6 +156,11 @@ fn a_provider_waits_for_cameras_on_other_hosts_unless_it_crashes_or_is_told_not_
             expect_result(client, false);
             antenna.wait("the camera to be resumed", |bed| !bed.path().join("drained").exists());
         }
+
+        let (client, _) = begin_waiting(first, &["cluster", "move", "acs"], 2);
+        kill(client.id().cast_signed(), libc::SIGINT);
+        expect_result(client, false);
+        antenna.wait("the camera to be resumed", |bed| !bed.path().join("drained").exists());
 
         let (client, _) = begin_waiting(first, &["cluster", "move", "acs"], 2);
         site.end_long_exposures();

@@ -147,6 +147,31 @@ fn a_cancelled_or_superseded_operation_leaves_no_mark() {
 }
 
 #[test]
+fn a_signal_cancels_a_wait_that_the_daemon_has_not_reported_yet() {
+    let bed = Bed::up(&tree(r#"busy = { exec = "sleep 1000", every = "1h", timeout = "1h" }"#));
+    let pid = bed.pid("t/camera");
+
+    for (args, signal) in [
+        (&["restart", "camera"][..], libc::SIGINT),
+        (&["stop", "camera"], libc::SIGTERM),
+        (&["apply", "--var", "release=2"], libc::SIGINT),
+        (&["shutdown", "--when-idle"], libc::SIGINT),
+    ] {
+        let client = in_background(&bed, args);
+        let delay = format!("delaying the {}", args[0]);
+        bed.wait("the operation to wait for the probe", |bed| reason(bed, "t/camera").contains(&delay));
+        kill(client.id().cast_signed(), signal);
+
+        let (succeeded, text) = finish(client);
+        assert!(!succeeded && text.contains("the operation was cancelled"), "{text}");
+        assert!(!text.contains("waits for it"), "{text}");
+        bed.wait("the wait to end", |bed| !reason(bed, "t/camera").contains("delaying"));
+    }
+    assert_eq!(bed.pid("t/camera"), pid);
+    bed.stop();
+}
+
+#[test]
 fn now_a_crash_and_a_shutdown_do_not_wait() {
     let bed = exposing(BY_FILE);
     let pid = bed.pid("t/camera");

@@ -192,8 +192,13 @@ impl<H: DaemonApi> Backend<H> {
     }
 
     /// Asks for permission to interrupt services. Returns `None` if no service of this daemon can be busy.
-    pub(super) fn defer(&self, interruption: Interruption, now: bool) -> Option<Deferral> {
-        Some(self.runtime.as_ref()?.defer(interruption, now))
+    pub(super) fn defer(
+        &self,
+        interruption: Interruption,
+        now: bool,
+        id: Option<String>,
+    ) -> Option<Deferral> {
+        Some(self.runtime.as_ref()?.continue_wait(interruption, now, id))
     }
 
     #[cfg(feature = "full")]

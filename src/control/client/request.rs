@@ -227,7 +227,7 @@ async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError
 async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
     if let Some(named) = with_requester(uri).filter(|_| method == Method::POST) {
         match send_as_is(method.clone(), socket, &named).await {
-            Err(RequestError::Refused(problem)) if older::refuses_requester(&problem) => {}
+            Err(RequestError::Refused(problem)) if older::refuses_parameter(&problem, "by") => {}
             response => return response,
         }
     }

@@ -114,6 +114,14 @@ impl Route<Lines> {
     pub(crate) fn is_apply(&self) -> bool {
         self.uri.starts_with("/v1/apply")
     }
+
+    /// Returns whether busy services can delay the request.
+    pub(crate) fn may_wait(&self) -> bool {
+        let route = self.uri.split('?').next().unwrap_or_default();
+        let interrupts = matches!(route, "/v1/restart" | "/v1/stop" | "/v1/apply" | "/v1/rollback");
+
+        interrupts && !self.has("now") && !self.has("dry_run") || self.has("when_idle")
+    }
 }
 
 fn push_parameter(uri: &mut String, name: &str, value: &str) {

@@ -146,7 +146,7 @@ impl ChildCommand {
     }
 }
 
-/// `POST /v1/COMMAND?path=&text=&by=&no_wait=&now=&only=&for=&arg.NAME=`.
+/// `POST /v1/COMMAND?path=&text=&by=&no_wait=&now=&wait_id=&only=&for=&arg.NAME=`.
 pub(super) async fn handle_command<H: DaemonApi>(
     server::State(server): server::State<ServerState<H>>,
     Path(verb): Path<String>,
@@ -163,6 +163,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let who = peer.requester(&mut params);
     let wait = !params.flag("no_wait")?;
     let is_attached = !params.keeps_waiting;
+    let wait_id = params.take_wait_id()?;
     params.finish()?;
 
     let path = resolve_one(&daemon, &asked)?;
@@ -179,7 +180,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
             return task.start_group(cluster).await;
         }
 
-        task.serve_when_idle(command, who, wait, now, is_attached).await;
+        task.serve_when_idle(command, who, wait, now, is_attached, wait_id).await;
     });
     Ok(response)
 }
@@ -200,7 +201,7 @@ pub(super) fn start_or_stop<H: DaemonApi>(
 
     let (sender, lines) = channel(64);
     let task = CommandTask { daemon: Backend::new(daemon), path, sender, cut: None };
-    spawn(task.serve_when_idle(command, who, true, false, false));
+    spawn(task.serve_when_idle(command, who, true, false, false, None));
     lines
 }
 
@@ -323,6 +324,7 @@ impl<H: DaemonApi> CommandTask<H> {
         wait: bool,
         now: bool,
         is_attached: bool,
+        wait_id: Option<String>,
     ) {
         let operation = match &command {
             ChildCommand::Engine(_, verb) => Operation::of(verb),
@@ -331,7 +333,8 @@ impl<H: DaemonApi> CommandTask<H> {
         };
         let interruption =
             operation.map(|operation| Interruption { operation, path: self.path.clone(), who: who.clone() });
-        let Some(mut deferral) = interruption.and_then(|interruption| self.daemon.defer(interruption, now))
+        let Some(mut deferral) =
+            interruption.and_then(|interruption| self.daemon.defer(interruption, now, wait_id))
         else {
             return self.serve(command, Execution::Here(who, None), wait).await;
         };

@@ -129,7 +129,7 @@ impl Changes {
         if batch.terms().resumes.as_ref().is_some_and(|identities| *identities != batch.identities()) {
             return Err(not_applied("the files were edited while the apply was waiting for a busy service"));
         }
-        if self.runtime.trees_with_busy().is_empty() && batch.terms().wait_id.is_none() {
+        if self.runtime.trees_with_busy().is_empty() && batch.terms().resumes.is_none() {
             return Ok(self.applier().prepare(id, batch).await?);
         }
 

@@ -84,7 +84,7 @@ pub(crate) struct Terms {
     pub skips_trials: bool,
     /// Whether the change is cancelled if its client leaves while it waits for a busy service.
     pub is_attached: bool,
-    /// For a change that the previous daemon had deferred, the ID of its wait.
+    /// The ID of its wait, if the client or the previous daemon has chosen one.
     pub wait_id: Option<String>,
     /// For a change that the previous daemon had deferred, the identities that its configurations must still
     /// have.

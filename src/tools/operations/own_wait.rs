@@ -1,7 +1,8 @@
 //! Keeps a command attached to its own operation while that waits for a busy service.
 //!
 //! The wait does not depend on the connection. So the command reconnects when its daemon is replaced, and
-//! cancels the wait explicitly on Ctrl-C, SIGTERM and `--timeout`.
+//! cancels the wait explicitly on Ctrl-C, SIGTERM and `--timeout`. The daemon reports a wait only when a
+//! service has turned out to be busy, so the command chooses the ID itself.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, Once};
@@ -14,9 +15,11 @@ use super::wait::{attempts, block_on};
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{self, Client, Endpoint};
 use crate::control::message::{Problem, Step};
+use crate::control::older;
 use crate::control::target::invalid_response;
 use crate::os::own_process::signal_pipe::SignalPipe;
 use crate::record::events::kinds::EventKind;
+use crate::record::waits;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sync::Locked;
 
@@ -26,10 +29,18 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// How many requests in a row may end without a line before the command gives up.
 const MAX_EMPTY_RESPONSES: u32 = 3;
 
-/// The socket and the ID of the wait that this process has caused.
-static OWN_WAIT: Mutex<Option<(PathBuf, String)>> = Mutex::new(None);
+/// The socket of the daemon, and what an interrupt cancels there.
+static OWN_WAIT: Mutex<Option<(PathBuf, Cancellable)>> = Mutex::new(None);
 /// What an interrupt prints if there is no such wait.
 static INTERRUPT_TEXT: Mutex<Option<String>> = Mutex::new(None);
+
+/// A wait that this process causes.
+pub(crate) enum Cancellable {
+    /// The request may wait under one of these IDs.
+    Expected(Vec<String>),
+    /// The daemon has reported a wait with this ID.
+    Reported(String),
+}
 
 /// The line on standard error by which a command under `-H` names its wait to the bridge.
 #[derive(Serialize, Deserialize)]
@@ -51,7 +62,7 @@ pub(crate) fn stream(
 
     let result = loop {
         empty_responses += 1;
-        let result = client.follow(endpoint, route, |text| {
+        let result = send(client, endpoint, route, |text| {
             let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
             empty_responses = 0;
             first_refusal = None;
@@ -59,13 +70,16 @@ pub(crate) fn stream(
             match &step {
                 Step::Fact(fact) if fact.has_kind(EventKind::Deferred) && fact.marks().own => {
                     own = fact.marks().wait.map(str::to_owned);
-                    own.iter().for_each(|id| cancel_on_interrupt(&endpoint.socket, id));
+                    if let Some(id) = own.clone() {
+                        cancel_on_interrupt(&endpoint.socket, Cancellable::Reported(id));
+                    }
                 }
                 // A change that has taken effect is followed through its revisions.
                 Step::Forecast(_) | Step::Outcome { .. } => {
                     own = None;
                     forget();
                 }
+                Step::Plan { .. } if own.is_none() => forget(),
                 _ => {}
             }
             on_step(text, step);
@@ -88,6 +102,25 @@ pub(crate) fn stream(
     result
 }
 
+/// Like [`Client::follow`], but an interrupt cancels the request from now on if it waits for a busy service.
+pub(super) fn send(
+    client: &Client,
+    endpoint: &Endpoint,
+    route: Route<Lines>,
+    mut line: impl FnMut(&str) -> Result<(), Problem>,
+) -> Result<(), Problem> {
+    if route.may_wait() {
+        let id = waits::new_id();
+        cancel_on_interrupt(&endpoint.socket, Cancellable::Expected(vec![id.clone()]));
+
+        match client.follow(endpoint, route.clone().with("wait_id", id), &mut line) {
+            Err(problem) if older::refuses_parameter(&problem, "wait_id") => {}
+            result => return result,
+        }
+    }
+    client.follow(endpoint, route, line)
+}
+
 fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bool {
     for () in attempts(RECONNECT_INTERVAL, RECONNECT_TIMEOUT).skip(1) {
         match client.call(endpoint, routes::waits().with("id", id)) {
@@ -100,15 +133,13 @@ fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bo
 }
 
 /// Makes Ctrl-C, SIGTERM and `--timeout` cancel this wait before they terminate the process.
-pub(crate) fn cancel_on_interrupt(socket: &Path, id: &str) {
-    *OWN_WAIT.locked() = Some((socket.to_owned(), id.to_owned()));
-
-    if std::env::var_os(client::REQUESTER_VARIABLE).is_some()
-        && let Ok(line) = serde_json::to_string(&OwnWait { socket: socket.to_owned(), id: id.to_owned() })
-    {
-        print_stderr(line);
+pub(crate) fn cancel_on_interrupt(socket: &Path, wait: Cancellable) {
+    if std::env::var_os(client::REQUESTER_VARIABLE).is_some() {
+        let lines = wait.ids().iter().map(|id| OwnWait { socket: socket.to_owned(), id: id.clone() });
+        lines.filter_map(|line| serde_json::to_string(&line).ok()).for_each(print_stderr);
     }
 
+    *OWN_WAIT.locked() = Some((socket.to_owned(), wait));
     catch_interrupts();
 }
 
@@ -159,12 +190,29 @@ fn cancel_at_signal(signals: SignalPipe) {
 /// Cancels the wait of this process, and passes the result to `then`, or `None` if there is no such wait.
 pub(super) fn cancel(then: impl FnOnce(Option<Result<(), Failure>>)) {
     let own = OWN_WAIT.locked();
-    let result = own.as_ref().and_then(|(socket, id)| {
-        let result = block_on(routes::end_wait("cancel", id).call(socket))?;
+    then(own.as_ref().and_then(|(socket, wait)| wait.cancel(socket)));
+}
 
+impl Cancellable {
+    fn ids(&self) -> &[String] {
+        match self {
+            Cancellable::Expected(ids) => ids,
+            Cancellable::Reported(id) => std::slice::from_ref(id),
+        }
+    }
+
+    /// Returns `None` if the request turns out not to wait.
+    fn cancel(&self, socket: &Path) -> Option<Result<(), Failure>> {
+        let cancel = |id: &String| block_on(routes::end_wait("cancel", id).call(socket));
         let hint = "the operation is not cancelled; see woodward waits";
-        Some(result.map(drop).map_err(|problem| Failure::from(problem).hint(hint)))
-    });
 
-    then(result);
+        match self {
+            Cancellable::Expected(ids) => {
+                ids.iter().filter_map(cancel).any(|it| it.is_ok()).then_some(Ok(()))
+            }
+            Cancellable::Reported(id) => {
+                Some(cancel(id)?.map(drop).map_err(|problem| Failure::from(problem).hint(hint)))
+            }
+        }
+    }
 }

@@ -83,7 +83,7 @@ pub(crate) fn shut_down_with_progress(
     let mut begun = false;
     let mut unwritten = Vec::new();
     wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
-    let streamed = client.follow(endpoint, route, |text| {
+    let streamed = own_wait::send(client, endpoint, route, |text| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
         match &step {
             Step::Outcome { problem: Some(problem), .. } => return Err(problem.clone()),
@@ -189,7 +189,7 @@ fn is_before_shutdown(fact: &FactLine) -> bool {
 /// Makes Ctrl-C and `--timeout` cancel the wait that an event announces.
 fn follow_wait(fact: &FactLine, endpoint: &Endpoint, wait: Option<&WaitMonitor>) {
     if let Some(id) = fact.marks().wait.filter(|_| fact.has_kind(EventKind::Deferred)) {
-        own_wait::cancel_on_interrupt(&endpoint.socket, id);
+        own_wait::cancel_on_interrupt(&endpoint.socket, own_wait::Cancellable::Reported(id.to_owned()));
         wait.inspect(|wait| wait.waiting_for(format!("{}, which is busy", fact.path)));
     }
 }

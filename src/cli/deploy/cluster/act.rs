@@ -9,7 +9,7 @@ use std::time::Duration;
 use woodward_engine::Time;
 
 use super::arrival::{await_services, describe_departure, failure_on};
-use super::handover::follow_handover;
+use super::handover::{expect_handover, follow_handover};
 use super::{Connection, as_json};
 use crate::control::cluster::condition::{ClusterReport, why_nowhere_to_go};
 use crate::control::cluster::sheet::{Part, Sheet};
@@ -156,6 +156,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     let before = member.status.group(&group).cloned();
     let verdicts = member.report();
     let query = [("group", Some(&*group)), ("node", node.as_deref()), ("now", args.now.then_some("true"))];
+    expect_handover(&member, std::slice::from_ref(&group));
     submit(&member, "move", &query, &args.request.message)?;
     if before.as_ref().is_some_and(|part| part.wish.is_some() && node.is_some() && part.node == node) {
         let text = format!("{group}: the earlier move request is withdrawn");
@@ -229,6 +230,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let moved: Vec<String> = member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
     let before = member.status.clone();
     let verdicts = member.report();
+    expect_handover(&member, &moved);
     submit(
         &member,
         "drain",

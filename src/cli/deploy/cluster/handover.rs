@@ -9,7 +9,7 @@ use crate::control::cluster::sheet::Sheet;
 use crate::os::clock;
 use crate::record::format::{from_rfc3339, printable};
 use crate::record::waits::{OpenWait, WaitKind, WaitReason};
-use crate::tools::operations::own_wait;
+use crate::tools::operations::own_wait::{self, Cancellable};
 use crate::tools::operations::wait::attempts;
 use crate::ui::waits;
 use crate::util::report::{Failure, print_stderr};
@@ -18,6 +18,13 @@ use crate::util::report::{Failure, print_stderr};
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A group that another node has not begun to stop after this time is probably delayed there.
 const REMOTE_HINT_DELAY: Duration = Duration::from_secs(5);
+
+/// Makes Ctrl-C cancel a handover of `groups` from the moment that it waits. Call this before the request.
+pub(super) fn expect_handover(member: &Connection, groups: &[String]) {
+    if let Backend::Woodward { endpoint, .. } = &member.backend {
+        own_wait::cancel_on_interrupt(&endpoint.socket, Cancellable::Expected(groups.to_vec()));
+    }
+}
 
 /// Polls the cluster status until `done` returns a value, and lets Ctrl-C cancel a waiting handover of
 /// `groups`. Returns `None` if `within` passes first.
@@ -63,7 +70,7 @@ fn follow_wait(member: &Connection, groups: &[String], known: &mut Option<OpenWa
     let own = waits.into_iter().find(|wait| wait.kind == WaitKind::Handover && groups.contains(&wait.path));
 
     if let Some(wait) = own.as_ref().filter(|wait| known.as_ref().is_none_or(|known| known.id != wait.id)) {
-        own_wait::cancel_on_interrupt(&endpoint.socket, &wait.id);
+        own_wait::cancel_on_interrupt(&endpoint.socket, Cancellable::Reported(wait.id.clone()));
         print_stderr(waits::describe(wait, "").trim_end());
     }
     report_expired(known.as_ref(), own.as_ref());

@@ -12,7 +12,7 @@ use super::act::{
     print_result, refuse_while_unfenced, submit, timed_out,
 };
 use super::arrival::await_services;
-use super::handover::follow_handover;
+use super::handover::{expect_handover, follow_handover};
 use super::{Backend, Connection};
 use crate::cli::control::act as local;
 use crate::cli::control::selection::Selection;
@@ -65,6 +65,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
         return stop_here(args, group);
     }
 
+    expect_handover(&member, std::slice::from_ref(&group));
     submit(
         &member,
         "stop",

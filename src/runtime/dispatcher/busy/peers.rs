@@ -230,12 +230,11 @@ impl Dispatcher {
                 // Each `max` counts from the request, even if this host joins late or for the second time.
                 let monotonic = Time(now.monotonic.0.saturating_sub(age));
                 let planned = Planned {
-                    id,
                     wait: Wait::new(monotonic),
                     requested: Moment { monotonic, wall: now.to_wall(monotonic) },
                     stops: self.stopped_by(&interruption),
                     is_hurried,
-                    ..Planned::new(interruption, Owner::Peer)
+                    ..Planned::new(Some(id), interruption, Owner::Peer)
                 };
                 self.busy.operations.push(planned);
             }

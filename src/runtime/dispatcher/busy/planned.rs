@@ -1,7 +1,6 @@
 //! One planned operation, from its request until it has stopped its last service.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::hash::{BuildHasher, RandomState};
 
 use woodward_engine::{Gen, Time};
 
@@ -10,7 +9,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::typed::{Event, Marks};
 use crate::record::format::rfc3339;
 use crate::record::state::Moment;
-use crate::record::waits::{AwaitedService, OpenWait, WaitState};
+use crate::record::waits::{AwaitedService, OpenWait, WaitState, new_id};
 use crate::runtime::probes::busy::wait::Wait;
 use crate::runtime::probes::busy::{Interruption, Operation, Proceeding, SavedWait, Update, Updates};
 
@@ -59,17 +58,12 @@ pub(in crate::runtime::dispatcher) enum Owner {
     Left(Time),
 }
 
-/// Returns an ID that is short enough to type, and that other daemons are unlikely to have.
-pub(super) fn new_id() -> String {
-    format!("{:08x}", RandomState::new().hash_one(clock::wall()) >> 32)
-}
-
 impl Planned {
-    pub(super) fn new(interruption: Interruption, owner: Owner) -> Planned {
+    pub(super) fn new(id: Option<String>, interruption: Interruption, owner: Owner) -> Planned {
         let requested = Moment::now();
 
         Planned {
-            id: new_id(),
+            id: id.unwrap_or_else(new_id),
             interruption,
             wait: Wait::new(requested.monotonic),
             requested,
@@ -94,7 +88,6 @@ impl Planned {
         let wall = saved.requested.unwrap_or_else(|| Moment::now().to_wall(monotonic));
 
         Planned {
-            id: saved.id.unwrap_or_else(new_id),
             wait: saved.wait,
             requested: Moment { monotonic, wall },
             stops: saved.proceeding.iter().flat_map(|it| it.stops.iter().cloned()).collect(),
@@ -102,7 +95,7 @@ impl Planned {
             protected: saved.protected.into_iter().map(Gen).collect(),
             was_delayed: !saved.is_unlisted,
             is_hurried: saved.is_hurried,
-            ..Planned::new(saved.interruption, owner)
+            ..Planned::new(saved.id, saved.interruption, owner)
         }
     }
 

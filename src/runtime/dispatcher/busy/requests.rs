@@ -79,7 +79,7 @@ impl BusyServices {
 
         match self.operations.get_mut(at) {
             Some(planned) => planned.wait_again(interruption, owner),
-            None => self.operations.push(Planned::new(interruption, owner)),
+            None => self.operations.push(Planned::new(id.map(str::to_owned), interruption, owner)),
         }
         self.has_changes = true;
         &mut self.operations[at]
@@ -121,8 +121,9 @@ impl Dispatcher {
             return drop(updates.send((Update::Over(Err(why)), None)));
         }
 
+        let is_new = self.busy.operations.iter().all(|planned| Some(&planned.id) != id.as_ref());
         let is_superseded = |planned: &mut Planned| {
-            id.is_none() && planned.can_cancel() && supersedes(&interruption, &planned.interruption)
+            is_new && planned.can_cancel() && supersedes(&interruption, &planned.interruption)
         };
         let mut repeated = None;
         for planned in self.busy.operations.extract_if(.., is_superseded).collect::<Vec<_>>() {
@@ -180,10 +181,15 @@ impl Dispatcher {
         resumed
     }
 
-    /// Cancels an operation or lets it go ahead, and returns what has become of it.
-    fn decide_wait(&mut self, id: &str, decision: Decision) -> Result<OpenWait, Failure> {
-        let at = self.busy.operations.iter().position(|it| it.id == id).ok_or_else(|| no_such_wait(id))?;
+    /// Cancels an operation or lets it go ahead, and returns what has become of it. `name` is its ID, or the
+    /// failover group that it hands over.
+    fn decide_wait(&mut self, name: &str, decision: Decision) -> Result<OpenWait, Failure> {
+        let is_named = |Planned { id, interruption, .. }: &Planned| {
+            id == name || interruption.operation == Operation::Handover && interruption.path == name
+        };
+        let at = self.busy.operations.iter().position(is_named).ok_or_else(|| no_such_wait(name))?;
         let planned = &self.busy.operations[at];
+        let id = planned.id.clone();
         let refusal =
             |code, why: &str| Failure::new(code, format!("cannot cancel {}: {why}", planned.interruption));
 
@@ -198,7 +204,8 @@ impl Dispatcher {
                     text,
                 );
                 self.record.fact(event.wanted_by(&who));
-                self.busy.operations.iter_mut().filter(|it| it.id == id).for_each(|it| it.is_hurried = true);
+                self.busy.operations[at].is_hurried = true;
+                self.busy.operations[at].was_delayed = true;
             }
             Decision::Cancel(_) if matches!(planned.owner, Owner::Peer) => {
                 return Err(refusal(Code::Failed, "it belongs to another host")
@@ -213,7 +220,7 @@ impl Dispatcher {
                     .hint("repeat the command in a few seconds"));
             }
             Decision::Cancel(why) => {
-                let planned = self.busy.operations.remove(at);
+                let planned = Planned { was_delayed: true, ..self.busy.operations.remove(at) };
                 self.cancel_operation(&planned, Cancellation::Because(why.clone()));
 
                 match planned.interruption.operation {
@@ -228,7 +235,7 @@ impl Dispatcher {
 
         self.run_deferred();
         let found = self.busy.published.borrow().iter().find(|wait| wait.id == id).cloned();
-        found.ok_or_else(|| no_such_wait(id))
+        found.ok_or_else(|| no_such_wait(name))
     }
 
     /// Restarts a service with its restart group once nothing that this interrupts is busy. The restart is

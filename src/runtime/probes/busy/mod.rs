@@ -197,7 +197,7 @@ pub(crate) enum Update {
 /// A message to the dispatcher.
 #[allow(clippy::large_enum_variant, reason = "the whole request is boxed")]
 pub(in crate::runtime) enum Request {
-    /// Waits for the busy services, unless `now` is set. `id` continues a wait of the same operation.
+    /// Waits for the busy services, unless `now` is set. A known `id` continues the wait that has it.
     Defer {
         interruption: Interruption,
         now: bool,
@@ -297,8 +297,8 @@ impl Handle {
         self.continue_wait(interruption, now, earlier.as_ref().and_then(|earlier| earlier.id.clone()))
     }
 
-    /// Like [`Handle::defer`], for the operation with this `id` if there is one.
-    pub(in crate::runtime) fn continue_wait(
+    /// Like [`Handle::defer`], for an operation with this `id`. If it is known already, its wait continues.
+    pub(crate) fn continue_wait(
         &self,
         interruption: Interruption,
         now: bool,
