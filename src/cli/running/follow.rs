@@ -289,14 +289,9 @@ impl<'a> Follower<'a> {
             let forecast = self.forecasts.iter().rfind(|forecast| succeeded && forecast.tree == *tree);
             let is_certain = (succeeded || self.is_rolling_back) && !self.has_taken_port;
             let subject = if succeeded { self.subject(tree) } else { tree.clone() };
-            let summary = final_summary(client, endpoint, tree, &subject, forecast, is_certain);
-
-            // The error follows, and may name the same services.
-            let down = summary.trim_end().split_once(", but ").map(|(_, down)| down);
-            let is_repeated = error.as_deref().zip(down).is_some_and(|(error, down)| error.contains(down));
-            if !is_repeated {
-                report::print(&self.style.for_locale(&summary));
-            }
+            let error = error.as_deref();
+            let summary = final_summary(client, endpoint, tree, &subject, forecast, is_certain, error);
+            report::print(&self.style.for_locale(&summary));
         }
         for (tree, summary) in self.inactive.drain(..) {
             let elsewhere = locate_remote(client, endpoint, &tree);
@@ -401,7 +396,7 @@ fn follow_again(
             line["revision"] = number.into();
             report::print(&format!("{line}\n"));
         } else if outcome.is_ok() {
-            report::print(&final_summary(client, endpoint, tree, tree, None, true));
+            report::print(&final_summary(client, endpoint, tree, tree, None, true, None));
         }
 
         result = result.and(outcome);
@@ -410,7 +405,8 @@ fn follow_again(
 }
 
 /// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not
-/// up. Unless it `is_certain`, a tree whose services all look ready is only said to be running.
+/// up. Unless it `is_certain`, a tree whose services all look ready is only said to be running. The result
+/// is empty if the `error` that follows names the same services.
 fn final_summary(
     client: &Client,
     endpoint: &Endpoint,
@@ -418,6 +414,7 @@ fn final_summary(
     subject: &str,
     forecast: Option<&Forecast>,
     is_certain: bool,
+    error: Option<&str>,
 ) -> String {
     let Ok(rows) = client.call(endpoint, routes::rows(tree)) else {
         return String::new();
@@ -432,6 +429,9 @@ fn final_summary(
         0 if is_certain && is_unchanged => format!("{subject} is up; no service has changed\n"),
         0 if is_certain => format!("{subject} is up\n"),
         0 => format!("{subject} is running\n"),
+        1..=MAX_NAMED if error.is_some_and(|error| error.contains(&named.join("; "))) => {
+            return String::new();
+        }
         1..=MAX_NAMED => format!("{subject} is running, but {}\n", named.join("; ")),
         all => {
             format!("{subject} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED)
