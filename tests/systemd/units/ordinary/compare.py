@@ -147,6 +147,11 @@ class Comparison:
             if self.states.get(self.root.id) != native.get(self.root.id):
                 raise Deviated("a trial that has ended on only one side")
 
+        # The trees have limits only outside restart groups, but a trial can park any service.
+        for victim in self.tried:
+            if self.states.get(victim.path) == "parked" and victim.parent and victim.parent.keys["strategy"] != "one_for_one":
+                raise Deviated("parking-restarts-the-group")
+
     def wait(self, what: str, condition: Callable[[Side], bool]) -> None:
         deadline = time.monotonic() + TIMEOUT
         while not all(map(condition, self.sides)):
