@@ -89,7 +89,9 @@ pub(crate) fn unlink(args: &Args) -> ExitCode {
     }
 
     let lost = follower.mark_outdated(lost.unwrap_or_else(clock::now));
-    if let Some((dependency, _)) = planned {
+    // A dependency that follows another one may have looked for its outdated followers just before this mark.
+    let is_about_to_stop = |unit: &str| supervisor.is_waiting(unit) && supervisor.run_of(unit).is_active();
+    if let Some((dependency, _)) = planned.or_else(|| runs.iter().find(|(unit, _)| is_about_to_stop(unit))) {
         follower.stop_for(dependency, lost, &["stop"]);
     }
     supervisor.systemctl(&["restart", "--no-block"], &[watcher_name(follower.unit)]);
