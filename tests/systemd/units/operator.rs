@@ -115,6 +115,18 @@ fn a_retry_that_is_due_before_the_service_is_parked_starts_it() {
 }
 
 #[test]
+fn a_retry_survives_a_daemon_reload() {
+    let keys = "limit = { intensity = 0, retry_after = '1h' }";
+    let mut bed = Bed::with_tree("", &service("child", "a", keys), "");
+
+    bed.sh("systemctl start t.target; systemctl kill -s KILL t-a");
+    bed.wait("systemctl -q is-failed t-a");
+    let retry = bed.sh("systemctl daemon-reload; systemctl show -P Unit 'woodward-retry-*.timer'");
+    bed.sh(&format!("systemctl start {retry}"));
+    bed.wait("systemctl -q is-active t-a");
+}
+
+#[test]
 fn a_disabled_child_stays_down_until_it_is_enabled() {
     let tree = [
         &service("child", "a", "listen = [{ unix = '/run/a' }]"),

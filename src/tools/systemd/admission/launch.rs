@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use woodward_engine::account::{Answer, Origin, Terms};
 
+use super::parking::TIMER_FLAG;
 use super::{Args, LockedBudget, Supervisor, describe_limit, fail_first_start, sleep_until_signal};
 use crate::os::clock;
 use crate::record::state::{Cause, LastRun};
@@ -25,7 +26,7 @@ use crate::units::native::gate::Admission;
 use crate::util::report::print_stderr;
 
 /// The shortest time between two attempts, and between two queries of systemd.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(200);
 /// The longest time between two queries while a start is queued.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
@@ -41,10 +42,15 @@ const PROPERTIES: &[&str] = &[
 ];
 
 /// Runs `units retry`. Its arguments are the state directory of the tree's root, and the unit that has become
-/// inactive, could not create its log files, or is named like a socket that has failed.
+/// inactive, could not create its log files, or is named like a socket that has failed. The timer of a parked
+/// child passes the state directory of its supervisor, the child and [`TIMER_FLAG`].
 pub(crate) fn retry(args: &Args) -> ExitCode {
     let root = Supervisor::from_state_dir(&args.state);
     let Some(trigger) = args.words.first() else { return ExitCode::FAILURE };
+    if args.words.last().is_some_and(|word| word == TIMER_FLAG) {
+        root.retry_parked(trigger);
+        return ExitCode::SUCCESS;
+    }
 
     let mut unit = trigger.clone();
     let mut state = wait_for_launch(&root, &unit);
@@ -52,6 +58,10 @@ pub(crate) fn retry(args: &Args) -> ExitCode {
         state.get("RequiredBy").clone_into(&mut unit);
         if unit.is_empty() {
             unit = root.property_of(&format!("{}.socket", trigger.trim_end_matches(".service")), "Triggers");
+        }
+        // An apply has removed the unit.
+        if unit.is_empty() {
+            return ExitCode::SUCCESS;
         }
         state = wait_for_launch(&root, &unit);
     }

@@ -7,16 +7,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{SYSTEMCTL, Supervisor, transient_name};
+use super::launch::SHORTEST_PAUSE;
+use super::{SYSTEMCTL, Supervisor, sleep_until_signal, transient_name};
 use crate::os::clock;
+use crate::tools::systemd::this_program;
 use crate::units::native::guards::PARKED;
 use crate::util::report::print_stderr;
 
-/// The command of a retry. Its arguments are the file `UNIT.retried`, the unit, and the `systemctl` command.
-/// A short delay can end while the unit is still being parked, when systemd would refuse to open its sockets.
-const RETRY_SCRIPT: &str = r#"unit=$1; shift
-while "$@" is-active "$unit" | grep -q activating; do sleep 0.2; done
-true >"$0"; exec "$@" --no-block start "$unit""#;
+/// The argument with which the timer of `retry_after` runs `units retry`.
+pub(super) const TIMER_FLAG: &str = "--parked";
 
 /// Returns why a child is parked, if it is.
 pub(crate) fn reason(state_dir: &Path, unit: &str) -> Option<String> {
@@ -77,10 +76,26 @@ impl Supervisor {
         } else {
             command.arg(format!("--timer-property=PartOf={}", self.unit));
             command.args([unit, &self.unit].map(|other| format!("--property=PartOf={other}")));
-            command.args(["/bin/sh", "-c", RETRY_SCRIPT]).arg(self.retried_file(unit));
-            command.args([unit, SYSTEMCTL]).args(self.scope_flag());
+            // A shell script would not do, because `daemon-reload` corrupts a `$` in a transient unit.
+            command
+                .arg(this_program())
+                .args(["units", "retry"])
+                .arg(&self.state_dir)
+                .args([unit, TIMER_FLAG]);
         }
         self.run(&mut command);
+    }
+
+    /// Starts a parked child for its timer. After a short delay the unit may still be on its way down, when
+    /// systemd would refuse to open its sockets.
+    pub(super) fn retry_parked(&self, unit: &str) {
+        while ["activating", "deactivating"].contains(&&*self.property_of(unit, "ActiveState")) {
+            sleep_until_signal(SHORTEST_PAUSE, None);
+        }
+
+        // Without the file, the start is only taken for an operator's.
+        let _ = fs::write(self.retried_file(unit), "");
+        self.systemctl(&["start", "--no-block"], &[unit]);
     }
 
     pub(super) fn cancel_retry(&self, unit: &str) {
