@@ -84,40 +84,52 @@ pub(crate) fn add_missing_copies(units: &Model, scope: Scope) {
     let directory = runtime_directory(scope);
     let services = units.names().filter(|name| !name.contains("@.")).filter_map(|name| units.unit(name));
 
-    for args in services.filter_map(|unit| missing_copy(unit, &directory)) {
+    for args in
+        services.filter_map(|unit| arguments_of(unit, &directory)).filter(|args| !has_usable_copy(args))
+    {
         // The next start of the service reports the same error.
         let _ = copy_files(&args);
     }
 }
 
-/// Returns the arguments of a unit's `woodward units environment`, if its tree runs and it has no usable
-/// copy.
-fn missing_copy(unit: &Loaded, directory: &Path) -> Option<Args> {
+/// Returns whether a unit was last started with the values that its environment files have now.
+pub(crate) fn is_copy_current(unit: &Loaded, scope: Scope) -> bool {
+    let Some(args) = arguments_of(unit, &runtime_directory(scope)) else { return false };
+
+    fs::read_to_string(&args.copy).is_ok_and(|old| text_of_copy(&args) == Ok(old))
+}
+
+fn has_usable_copy(args: &Args) -> bool {
+    let is_exposed = |line: &str| {
+        line.split_once('=').is_some_and(|(name, _)| is_reserved(name) && !name.starts_with(PREFIX))
+    };
+
+    fs::read_to_string(&args.copy).is_ok_and(|text| !args.rename_reserved || !text.lines().any(is_exposed))
+}
+
+/// Returns the arguments of a unit's `woodward units environment`, if its tree runs.
+fn arguments_of(unit: &Loaded, directory: &Path) -> Option<Args> {
     let (_, command) = unit.commands("Service", "ExecStartPre").into_iter().next()?;
     let words: Vec<String> = command.argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
 
     let copy = words.get(3)?.strip_prefix("%t/woodward-units/")?;
     let (root, _) = copy.strip_prefix(COPIES_PREFIX)?.split_once('/')?;
-    let copy = directory.join(copy);
-    let rename_reserved = words.iter().any(|word| word == RENAME_FLAG);
-    let is_exposed = |line: &str| {
-        line.split_once('=').is_some_and(|(name, _)| is_reserved(name) && !name.starts_with(PREFIX))
-    };
-    let is_usable =
-        fs::read_to_string(&copy).is_ok_and(|text| !rename_reserved || !text.lines().any(is_exposed));
-    if is_usable || !directory.join(root).exists() {
-        return None;
-    }
 
-    Some(Args {
-        copy,
+    directory.join(root).exists().then(|| Args {
+        copy: directory.join(copy),
         file: words.iter().filter_map(|word| word.strip_prefix("--file=")).map(str::to_owned).collect(),
         except: words.iter().skip_while(|word| *word != "--except").skip(1).cloned().collect(),
-        rename_reserved,
+        rename_reserved: words.iter().any(|word| word == RENAME_FLAG),
     })
 }
 
 fn copy_files(args: &Args) -> Result<(), String> {
+    let text = text_of_copy(args)?;
+
+    write(&args.copy, &text).map_err(|error| format!("cannot write {}: {error}", args.copy.display()))
+}
+
+fn text_of_copy(args: &Args) -> Result<String, String> {
     let mut variables = BTreeMap::new();
     for file in &args.file {
         variables.extend(read(file)?);
@@ -142,7 +154,7 @@ fn copy_files(args: &Args) -> Result<(), String> {
         }
     }
 
-    write(&args.copy, &text).map_err(|error| format!("cannot write {}: {error}", args.copy.display()))
+    Ok(text)
 }
 
 fn read(file: &str) -> Result<BTreeMap<String, String>, String> {

@@ -127,6 +127,18 @@ fn a_retry_survives_a_daemon_reload() {
 }
 
 #[test]
+fn an_apply_runs_a_one_shot_again_only_if_its_environment_file_has_other_values() {
+    let tree = "[[child]]\nid = 'a'\nkind = 'oneshot'\ncommand = ['sh', '-c', 'printenv X >>/run/runs']\n\
+                environment_file = '/run/a.env'";
+    let mut bed = Bed::with_tree("echo X=1 >/run/a.env", tree, "--now");
+
+    for (value, runs) in [(1, "1"), (2, "1 2"), (2, "1 2")] {
+        let output = bed.sh(&format!("echo X={value} >/run/a.env; woodward units apply /proof/t.toml"));
+        assert_eq!(bed.sh("echo $(cat /run/runs)"), runs, "{output}");
+    }
+}
+
+#[test]
 fn a_disabled_child_stays_down_until_it_is_enabled() {
     let tree = [
         &service("child", "a", "listen = [{ unix = '/run/a' }]"),

@@ -8,8 +8,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::os::clock;
 use crate::safe_path;
+use crate::tools::systemd::environment::is_copy_current;
 use crate::tools::systemd::systemctl::{Manager, UnitProperties};
 use crate::tree::service::environment_file;
+use crate::units::Scope;
 use crate::units::forecast::{Model, is_job};
 use crate::units::native::reserved_variables::PREFIX;
 use crate::units::read::Loaded;
@@ -41,7 +43,7 @@ const ADDED: &[&str] = &[
 const ADDED_PREFIXES: &[&str] = &["LC_", "LISTEN_", "MEMORY_PRESSURE_", "SYSTEMD_", "WATCHDOG_", "XDG_"];
 
 /// Returns the services that were last started with other values than their environment files have now.
-pub(super) fn outdated(manager: &Manager, units: &Model) -> Result<BTreeSet<String>, Failure> {
+pub(super) fn outdated(manager: &Manager, units: &Model, scope: Scope) -> Result<BTreeSet<String>, Failure> {
     let has_files = |name: &&str| {
         let has = |unit: &Loaded| {
             ["Service", "X-Woodward"].iter().any(|section| unit.last(section, "EnvironmentFile").is_some())
@@ -56,7 +58,7 @@ pub(super) fn outdated(manager: &Manager, units: &Model) -> Result<BTreeSet<Stri
     let states = manager.properties(properties, units.names().filter(has_files))?;
     let outdated = states.iter().filter(|state| {
         state.get("ActiveState") != "inactive"
-            && units.unit(state.get("Id")).is_some_and(|unit| is_outdated(unit, state))
+            && units.unit(state.get("Id")).is_some_and(|unit| is_outdated(unit, state, scope))
     });
     Ok(outdated.map(|state| state.get("Id").to_owned()).collect())
 }
@@ -71,7 +73,7 @@ fn files_of(unit: &Loaded, state: &UnitProperties) -> Vec<String> {
     of_helper.chain(of_systemd.filter(|file| !file.contains("/woodward-units/"))).collect()
 }
 
-fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
+fn is_outdated(unit: &Loaded, state: &UnitProperties, scope: Scope) -> bool {
     let files = files_of(unit, state);
     // A unit that could not start has no time for its main process.
     let start =
@@ -82,8 +84,14 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
         return false;
     }
 
-    // A package upgrade also rewrites the files that stay the same, so the process is asked. If it has
-    // exited, or has overwritten its environment, it counts as outdated.
+    // A package upgrade also rewrites the files that stay the same. A finished one-shot has only its copy to
+    // show which values it ran with.
+    let has_finished = state.is_active() && state.number("MainPID") == 0;
+    if has_finished && files.len() == unit.all("X-Woodward", "EnvironmentFile").count() {
+        return !is_copy_current(unit, scope);
+    }
+
+    // Any other process counts as outdated if it has exited, or has overwritten its environment.
     let running = fs::read(format!("/proc/{}/environ", state.get("MainPID"))).unwrap_or_default();
     let running = String::from_utf8_lossy(&running);
     let running: BTreeMap<&str, &str> =

@@ -143,7 +143,7 @@ impl<'r> Change<'r> {
 
     /// Decides what happens to each unit. systemd has the `marked` units down for a restart.
     fn plan(&mut self, mut marked: Names) -> Result<(), Failure> {
-        let outdated = environment_files::outdated(&self.manager, &self.new.model)?;
+        let outdated = environment_files::outdated(&self.manager, &self.new.model, self.new.scope)?;
         marked.extend(outdated.iter().cloned());
         self.forecast = self.forecast_with(&marked, &Names::new());
         if self.request.extent != Extent::FilesOnly {
