@@ -187,6 +187,18 @@ fn the_excerpt_of_a_failed_apply_masks_the_password_of_a_url() {
 }
 
 #[test]
+fn the_output_of_a_reload_is_masked() {
+    let bed = Bed::up("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n");
+    bed.write("env", "TOKEN=hush-token\n");
+    let keys = "command = 'sleep 1000'\nenvironment_file = 'env'\nreload.command = 'echo refused hush-token'";
+    bed.write("tree.toml", &format!("id = 't'\n[[child]]\nid = 'a'\n{keys}"));
+    bed.client_ok(&["apply"]);
+
+    assert_masked(&bed, &["reload", "a"], "refused (not shown)");
+    bed.stop();
+}
+
+#[test]
 fn hosts_from_an_environment_file_are_shown() {
     let bed = Bed::new();
     bed.write("env", "ADDRESS=192.0.2.17\nDB_HOST=db01.example\nMAIL_HOST=ana:hush@mail\nKEY=hush.example");

@@ -142,8 +142,10 @@ impl<H: DaemonApi> Backend<H> {
         let path = [path.to_owned()];
         self.read_out(&path).await;
 
-        let lines = self.lines(&path, usize::MAX);
-        lines.iter().filter(|line| line.at >= since).take(count).map(|line| (**line).clone()).collect()
+        let mut lines = self.lines(&path, usize::MAX);
+        lines.retain(|line| line.at >= since);
+        lines.truncate(count);
+        crate::record::masked_excerpt(&lines, count, self.plan_of(&path[0]).as_deref())
     }
 
     /// Returns the uptimes in the tree that contains `path`, or in all trees if `path` is empty.
