@@ -9,7 +9,7 @@ use std::time::Duration;
 use woodward::embed::{Builder, Service, Supervisor, check};
 
 use crate::support::bed::{Bed, kill};
-use crate::support::daemon::kill_the_daemon;
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
 pub(super) const BY_FILE: &str =
     r#"busy = { file = "exposing", max = "1h", every = "50ms", timeout = "1m" }"#;
@@ -168,6 +168,23 @@ fn a_signal_cancels_a_wait_that_the_daemon_has_not_reported_yet() {
         bed.wait("the wait to end", |bed| !reason(bed, "t/camera").contains("delaying"));
     }
     assert_eq!(bed.pid("t/camera"), pid);
+    bed.stop();
+}
+
+#[test]
+fn a_signal_cancels_a_wait_while_its_daemon_is_being_replaced() {
+    let bed = exposing(BY_FILE);
+    let client = waiting_client(&bed, &["restart", "camera"]);
+    wait_for_delay(&bed, "the restart");
+
+    let daemon = daemon_pid(&bed).expect("a daemon runs");
+    kill(daemon, libc::SIGSTOP);
+    kill(client.id().cast_signed(), libc::SIGINT);
+    kill(daemon, libc::SIGKILL);
+
+    let (succeeded, text) = finish(client);
+    assert!(!succeeded && text.contains("the operation was cancelled"), "{text}");
+    wait_for_no_delay(&bed);
     bed.stop();
 }
 

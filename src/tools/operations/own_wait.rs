@@ -26,6 +26,8 @@ use crate::util::sync::Locked;
 /// How long a command waits for the next daemon.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
+/// How long an interrupt waits for the next daemon, to cancel a wait that survives the previous one.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many requests in a row may end without a line before the command gives up.
 const MAX_EMPTY_RESPONSES: u32 = 3;
 
@@ -211,7 +213,14 @@ impl Cancellable {
                 ids.iter().filter_map(cancel).any(|it| it.is_ok()).then_some(Ok(()))
             }
             Cancellable::Reported(id) => {
-                Some(cancel(id)?.map(drop).map_err(|problem| Failure::from(problem).hint(hint)))
+                let mut result = None;
+                for () in attempts(RECONNECT_INTERVAL, CANCEL_TIMEOUT) {
+                    result = Some(cancel(id)?.map(drop).map_err(|problem| Failure::from(problem).hint(hint)));
+                    if !matches!(result, Some(Err(Failure { code: Code::NoDaemon | Code::TryAgain, .. }))) {
+                        break;
+                    }
+                }
+                result
             }
         }
     }
