@@ -316,6 +316,10 @@ impl ProgressPrinter {
         if self.verb == "signal" && problem.is_none() {
             return String::new();
         }
+        // An apply that has ended before it reached a tree has only its error.
+        if path.is_empty() && problem.is_some() {
+            return String::new();
+        }
         if let Some(state) = &self.remote_state {
             return format!("{path} {state}\n");
         }
