@@ -108,6 +108,8 @@ class Retries:
         self.backoff: dict[str, tuple[float, float]] = {}
         # The time at which each newly active component is checked once more.
         self.unconfirmed: dict[str, float] = {}
+        # The components that were gone at that check.
+        self.suspected: set[str] = set()
 
     def step(self, current_runs: Callable[[], Mapping[str, Run]]) -> None:
         """Makes the attempts that are due. `current_runs` returns the runs by container."""
@@ -126,7 +128,8 @@ class Retries:
         for name in [name for name, due in self.unconfirmed.items() if time.monotonic() >= due]:
             if name in own and self.activated.get(name) == runs[own[name]].id:
                 self.release_if_lost(name)
-            del self.unconfirmed[name]
+            else:
+                del self.unconfirmed[name]
 
         pending = {name: container for name, container in own.items() if self.activated.get(name) != runs[container].id}
         if not pending:
@@ -150,7 +153,15 @@ class Retries:
 
     def release_if_lost(self, name: str) -> None:
         """Another client's request can activate a component too soon after a failure. See `FIRST_DELAY`."""
-        if any(component.object.is_gone() for component in known_components(name)):
+        is_gone = any(component.object.is_gone() for component in known_components(name))
+        if is_gone and name not in self.suspected:
+            # During acsStopContainer, the manager also lists a component for a moment after its cleanup.
+            self.suspected.add(name)
+            self.unconfirmed[name] = time.monotonic() + FIRST_DELAY
+            return
+
+        del self.unconfirmed[name]
+        if is_gone:
             print(f"{self.startup[name]} has deactivated {name} by itself", flush=True)
             with suppress(Raised):
                 release_component(name)
@@ -173,6 +184,7 @@ class Retries:
         was_released = name in run.activated and name not in self.backoff
         if active or was_released or self.try_to_activate(name):
             self.backoff.pop(name, None)
+            self.suspected.discard(name)
             self.unconfirmed[name] = time.monotonic() + 2 * FIRST_DELAY
             self.activated[name] = run.id
             self.save()
