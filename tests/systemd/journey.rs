@@ -80,10 +80,10 @@ impl Host {
     }
 }
 
-/// Makes the running shop start at boot, as the installation guide says.
+/// Makes the running shop start at boot, as the guide to systemd says.
 fn start_at_boot(host: &Host) {
     host.0.sh("loginctl enable-linger ana");
-    host.run(&block("install", "woodward enable")[0]);
+    host.run(&block("systemd", "woodward enable")[0]);
 }
 
 #[test]
