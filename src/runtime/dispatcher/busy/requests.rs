@@ -204,7 +204,7 @@ impl Dispatcher {
                     text,
                 );
                 self.record.fact(event.wanted_by(&who));
-                self.busy.operations[at].is_hurried = true;
+                self.busy.operations.iter_mut().filter(|it| it.id == id).for_each(|it| it.is_hurried = true);
                 self.busy.operations[at].was_delayed = true;
             }
             Decision::Cancel(_) if matches!(planned.owner, Owner::Peer) => {
