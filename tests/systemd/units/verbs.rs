@@ -113,6 +113,17 @@ fn systemctl_commands_during_a_backoff() {
 }
 
 #[test]
+fn a_restart_ends_the_backoff_of_a_sibling_that_it_does_not_reach() {
+    let mut bed = up();
+    bed.sh("systemctl start t.target; systemctl kill -s KILL t-s-a");
+    bed.wait("systemctl status t-s-b | grep -q 'Status: \"restart [0-9]* in '");
+
+    // The restart of b is lost in the same way if it arrives just before b cancels its start job.
+    check(&mut bed, "systemctl restart --job-mode=ignore-dependencies t-s-a", "exit 0");
+    bed.wait("systemctl -q is-active t-s-b");
+}
+
+#[test]
 fn systemctl_commands_after_the_tree_gave_up() {
     let mut bed = up();
     bed.sh("systemctl start t.target; systemctl kill -s KILL t-c");

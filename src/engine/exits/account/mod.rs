@@ -386,6 +386,12 @@ impl Account {
         self.members.get(name).map(|member| member.started_at)
     }
 
+    /// Returns whether the backoff of one of these children still lasts. A manual start ends it early.
+    #[doc(hidden)]
+    pub fn is_in_backoff(&self, names: &[String], now: Time) -> bool {
+        names.iter().filter_map(|name| self.members.get(name)).any(|member| member.backoff_until > now)
+    }
+
     /// Returns how often a child has been restarted since its backoff was last reset.
     pub fn tries(&self, name: &str) -> u32 {
         self.members.get(name).map_or(0, |member| member.tries)

@@ -7,6 +7,7 @@
 //! | `ExecStopPost=` of a job | `ran` | Records the result of a run, and sends alerts if it has failed ([`runs`]). |
 //! | `ExecCondition=` of a job | `needs` | Skips a run while another unit is down, and records that. |
 //! | `OnSuccess=` | `retry` | Takes the place of an `admit` that systemd could not execute ([`launch`]). |
+//! | timer of a parked child | `retry` | Starts the child again when its `retry_after` has passed ([`parking`]). |
 //! | `ExecStopPost=` | `parked` | Sends [`alerts`] after a failure that causes no restart. |
 //! | `ExecStopPost=` | `unlisten` | Closes the [`sockets`] after a stop or a final exit. |
 //! | `ExecStartPost=` | `up` | Records that the unit became ready. |
@@ -637,15 +638,19 @@ fn sleep_until_signal(time: Duration, signals: Option<&SignalFd>) -> bool {
     }
 }
 
-/// Waits out the backoff before a restart. Being stopped during the wait is not a failure.
-fn wait_for_backoff(until: Time, tries: u32, signals: Option<&SignalFd>, meanwhile: &dyn Fn()) {
+/// Waits out the backoff before a restart, for as long as it `still_lasts`. Being stopped during the wait is
+/// not a failure.
+fn wait_for_backoff(until: Time, tries: u32, signals: Option<&SignalFd>, still_lasts: &dyn Fn() -> bool) {
     let left = until.since(clock::now());
     if left.is_zero() {
         return;
     }
     extend_start_timeout(left, &format!("restart {tries} in {}", crate::util::values::durations::show(left)));
-    while !sleep_until_signal(until.since(clock::now()).min(BACKOFF_POLL), signals) && clock::now() < until {
-        meanwhile();
+    loop {
+        let is_signalled = sleep_until_signal(until.since(clock::now()).min(BACKOFF_POLL), signals);
+        if is_signalled || clock::now() >= until || !still_lasts() {
+            break;
+        }
     }
     extend_start_timeout(TIMEOUT_MARGIN, "");
 }

@@ -123,7 +123,7 @@ impl Start<'_> {
         // restart count.
         let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
         let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
-        wait_for_backoff(until, restarts, self.signals.as_ref(), &|| {});
+        wait_for_backoff(until, restarts, self.signals.as_ref(), &|| true);
         ExitCode::SUCCESS
     }
 
@@ -169,7 +169,9 @@ impl Start<'_> {
         match answer {
             Answer::Start(at) => {
                 self.select_waits(origin, &looks, last_start, at > now);
-                self.wait_for_restart(StartJob::new(supervisor, unit, origin != Origin::Request), at, tries)
+                let job = StartJob::new(supervisor, unit, origin != Origin::Request);
+                let group = looks.get(unit).filter(|_| origin == Origin::Group).map(|look| &*look.with);
+                self.wait_for_restart(job, at, tries, group)
             }
             Answer::Skip => {
                 if !is_over {
@@ -266,18 +268,31 @@ impl Start<'_> {
         }
     }
 
-    /// Waits for the end of the backoff, and then for the siblings.
-    fn wait_for_restart(&self, mut job: StartJob<'_>, at: Time, tries: u32) -> ExitCode {
+    /// Waits for the end of the backoff, and then for the siblings. The restart `group` is given if the
+    /// backoff is that of another member.
+    fn wait_for_restart(
+        &self,
+        mut job: StartJob<'_>,
+        at: Time,
+        tries: u32,
+        group: Option<&[String]>,
+    ) -> ExitCode {
         if at > clock::now() || self.settings.restarts_in_background {
             job.cancel();
         }
-        let take_operators_start = || {
+        let still_lasts = || {
             // systemd merges a start into this one. A restart ends the backoff of the whole group.
             if job.is_cancelled && self.supervisor.job_kind(self.unit).as_deref() == Some("start") {
                 self.supervisor.systemctl(&["restart", "--no-block"], &[self.unit]);
+                return true;
             }
+            // The restart of another member is lost if systemd has merged it into the job that was cancelled.
+            group.is_none_or(|group| {
+                let book = self.supervisor.lock_budget();
+                book.is_none_or(|book| book.account.is_in_backoff(group, clock::now()))
+            })
         };
-        wait_for_backoff(at, tries, self.signals.as_ref(), &take_operators_start);
+        wait_for_backoff(at, tries, self.signals.as_ref(), &still_lasts);
 
         match self.wait_for_siblings(&mut job) {
             Outcome::Start => {}
