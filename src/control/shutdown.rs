@@ -48,7 +48,7 @@ pub(super) async fn shut_down<H: DaemonApi>(
     let runtime = server.daemon.handle()?;
     let path = runtime.plan_headers().first().map(|plan| plan.tree.id.to_string()).unwrap_or_default();
     let interruption = Interruption { operation: Operation::Shutdown, path: path.clone(), who: who.clone() };
-    let mut deferral = runtime.continue_wait(interruption, false, wait_id);
+    let mut deferral = runtime.defer_with_id(interruption, false, wait_id);
     spawn(async move {
         let begun = match wait_until_idle(&mut deferral, &sender, is_attached).await {
             Ok(()) => begin(&server, who).await,

@@ -200,7 +200,7 @@ impl<H: DaemonApi> Backend<H> {
         now: bool,
         id: Option<String>,
     ) -> Option<Deferral> {
-        Some(self.runtime.as_ref()?.continue_wait(interruption, now, id))
+        Some(self.runtime.as_ref()?.defer_with_id(interruption, now, id))
     }
 
     #[cfg(feature = "full")]

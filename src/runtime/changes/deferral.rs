@@ -164,7 +164,7 @@ impl Changes {
         let earlier =
             self.progress.with_pending(id, |pending| Some(pending.deferral.as_ref()?.id()?.to_owned()));
         let mut deferral =
-            self.runtime.continue_wait(interruption, terms.now, earlier.or_else(|| terms.wait_id.clone()));
+            self.runtime.defer_with_id(interruption, terms.now, earlier.or_else(|| terms.wait_id.clone()));
         self.follow_deferral(id, batch, &mut deferral).await?;
         self.progress.with_pending(id, |pending| pending.deferral = Some(deferral));
         Ok(())

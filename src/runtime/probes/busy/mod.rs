@@ -294,11 +294,11 @@ impl Handle {
         now: bool,
         earlier: Option<Deferral>,
     ) -> Deferral {
-        self.continue_wait(interruption, now, earlier.as_ref().and_then(|earlier| earlier.id.clone()))
+        self.defer_with_id(interruption, now, earlier.as_ref().and_then(|earlier| earlier.id.clone()))
     }
 
     /// Like [`Handle::defer`], for an operation with this `id`. If it is known already, its wait continues.
-    pub(crate) fn continue_wait(
+    pub(crate) fn defer_with_id(
         &self,
         interruption: Interruption,
         now: bool,

@@ -29,7 +29,7 @@ impl Handle {
     }
 
     async fn resume_request(self, id: String, interruption: Interruption) {
-        let mut deferral = self.continue_wait(interruption.clone(), false, Some(id.clone()));
+        let mut deferral = self.defer_with_id(interruption.clone(), false, Some(id.clone()));
         if deferral.over().await.is_err() {
             return;
         }
