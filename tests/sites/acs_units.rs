@@ -84,7 +84,8 @@ fn install(host: &str, mode: &str) -> Bed {
     );
     let output = bed.sh(&script);
     assert!(output.ends_with("\n0"), "{output}");
-    assert_eq!(bed.sh("grep -l Mode=supervised /etc/systemd/system/acs*").is_empty(), mode == "auto");
+    let supervised = bed.sh("grep -l Mode=supervised /etc/systemd/system/acs*.service");
+    assert_eq!(supervised.is_empty(), mode == "auto", "{supervised}");
     bed
 }
 
