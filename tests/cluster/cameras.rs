@@ -183,6 +183,38 @@ fn a_provider_waits_for_cameras_on_other_hosts_unless_it_crashes_or_is_told_not_
     });
 }
 
+#[test]
+fn an_override_on_the_host_of_the_followers_reaches_all_of_them() {
+    const FOLLOWER: &str = r#"[[child]]
+id = "NAME"
+strategy = "rest_for_one"
+[[child.child]]
+id = "manager"
+kind = "external"
+ready = { service = "acs/manager" }
+[[child.child]]
+id = "camera"
+command = "sleep 10000"
+busy = { exec = "true", every = "200ms" }
+"#;
+
+    in_a_network(|etcd| {
+        let central = node(etcd, NODES[0], CENTRAL);
+        wait_until_on(&central, NODES[0]);
+        let mut antenna = Bed::new();
+        antenna.settings(&format!("node = \"dv01\"\netcd = [\"{}\"]\n", etcd.url(0)));
+        let followers = ["a", "b"].map(|name| FOLLOWER.replace("NAME", name)).concat();
+        antenna.write("g.toml", &format!("id = \"dv\"\n{followers}"));
+        antenna.run(&["g.toml"]);
+        antenna.wait_until_up();
+
+        let (mut client, id) = begin_waiting(&central, &["restart", "acs/manager"], 2);
+        antenna.client_ok(&["waits", "--now", &id]);
+        central.wait("the restart to go ahead", |bed| waits(bed).as_array().is_some_and(Vec::is_empty));
+        assert!(client.wait().expect("the client exits").success());
+    });
+}
+
 /// `WOODWARD_SEED` chooses another sequence.
 #[test]
 fn fifty_random_operations_cut_no_exposure() {
