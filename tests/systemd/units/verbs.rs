@@ -113,6 +113,22 @@ fn systemctl_commands_during_a_backoff() {
 }
 
 #[test]
+fn a_signal_that_is_not_a_stop_does_not_end_a_backoff() {
+    let mut bed = up();
+    bed.sh("systemctl start t.target; systemctl kill -s KILL t-s-a");
+    bed.wait("systemctl status t-s-a | grep -q 'Status: \"restart 1 in '");
+    let admission = bed.sh("systemctl show -P ControlPID t-s-a");
+
+    // The admission takes a signal only when it has dealt with the one before.
+    for signal in ["HUP", "TERM", "CONT", "HUP"] {
+        bed.sh(&format!("systemctl kill -s {signal} t-s-a"));
+        bed.wait(&format!("! grep -qs '^ShdPnd:.*[1-9a-f]' /proc/{admission}/status"));
+        assert_eq!(bed.sh("systemctl show -P ControlPID t-s-a"), admission, "{signal}");
+    }
+    check(&mut bed, "systemctl stop t-s-a; systemctl is-active t-s-a", "inactive\nexit 3");
+}
+
+#[test]
 fn a_restart_ends_the_backoff_of_a_sibling_that_it_does_not_reach() {
     let mut bed = up();
     bed.sh("systemctl start t.target; systemctl kill -s KILL t-s-a");

@@ -6,7 +6,7 @@ use woodward_engine::Time;
 use woodward_engine::account::{Account, Dependency, Look};
 
 use super::launch::arguments_of;
-use super::{Supervisor, extend_start_timeout, sleep_until_signal};
+use super::{Supervisor, extend_start_timeout};
 use crate::os::clock;
 use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
 use crate::units::native::waits::{Rule, Wait};
@@ -40,7 +40,7 @@ impl Supervisor {
             let deadlines = crashed.iter().filter_map(|(name, _)| Some(looks.get(name)?.blame_deadline()));
             let left = deadlines.max().unwrap_or_default().since(clock::now());
             extend_start_timeout(left, "");
-            sleep_until_signal(left, None);
+            std::thread::sleep(left);
             excused.extend(judge(true));
         }
         excused

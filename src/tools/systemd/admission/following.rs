@@ -15,7 +15,7 @@ use std::time::Duration;
 use woodward_engine::Time;
 
 use super::waiting::{FIRST_INTERVAL, LONGEST_INTERVAL, Sibling};
-use super::{Args, Supervisor, sleep_until_signal};
+use super::{Args, Supervisor};
 use crate::os::clock;
 use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
 use crate::units::native::followers::{EXTERNAL, FLAG, link_name, watcher_name};
@@ -104,7 +104,7 @@ pub(crate) fn follow(args: &Args) -> ExitCode {
 
     let mut interval = FIRST_INTERVAL;
     while follower.advance() {
-        sleep_until_signal(interval, None);
+        std::thread::sleep(interval);
         interval = (2 * interval).min(LONGEST_INTERVAL);
     }
     ExitCode::SUCCESS

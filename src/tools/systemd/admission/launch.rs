@@ -18,7 +18,7 @@ use std::time::Duration;
 use woodward_engine::account::{Answer, Origin, Terms};
 
 use super::parking::TIMER_FLAG;
-use super::{Args, LockedBudget, Supervisor, describe_limit, fail_first_start, sleep_until_signal};
+use super::{Args, LockedBudget, Supervisor, describe_limit, fail_first_start};
 use crate::os::clock;
 use crate::record::state::{Cause, LastRun};
 use crate::tools::systemd::systemctl::UnitProperties;
@@ -97,7 +97,7 @@ fn wait_for_launch(root: &Supervisor, unit: &str) -> UnitProperties {
             return state;
         }
 
-        sleep_until_signal(pause, None);
+        std::thread::sleep(pause);
         pause = (2 * pause).min(LONGEST_PAUSE);
     }
 }
@@ -181,7 +181,7 @@ fn wait_for_next_attempt(unit: &str, state: &UnitProperties, reason: &str, is_ow
     let limit = describe_limit(terms);
     match supervisor.count_failed_launch(unit) {
         Answer::Start(at) => {
-            sleep_until_signal(at.since(clock::now()).max(SHORTEST_PAUSE), None);
+            std::thread::sleep(at.since(clock::now()).max(SHORTEST_PAUSE));
             return true;
         }
         Answer::Park => {

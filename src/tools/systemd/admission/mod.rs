@@ -36,6 +36,7 @@ pub(crate) mod root;
 pub(crate) mod runs;
 pub(crate) mod sockets;
 mod start;
+mod stop_signal;
 pub(crate) mod stops;
 pub(crate) mod trial;
 pub(crate) mod waiting;
@@ -44,16 +45,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::posix_fallocate;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, Signal};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
 use woodward_engine::Time;
 use woodward_engine::account::{Account, Look, Terms};
 use woodward_engine::spec::Restart;
@@ -68,6 +65,7 @@ use crate::util::report::{print_stderr, print_stderr_raw};
 use crate::util::sort::{CollectMap, StableSort};
 use crate::util::values::fnv1a;
 pub use start::admit;
+use stop_signal::{StopSignal, block_signals};
 
 /// Tools are called by their absolute paths, because `PATH` here is the service's.
 const SYSTEMCTL: &str = "/usr/bin/systemctl";
@@ -614,60 +612,32 @@ fn env_var(name: &str) -> String {
     std::env::var(name).unwrap_or_default()
 }
 
-/// Blocks all signals and returns a descriptor that reports them, so that a signal ends a wait and this
-/// process still chooses its exit status.
-fn block_signals() -> Option<SignalFd> {
-    let mut signals = SigSet::all();
-    // SIGCHLD arrives whenever a systemctl call exits, and must not end a wait.
-    signals.remove(Signal::SIGCHLD);
-    signals.thread_block().ok()?;
-    SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC).ok()
-}
-
-/// Sleeps until the time has passed or a signal arrives. Returns whether a signal is pending.
-fn sleep_until_signal(time: Duration, signals: Option<&SignalFd>) -> bool {
-    let end = clock::now() + time;
-    loop {
-        let left = end.since(clock::now());
-        let most = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-        let mut polled: Vec<PollFd> =
-            signals.iter().map(|signals| PollFd::new(signals.as_fd(), PollFlags::POLLIN)).collect();
-        if left.is_zero() || poll(&mut polled, most).is_ok_and(|n| n > 0) {
-            return !left.is_zero();
-        }
-    }
-}
-
 /// Waits out the backoff before a restart, for as long as it `still_lasts`. Being stopped during the wait is
 /// not a failure.
-fn wait_for_backoff(until: Time, tries: u32, signals: Option<&SignalFd>, still_lasts: &dyn Fn() -> bool) {
+fn wait_for_backoff(until: Time, tries: u32, stop: &StopSignal<'_>, still_lasts: &dyn Fn() -> bool) {
     let left = until.since(clock::now());
     if left.is_zero() {
         return;
     }
     extend_start_timeout(left, &format!("restart {tries} in {}", crate::util::values::durations::show(left)));
     loop {
-        let is_signalled = sleep_until_signal(until.since(clock::now()).min(BACKOFF_POLL), signals);
-        if is_signalled || clock::now() >= until || !still_lasts() {
+        let is_stopped = stop.arrives_within(until.since(clock::now()).min(BACKOFF_POLL));
+        if is_stopped || clock::now() >= until || !still_lasts() {
             break;
         }
     }
     extend_start_timeout(TIMEOUT_MARGIN, "");
 }
 
-/// Waits until the unit is stopped, then returns the status that marks it as failed.
-fn fail_when_stopped(signals: Option<&SignalFd>) -> ExitCode {
-    extend_start_timeout(STOP_WAIT_TIMEOUT, "");
-    sleep_until_signal(STOP_WAIT_TIMEOUT, signals);
-    ExitCode::from(FAILED)
-}
-
 /// Extends systemd's start timeout by `time` and sets the unit's status text.
 fn extend_start_timeout(time: Duration, status: &str) {
+    notify_systemd(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}", (time + TIMEOUT_MARGIN).as_micros()));
+}
+
+fn notify_systemd(text: &str) {
     if let Some(manager) = Manager::find() {
-        let text = format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}", (time + TIMEOUT_MARGIN).as_micros());
         // If this fails, the unit's own start timeout applies.
-        let _ = manager.tell(&text).and_then(|()| manager.understood());
+        let _ = manager.tell(text).and_then(|()| manager.understood());
     }
 }
 

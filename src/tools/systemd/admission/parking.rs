@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::launch::SHORTEST_PAUSE;
-use super::{SYSTEMCTL, Supervisor, sleep_until_signal, transient_name};
+use super::{SYSTEMCTL, Supervisor, transient_name};
 use crate::os::clock;
 use crate::tools::systemd::this_program;
 use crate::units::native::guards::PARKED;
@@ -90,7 +90,7 @@ impl Supervisor {
     /// systemd would refuse to open its sockets.
     pub(super) fn retry_parked(&self, unit: &str) {
         while ["activating", "deactivating"].contains(&&*self.property_of(unit, "ActiveState")) {
-            sleep_until_signal(SHORTEST_PAUSE, None);
+            std::thread::sleep(SHORTEST_PAUSE);
         }
 
         // Without the file, the start is only taken for an operator's.

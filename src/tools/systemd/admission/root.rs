@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::{Args, FAILED, Supervisor, block_signals, fail_when_stopped};
+use super::{Args, FAILED, StopSignal, Supervisor};
 use crate::tools::systemd::claim::take_for_unit;
 
 /// Runs `units claim`. Its arguments are the root's state directory, its unit and the id of the tree.
@@ -19,7 +19,7 @@ pub(crate) fn claim(args: &Args) -> ExitCode {
     refusal.report();
 
     // The stop also cancels the starts of the children, and keeps systemd from restarting the failed unit.
-    let signals = block_signals();
+    let stop = StopSignal::watch(&root, unit);
     root.systemctl(&["stop", "--no-block"], &[unit]);
-    fail_when_stopped(signals.as_ref())
+    stop.fail_when_stopped()
 }

@@ -4,15 +4,13 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use nix::sys::signalfd::SignalFd;
 use woodward_engine::Time;
 use woodward_engine::account::{Account, Answer, Look, Origin};
 use woodward_engine::trial::MIN_UPTIME;
 
 use super::job::StartJob;
 use super::waiting::Outcome;
-use super::{Args, FAILED, LockedBudget, Supervisor};
-use super::{block_signals, describe_limit, fail_when_stopped, sleep_until_signal, wait_for_backoff};
+use super::{Args, FAILED, LockedBudget, StopSignal, Supervisor, describe_limit, wait_for_backoff};
 use crate::os::clock;
 use crate::units::native::gate::Admission;
 use crate::units::native::waits::{Rule, Wait};
@@ -25,7 +23,7 @@ const CLIENT_POLL: Duration = Duration::from_millis(20);
 pub fn admit(args: &Args) -> ExitCode {
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
     let supervisor = &Supervisor::from_state_dir(&args.state);
-    let signals = block_signals();
+    let stop = StopSignal::watch(supervisor, unit);
 
     let settings = match Admission::parse(words.iter().map(String::as_str)) {
         Ok(settings) => settings,
@@ -36,7 +34,7 @@ pub fn admit(args: &Args) -> ExitCode {
     };
 
     let was_waiting = supervisor.is_waiting(unit);
-    let status = Start { supervisor, unit, settings, signals, was_waiting, is_manual: false }.decide();
+    let status = Start { supervisor, unit, settings, stop, was_waiting, is_manual: false }.decide();
     if status == ExitCode::SUCCESS {
         supervisor.of_anchor(unit).stop_disabled_children();
         supervisor.hand_down_notes(unit);
@@ -51,7 +49,7 @@ struct Start<'a> {
     supervisor: &'a Supervisor,
     unit: &'a str,
     settings: Admission,
-    signals: Option<SignalFd>,
+    stop: StopSignal<'a>,
     /// Whether the last start was skipped for a sibling.
     was_waiting: bool,
     /// Whether an operator has requested the start.
@@ -123,7 +121,7 @@ impl Start<'_> {
         // restart count.
         let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
         let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
-        wait_for_backoff(until, restarts, self.signals.as_ref(), &|| true);
+        wait_for_backoff(until, restarts, &self.stop, &|| true);
         ExitCode::SUCCESS
     }
 
@@ -188,12 +186,12 @@ impl Start<'_> {
                     self.settings.terms.limit.as_ref().and_then(|own| own.retry_after),
                 );
                 supervisor.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &[unit]);
-                fail_when_stopped(self.signals.as_ref())
+                self.stop.fail_when_stopped()
             }
             Answer::GiveUp => {
                 supervisor.note_parked(unit, &limit);
                 supervisor.give_up(&format!("{limit}, most recently of {unit}"));
-                fail_when_stopped(self.signals.as_ref())
+                self.stop.fail_when_stopped()
             }
         }
     }
@@ -213,7 +211,7 @@ impl Start<'_> {
         };
 
         while matches!(client.try_wait(), Ok(None)) {
-            if sleep_until_signal(CLIENT_POLL, self.signals.as_ref()) {
+            if self.stop.arrives_within(CLIENT_POLL) {
                 // The jobs stay queued without their client. Both calls fail only if it is gone already.
                 let _ = client.kill().and_then(|()| client.wait());
                 return;
@@ -292,7 +290,7 @@ impl Start<'_> {
                 book.is_none_or(|book| book.account.is_in_backoff(group, clock::now()))
             })
         };
-        wait_for_backoff(at, tries, self.signals.as_ref(), &still_lasts);
+        wait_for_backoff(at, tries, &self.stop, &still_lasts);
 
         match self.wait_for_siblings(&mut job) {
             Outcome::Start => {}
@@ -314,9 +312,9 @@ impl Start<'_> {
     }
 
     fn wait_for_siblings(&self, job: &mut StartJob<'_>) -> Outcome {
-        let (waits, signals) = (&self.settings.waits, self.signals.as_ref());
+        let waits = &self.settings.waits;
 
-        self.supervisor.wait_for_siblings(self.unit, waits, job, self.may_have_client(), signals)
+        self.supervisor.wait_for_siblings(self.unit, waits, job, self.may_have_client(), &self.stop)
     }
 
     /// Returns whether a connection may have started this unit again after its start was skipped.

@@ -19,11 +19,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::sys::signalfd::SignalFd;
 use woodward_engine::Time;
 
 use super::job::StartJob;
-use super::{Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, sleep_until_signal, stops};
+use super::{StopSignal, Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, stops};
 use crate::os::clock;
 use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
 use crate::units::native::waits::{Rule, Wait};
@@ -107,7 +106,7 @@ impl Supervisor {
         waits: &[Wait],
         job: &mut StartJob<'_>,
         may_have_client: bool,
-        signals: Option<&SignalFd>,
+        stop: &StopSignal<'_>,
     ) -> Outcome {
         let is_sibling = |other: &str| {
             waits.iter().any(|wait| wait.unit == other && wait.rule != Rule::Blame)
@@ -148,12 +147,8 @@ impl Supervisor {
                 StartJob::fail(self, unit);
             }
             extend_start_timeout(TIMEOUT_MARGIN, &format!("waiting for {sibling}"));
-            if sleep_until_signal(interval, signals) {
-                // Any other signal must not let the service start early.
-                if self.property_of(unit, "ActiveState") == "deactivating" {
-                    return Outcome::Stopped;
-                }
-                let _ = signals.map(SignalFd::read_signal);
+            if stop.arrives_within(interval) {
+                return Outcome::Stopped;
             }
             interval = (2 * interval).min(LONGEST_INTERVAL);
         }
@@ -191,7 +186,7 @@ impl Supervisor {
                 || ["activating", "deactivating"].contains(&&*self.property_of(&waiter, "ActiveState"));
             while self.is_waiting(&waiter) && is_being_skipped() && clock::now() < end {
                 extend_start_timeout(TIMEOUT_MARGIN, "");
-                sleep_until_signal(FIRST_INTERVAL, None);
+                std::thread::sleep(FIRST_INTERVAL);
             }
             if self.is_waiting(&waiter) {
                 self.systemctl(&["start", "--no-block"], &[waiter]);
