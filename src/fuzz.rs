@@ -11,7 +11,7 @@ use crate::cluster::store::codec::{self, Prefix};
 use crate::plan::{command_line, schedule};
 use crate::units::Release;
 use crate::units::read::{self, Entry, SearchPath, UnitGraph};
-use crate::util::{terminal, values};
+use crate::util::{fstab, mounts, terminal, values};
 use crate::{alert, control, import, os, record, runtime, tree, units};
 
 /// Parses the input as the contents of a `${...}`, and as the `[vars]` table of a tree file.
@@ -95,6 +95,17 @@ pub fn calendar(data: &[u8]) {
     let (expression, after) = text.split_once('\n').unwrap_or((&text, ""));
     for rendered in schedule::fuzz::calendar(expression, after.trim().parse().unwrap_or(1_800_000_000)) {
         assert!(read::values::is_calendar(&rendered), "`units lint` rejects {rendered}");
+    }
+}
+
+/// Parses the input as fstab and as the kernel's mount table. Mount points must survive a round trip.
+pub fn mount_table(data: &[u8]) {
+    let listed = fstab::parse(data).into_iter().map(|point| point.path);
+    for path in listed.chain(mounts::parse(data).into_iter().map(|mount| mount.point)) {
+        let bytes = path.as_os_str().as_encoded_bytes();
+        let escaped = Vec::from_iter(bytes.iter().map(|byte| format!("\\{byte:03o}"))).concat();
+        let line = format!("22 1 8:1 / {escaped} rw - ext4 /dev/a rw");
+        assert_eq!(mounts::parse(line.as_bytes())[0].point, path);
     }
 }
 
@@ -242,7 +253,7 @@ mod tests {
 
     type Target = fn(&[u8]);
 
-    const TARGETS: [(&str, Target); 24] = [
+    const TARGETS: [(&str, Target); 25] = [
         ("acs_database", acs_database),
         ("admission", admission),
         ("applied_copy", applied_copy),
@@ -258,6 +269,7 @@ mod tests {
         ("ini", ini),
         ("keeper_wire", keeper_wire),
         ("log_record", log_record),
+        ("mount_table", mount_table),
         ("notify", notify),
         ("older_row", older_row),
         ("quantity", quantity),

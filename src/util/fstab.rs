@@ -30,7 +30,7 @@ pub(crate) fn mount_points() -> Vec<MountPoint> {
     parse(&fs::read(FSTAB).unwrap_or_default())
 }
 
-fn parse(table: &[u8]) -> Vec<MountPoint> {
+pub(crate) fn parse(table: &[u8]) -> Vec<MountPoint> {
     let parse_line = |line: &[u8]| {
         let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
         let (source, path) = (fields.next()?, mounts::unescape(fields.next()?));
