@@ -69,9 +69,11 @@ fn released(commit: &str) -> PathBuf {
     let directory = repository("target/released").join(commit);
     let file = directory.join("woodward");
     if !file.exists() {
-        let script = r#"mkdir -p "$1/source" && git archive "$0" | tar -x -C "$1/source" && cd "$1/source" &&
-            CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked --bin woodward --target-dir target &&
-            mv target/debug/woodward .. && cd .. && rm -r source"#;
+        // The releases share their compiled dependencies. `tar -m` makes Cargo see that the sources are new.
+        let script = r#"mkdir -p "$1/source" && git archive "$0" | tar -xm -C "$1/source" && cd "$1/source" &&
+            export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 &&
+            cargo build --locked --bin woodward --target-dir ../../build &&
+            mv ../../build/debug/woodward .. && cd .. && rm -r source"#;
         let mut build = Command::new("sh");
         build.args(["-c", script, commit]).arg(&directory).current_dir(repository(""));
         let output = build.output().expect("sh runs");
