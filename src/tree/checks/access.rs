@@ -56,7 +56,12 @@ pub fn report(report: &mut Report, own: Span, settings: &DecodedTable, plan: &Wo
 pub(crate) fn unusable_paths(worker: &WorkerPlan) -> Vec<Unusable> {
     let mut all = long_arguments(worker);
 
-    for (key, path, attempt) in paths(worker) {
+    // The service uses these two with its own rights, so only their length matters.
+    let program = worker.command.first().map(|program| ("command", Path::new(program), None));
+    let directory = worker.working_directory.as_deref().map(|path| ("working_directory", path, None));
+    let others = paths(worker).into_iter().map(|(key, path, attempt)| (key, path, Some(attempt)));
+
+    for (key, path, attempt) in program.into_iter().chain(directory).chain(others) {
         // An empty path takes the place of a value that is missing or invalid, which has its own message.
         if path.as_os_str().is_empty() {
             continue;
@@ -65,7 +70,8 @@ pub(crate) fn unusable_paths(worker: &WorkerPlan) -> Vec<Unusable> {
         if is_too_long {
             let why = format!("Linux allows {MAX_PATH} bytes in a path, and {MAX_NAME} in a name");
             all.push(Unusable { key, what: "a path".to_owned(), error: too_long(why) });
-        } else if let Err(error) = hang::within(path, hang::CHECK_TIMEOUT, attempt)
+        } else if let Some(attempt) = attempt
+            && let Err(error) = hang::within(path, hang::CHECK_TIMEOUT, attempt)
             && !hang::is_unanswered(&error)
         {
             all.push(Unusable { key, what: path.display().to_string(), error });
@@ -98,17 +104,9 @@ fn long_arguments(worker: &WorkerPlan) -> Vec<Unusable> {
     commands.chain(variables.map(|(name, _)| unusable("environment", name.clone()))).collect()
 }
 
-/// Returns each path of a service with its key, and with the way to try it.
+/// Returns each path that woodward opens for a service, with its key and the way to try it.
 fn paths(worker: &WorkerPlan) -> Vec<(&'static str, &Path, Attempt)> {
     let mut all: Vec<(&'static str, &Path, Attempt)> = Vec::new();
-
-    // The service uses these two with its own rights, so only their length matters.
-    if let Some(program) = worker.command.first() {
-        all.push(("command", Path::new(program), |_| Ok(())));
-    }
-    if let Some(directory) = &worker.working_directory {
-        all.push(("working_directory", directory, |_| Ok(())));
-    }
 
     for directory in &worker.directories {
         all.push(("directories", directory, try_directory));
