@@ -134,8 +134,11 @@ class Native(Side):
             result = run("woodward", "units", "apply", str(self.file))
         elif verb == "daemon-reload":
             result = run("systemctl", verb)
+        elif verb == "reset-failed":
+            # This also resets restart counters, so the pattern of the tree t1 must not match the tree t11.
+            result = run("systemctl", verb, f"{unit.removesuffix('.service')}[.-]*")
         else:
-            result = run("systemctl", verb, f"{unit.removesuffix('.service')}*" if verb == "reset-failed" else unit)
+            result = run("systemctl", verb, unit)
         return result.stdout if result.returncode else ""
 
     def states(self) -> dict[str, str]:
