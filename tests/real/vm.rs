@@ -12,7 +12,7 @@ fn limits_hold_with_cgroup_v2_only() {
     assert_pass(&[repository("tests/beds/vm/checks/limits_hold_on_version_2")]);
 }
 
-/// Each script takes about a minute in the emulator, so only the release check runs all of them.
+/// The emulator needs much CPU time, so only the release check runs all scripts.
 #[test]
 fn every_check_passes_in_a_virtual_machine() {
     let files = fs::read_dir(repository("tests/beds/vm/checks")).expect("the checks can be listed").flatten();
