@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::support::bed::{Bed, free_port, kill};
+use crate::support::bed::{Bed, free_port, kill, program, write_program};
 use crate::support::daemon::kill_the_daemon;
 
 /// Returns an unused local address.
@@ -236,11 +236,37 @@ fn a_unix_socket_is_replaced_only_if_it_is_stale_as_root() {
     let mut second = Bed::new();
     run(&mut second);
     second.wait("its end", |bed| bed.output().contains("Address already in use"));
-    let who = format!("socket unix {}: Address already in use by ", file.display());
-    assert!(second.output().contains(&who), "{}", second.output());
+    let error = format!("socket unix {}: Address already in use", file.display());
+    assert!(second.output().contains(&error), "{}", second.output());
     assert_ne!(second.wait_for_exit().code(), Some(0));
     assert!(UnixStream::connect(&file).is_ok());
     first.stop();
+}
+
+/// The search for the process has a time limit, so namespaces hide the processes and sockets of other tests.
+#[test]
+fn the_process_that_holds_an_address_is_named_as_root() {
+    let mut bed = Bed::new();
+    let (file, launcher) = (bed.path().join("s.sock"), bed.path().join("launcher"));
+    let holder = format!(
+        "import socket, subprocess, sys; held = socket.socket(socket.AF_UNIX); held.bind({file:?}); \
+         held.listen(); sys.exit(subprocess.call(sys.argv[1:]))"
+    );
+    let isolated = "unshare --pid --net --mount-proc --kill-child";
+    write_program(
+        &launcher,
+        &format!("#!/bin/sh\nexec {isolated} python3 -c '{holder}' {:?} \"$@\"\n", program()),
+    );
+    let tree = format!(
+        "id = \"t\"\ninitial_start = \"fail\"\n[[child]]\nid = \"s\"\ncommand = \"sleep 1000\"\nlisten = [{{ unix = {file:?} }}]\n"
+    );
+
+    bed.set_program(&launcher);
+    bed.run(&[bed.write("tree.toml", &tree)]);
+    assert_ne!(bed.wait_for_exit().code(), Some(0));
+    let output = bed.output();
+    let named = output.lines().find_map(|line| line.split_once("Address already in use by "));
+    assert!(named.is_some_and(|(_, process)| process.contains("python3")), "{output}");
 }
 
 #[test]
