@@ -353,7 +353,7 @@ defaults.limit = { intensity = LIMIT, exhausted = "park" }
 defaults.ready.log = "ready"
 [[child]]
 id = "app"
-command = ["sh", "-c", "trap 'touch bad${release}; sleep 2; exit' TERM; echo ready; while :; do sleep 0.1; done"]
+command = ["sh", "-c", "trap ': >bad${release}; sleep 2; exit' TERM; echo ready; while :; do sleep 0.1; done"]
 [[child]]
 id = "worker${n}"
 each.n = 2

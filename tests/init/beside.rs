@@ -161,7 +161,7 @@ fn with_the_lines_of_the_guide_a_worker_finishes_its_job_in_a_child_process() {
         .collect();
     assert_eq!(lines.len(), 2);
 
-    let worker = "trap 'touch stopping; wait $!; exit $?' TERM
+    let worker = "trap ': >stopping; wait $!; exit $?' TERM
         sh -c 'echo working; until [ -e stopping ]; do sleep 0.01; done' & wait";
     for line in lines {
         let dir = directory();

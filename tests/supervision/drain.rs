@@ -21,7 +21,7 @@ busy.resume = ["sh", "-c", "test ! -e broken && echo resume >> calls"]"#;
 /// A dependent of the camera, during whose stop the next exposure begins.
 const ARCHIVER: &str = r#"[[child]]
 id = "archiver"
-command = ["sh", "-c", "trap 'touch exposing; exit' TERM; echo ready; sleep 1000 & wait"]
+command = ["sh", "-c", "trap ': >exposing; exit' TERM; echo ready; sleep 1000 & wait"]
 ready.log = "ready""#;
 
 fn wait_for_calls(bed: &Bed, calls: &str) {

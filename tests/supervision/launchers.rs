@@ -61,7 +61,7 @@ fn the_application_is_found_without_cgroups_as_root() {
 
 #[test]
 fn a_new_daemon_signals_the_application_when_the_launcher_exits() {
-    let slow = "trap 'touch asked' TERM; touch trapped; until [ -e leave ]; do sleep 0.05; done";
+    let slow = "trap ': >asked' TERM; touch trapped; until [ -e leave ]; do sleep 0.05; done";
     let bed = Bed::up(&tree(slow, "shutdown = '10m'"));
     bed.wait("the launcher's trap", |bed| bed.path().join("trapped").exists());
     bed.client_ok(&["stop", "s", "--no-wait"]);

@@ -147,9 +147,10 @@ fn deviation_restart_stops_first() {
 
 #[test]
 fn deviation_leftovers_killed() {
+    // The trap uses a builtin, because systemd also signals processes that appear while it goes through the cgroup.
     let launched = |mode: &str| {
         let script = format!(
-            "(trap 'touch /run/term-{mode}; exit' TERM; touch /run/up-{mode}; while :; do sleep 0.1; done) & wait"
+            "(trap ': >/run/term-{mode}; exit' TERM; touch /run/up-{mode}; while :; do sleep 0.1; done) & wait"
         );
         format!("[[child]]\nid = {mode:?}\nstop.kill = {mode:?}\ncommand = [\"sh\", \"-c\", {script:?}]\n")
     };
@@ -486,7 +487,7 @@ fn deviation_one_argument() {
 
 #[test]
 fn deviation_leftovers_asked() {
-    let text = "sh -c 'trap \"touch /run/asked; exit\" TERM; touch /run/listens; while :; do sleep 0.05; done' & \
+    let text = "sh -c 'trap \": >/run/asked; exit\" TERM; touch /run/listens; while :; do sleep 0.05; done' & \
                 until [ -e /run/listens ]; do sleep 0.05; done; kill -KILL $$";
     let tree = script(text, "stop = { kill = \"group\" }\nshutdown = \"5m\"\nrestart = \"temporary\"");
     let mut bed = start_with_deviation(Deviation::LeftoversAsked, "t/a", &tree);
