@@ -63,8 +63,9 @@ class Disk:
             return "full"
 
         if self.can_mount:
-            # A mount with open files cannot become read-only, but a new mount on top of it can.
-            self.shell("mount --rbind state state && mount -o remount,bind,ro state")
+            # A mount with open files cannot become read-only, so a new mount is prepared where woodward opens none.
+            self.shell("mkdir prepared && mount --rbind state prepared && mount -o remount,bind,ro prepared")
+            self.shell("mount --move prepared state && rmdir prepared")
             return "read-only"
 
         self.set_directory_mode(0o500)
