@@ -100,6 +100,8 @@ impl Etcd {
             .args(["--initial-advertise-peer-urls", &peer(&self.members[at])])
             .args(["--initial-cluster", &all.join(","), "--initial-cluster-token", &all[0]])
             .args(["--heartbeat-interval", "50", "--election-timeout", "500", "--logger", "zap"])
+            // At the default cost, hashing a password on a busy host can outlast etcd's own request timeout.
+            .arg("--bcrypt-cost=4")
             .args(&self.flags)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
