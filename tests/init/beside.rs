@@ -59,7 +59,8 @@ fn the_transcript_of_a_container() {
     assert_eq!(init.exit_code(), 0);
     assert_transcript(
         &own_log(&init),
-        "woodward: box ready
+        "woodward: box/side ready
+         woodward: box ready
          woodward: sh exited with status 0; stopping the tree",
     );
 }

@@ -1,5 +1,6 @@
 //! Selects the events that an init prints. The container's log belongs to its services, so the steps of a start
-//! or a stop that goes well are left out. They are still recorded.
+//! or a stop that goes well are left out. They are still recorded. A service's readiness is printed, because
+//! scripts wait for that line.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,8 +28,10 @@ impl InitLog {
 
         let is_printed = |event: &&FactLine| match event.event_kind() {
             EventKind::DaemonStarted => event.meaning() == Meaning::DaemonStart { follows: true },
-            EventKind::Ready | EventKind::Done => {
-                self.restarting.remove(&event.path) || parent(&event.path).is_none()
+            kind @ (EventKind::Ready | EventKind::Done) => {
+                self.restarting.remove(&event.path)
+                    || kind == EventKind::Ready
+                    || parent(&event.path).is_none()
             }
             EventKind::Ended => {
                 event.meaning() != Meaning::Stopped && !concluded.contains(event.path.as_str())
