@@ -114,6 +114,39 @@ fn an_unfinished_line_reaches_each_destination_and_leaves_other_lines_whole() {
 }
 
 #[test]
+fn a_line_of_json_stays_whole_while_its_service_pauses() {
+    let bed = Bed::new();
+    let wait_for = "await() { until [ -e $1 ]; do sleep 0.1; done; }";
+    bed.write(
+        "json",
+        &format!(r#"{wait_for}; printf '{{"n":%*s' $1 1; touch $1; await end; echo }}; await never"#),
+    );
+    bed.write(
+        "progress",
+        &format!("{wait_for}; await 1; await 20000; printf '[1/2]'; await more; printf .; await never"),
+    );
+    bed.write(
+        "tree.toml",
+        "id = 't'\nchild = [
+            { id = 'short', command = 'sh json 1' },
+            { id = 'long', command = 'sh json 20000', output = 'raw' },
+            { id = 'progress', command = 'sh progress', output = 'raw' },
+        ]",
+    );
+    let run = Run::start(bed);
+
+    wait::until("the progress is shown", || run.bed.read("out") == "[1/2]");
+    run.bed.write("more", "");
+    wait::until("more progress is shown", || run.bed.read("out") == "[1/2].");
+
+    run.bed.write("end", "");
+    wait::until("the short line is whole", || run.bed.read("err").contains("t/short: {\"n\":1}\n"));
+    wait::until("the long line is whole", || {
+        run.bed.read("out") == format!("[1/2].\n{{\"n\":{:20000}}}\n", 1)
+    });
+}
+
+#[test]
 fn reports_of_lost_lines_stay_out_of_raw_output() {
     let bed = Bed::new();
     bed.write(

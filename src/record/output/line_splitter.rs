@@ -4,7 +4,8 @@
 //! only the tail of a batch, and a file takes the batch as it is. That keeps a flood of output cheap.
 //!
 //! A line that stays unfinished, such as a prompt, is shown to the sinks as far as it goes, and they later get
-//! only the rest. The ring and the followers always get the whole line.
+//! only the rest. The ring and the followers always get the whole line. A line of JSON is not shown early,
+//! because its readers cannot use a piece.
 //!
 //! A line can be lost for four reasons:
 //!
@@ -69,6 +70,8 @@ pub(in crate::record) struct LineSplitter {
     shown: usize,
     /// Whether that line has grown since, and when the new text is shown.
     unshown: Unshown,
+    /// Whether the first pieces of the latest overlong line were JSON.
+    is_long_json: bool,
     /// What happened to the earlier pieces of an overlong line, if one is in progress.
     long_line: Option<LongLine>,
     /// Whether a long line has just ended. Other services may be waiting to write to the same file.
@@ -160,6 +163,7 @@ impl LineSplitter {
             unfinished: Vec::new(),
             shown: 0,
             unshown: Unshown::Nothing,
+            is_long_json: false,
             long_line: None,
             line_ended: false,
             position: 0,
@@ -413,6 +417,7 @@ impl LineSplitter {
             }
         }
         if self.unfinished.len() > MAX_LINE + CONTINUATION_MARK.len() {
+            self.is_long_json = self.is_in_json();
             // Hold back at least one byte, so that the last piece of the line is not empty.
             let pieces = (self.unfinished.len() - 1) / MAX_LINE * MAX_LINE;
             let rest = self.unfinished.split_off(pieces);
@@ -426,10 +431,24 @@ impl LineSplitter {
         ring.set_unfinished(self.seq, clock::wall(), self.origin.generation, &self.unfinished);
     }
 
+    /// Returns whether the unfinished line begins like a record in JSON.
+    fn is_in_json(&self) -> bool {
+        if matches!(self.long_line, Some(LongLine::Passed(1..))) {
+            return self.is_long_json;
+        }
+        // A progress indicator such as `[1/3]` or `[....` begins with a bracket too.
+        let mut start = self.unfinished.iter().filter(|byte| !byte.is_ascii_whitespace());
+        matches!((start.next(), start.next()), (Some(b'{' | b'['), None | Some(b'"' | b'{')))
+    }
+
     /// Passes the new text of the unfinished line to the sinks. Other writers of the same file do not wait for
     /// the end of such a line.
     fn show_unfinished(&mut self) {
         self.unshown = Unshown::Nothing;
+        if self.is_in_json() {
+            return;
+        }
+
         // A line counts against the rate limit when it begins.
         if self.long_line.is_none() && self.bucket.as_mut().is_none_or(|it| it.take(1, clock::now()) == 1) {
             self.long_line = Some(LongLine::Passed(0));
