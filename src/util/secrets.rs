@@ -246,8 +246,25 @@ pub(crate) fn is_setting(name: &str, value: &str) -> bool {
         schema service stage tag timezone type tz user version";
     const WORDS: [&str; 6] = ["development", "false", "localhost", "production", "staging", "true"];
 
-    let is_plain = value.chars().all(|c| c.is_alphanumeric() || "._-/, ".contains(c));
+    // A key can have such a name too, as in `PUSHOVER_USER`. A release is often named after its commit.
+    let names_release = ["release", "tag", "version"].iter().any(|ending| ends_with(name, ending));
+    let is_plain = value
+        .split(['.', '_', '-', '/', ',', ' '])
+        .all(|part| part.chars().all(char::is_alphanumeric) && (names_release || !looks_generated(part)));
     WORDS.contains(&value) || is_plain && ENDINGS.split(' ').any(|ending| ends_with(name, ending))
+}
+
+/// Returns whether letters and digits look like a key or a password, and not like `orders`, `MyShop` or `worker01`.
+fn looks_generated(text: &str) -> bool {
+    let count = |is_kind: fn(&u8) -> bool| text.bytes().filter(is_kind).count();
+    let has_inner_digit = text.trim_end_matches(char::is_numeric).contains(char::is_numeric);
+    let has_mixed_case = count(u8::is_ascii_uppercase) > 3 && count(u8::is_ascii_lowercase) > 0;
+
+    match text.chars().count() {
+        ..6 => false,
+        6..16 => has_inner_digit || has_mixed_case || count(u8::is_ascii_digit) > 2,
+        16.. => true,
+    }
 }
 
 /// Returns whether a variable is a count or a duration, such as `MAX_TOKENS=4096` or `TOKEN_TTL=3600`.

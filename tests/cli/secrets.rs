@@ -239,6 +239,21 @@ fn ordinary_settings_from_an_environment_file_are_not_masked() {
 }
 
 #[test]
+fn a_key_is_masked_under_the_name_of_an_ordinary_setting() {
+    let bed = Bed::new();
+    let keys = "PUSHOVER_USER=hushQiRzpDXghDmr\nDB_NAME=hush9f3a\nAPP_USER=hush1234\nAPP_ROLE=hushXkQjZW\n";
+    bed.write("env", &format!("{keys}APP_NAME=MyShop_worker01\nRELEASE=9f3a27c41b\n"));
+    let names = ["APP_NAME", "RELEASE", "PUSHOVER_USER", "DB_NAME", "APP_USER", "APP_ROLE"];
+    let values = names.map(|name| format!("${{env.{name}}}")).join(" ");
+    bed.write(
+        "tree.toml",
+        &format!("id = 't'\nenvironment_file = 'env'\n[[child]]\nid = 'a'\ncommand = 'echo {values}'"),
+    );
+
+    assert_masked(&bed, &["plan", "tree.toml", "t/a"], r#""MyShop_worker01", "9f3a27c41b""#);
+}
+
+#[test]
 fn paths_from_an_environment_file_are_shown_and_secrets_that_look_like_paths_are_not() {
     let mut bed = Bed::new();
     let variables = [
