@@ -1,6 +1,6 @@
 //! `check` warns only about what is probably a mistake, and its hints work.
 
-use crate::support::bed::Bed;
+use crate::support::bed::{Bed, repository};
 
 /// Returns what `check` prints for a tree with these `keys` and a service that has the keys `service`.
 fn check(bed: &Bed, keys: &str, service: &str) -> String {
@@ -65,4 +65,19 @@ fn a_supervisord_program_that_retries_for_ever_gets_no_warning() {
     let bed = Bed::new();
     bed.write("supervisord.conf", "[program:a]\ncommand=sh -c 'date; sleep 1'\nstartretries=99999999\n");
     assert_eq!(bed.client_ok(&["check", "supervisord.conf"]), "supervisord.conf: 1 service, no errors\n");
+}
+
+#[test]
+fn a_layer_for_a_one_shot_still_loads_when_that_has_become_a_service() {
+    let bed = Bed::new();
+    std::fs::copy(repository("supervisors/acs-real.toml"), bed.path().join("acs.toml")).expect("a copy");
+    std::fs::create_dir(bed.path().join("acs.d")).expect("a directory for layers");
+    bed.write("acs.d/site.toml", "[[child]]\nid = 'idl-loader'\nruntime_max = '20m'\n");
+
+    let output = bed.client(&["plan", "acs.toml"]);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    let checked = bed.client(&["check", "acs.toml"]);
+    let report = String::from_utf8([checked.stdout, checked.stderr].concat()).expect("text");
+    assert!(report.contains("warning: acs/idl-loader: `runtime_max` is for one-shots only"), "{report}");
 }

@@ -160,6 +160,16 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
             .hint("add a `command` for a service, or [[child.child]] for a supervisor");
     }
 
+    if let Some(entry) = own.entry("runtime_max").filter(|_| !oneshot) {
+        let message = format!("{path}: `runtime_max` is for one-shots only");
+        // A layer outlives the version of the file below it, whose one-shot may have become a service.
+        if own.entry("command").is_some_and(|command| command.key_span.file != entry.key_span.file) {
+            vars.report.warning(entry.key_span, message).hint("remove the key, because it has no effect");
+        } else {
+            vars.report.error(entry.key_span, message);
+        }
+    }
+
     let mut refuse = |key: &str, message: &str| {
         if let Some(entry) = own.entry(key) {
             vars.report.error(entry.key_span, format!("{path}: {message}"));
@@ -171,7 +181,6 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
             refuse("restart", "a one-shot cannot be permanent: it is meant to exit");
         }
     } else {
-        refuse("runtime_max", "`runtime_max` is for one-shots only");
         refuse("apply_first", "`apply_first` is for one-shots only");
     }
 
