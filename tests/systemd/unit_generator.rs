@@ -168,3 +168,16 @@ fn a_tree_keeps_its_mode_across_boots() {
     boot_after("echo 'limit.min_uptime = \"1s\"' >>t.toml");
     assert!(bed.succeeds("systemctl cat s.service") && !bed.succeeds("systemctl cat t.service"));
 }
+
+#[test]
+fn an_upgrade_records_the_mode_of_a_tree_that_an_earlier_release_has_started() {
+    let bed = with_generator(&format!("{}\nstdin = \"open\"", tree("t", 1001)));
+    bed.sh("systemctl start t.service");
+    bed.wait("test -s /etc/woodward/trees/.t.mode");
+    bed.sh("rm /etc/woodward/trees/.t.mode; woodward upgrade");
+
+    // Without the key, `auto` would choose native units at the next boot.
+    bed.sh("systemctl stop t.service; sed -i /stdin/d /etc/woodward/trees/t.toml");
+    bed.sh("rm /run/systemd/woodward-generator.json; systemctl daemon-reload");
+    assert!(bed.succeeds("systemctl cat t.service") && !bed.succeeds("systemctl cat t-x.service"));
+}

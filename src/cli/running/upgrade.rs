@@ -11,6 +11,7 @@ use crate::control::message::Daemon;
 use crate::control::target::Target;
 use crate::plan::accounts;
 use crate::tools::operations::wait::{Timeout, WaitMonitor, attempts};
+use crate::tools::systemd::generator::kept_modes;
 use crate::util::report::{Code, Failure, end, print, print_stderr};
 use crate::util::values::shell_quote;
 use crate::util::version::describe;
@@ -55,6 +56,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
 
     if !args.target.has_explicit_socket() {
         name_other_users(&file);
+        kept_modes::record_missing();
     }
 
     let client = args.target.client()?;

@@ -6,10 +6,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::GeneratedUnit;
+use super::{GeneratedUnit, SAVED_FILE, read_saved};
 use crate::tree::syntax::head;
 use crate::units::escape;
 use crate::units::modes::Modes;
+use crate::util::atomic_file::{self, hidden_temporary};
+use crate::util::report::print_stderr;
 
 /// Returns the modes of the `last` units since the boot or, without any, those of an earlier boot.
 pub(super) fn find(tree: &Path, last: &[GeneratedUnit]) -> Modes {
@@ -44,6 +46,19 @@ pub(super) fn recorder(tree: &Path, units: &[GeneratedUnit], directory: &Path) -
     let wanted_by = vec![if root.is_supervised() { root.name.clone() } else { target }];
     let name = format!("{stem}.service");
     vec![data, GeneratedUnit { name, text, mode: 0o644, wanted_by, ..GeneratedUnit::default() }]
+}
+
+/// Records the modes of the generated trees that have no record, because a release before 0.6 has started them.
+/// Only root can read which trees those are.
+pub(crate) fn record_missing() {
+    let generated = read_saved(&Path::new("/run/systemd").join(SAVED_FILE));
+
+    for (tree, units) in generated.iter().filter(|(tree, _)| tree.exists() && read(tree).is_none()) {
+        let (file, modes) = (file(tree), serde_json::to_vec(&modes_of(units)).unwrap_or_default());
+        if let Err(error) = atomic_file::replace_via(&hidden_temporary(&file), &file, &modes, 0o644) {
+            print_stderr(format_args!("warning: cannot record the mode of {}: {error}", tree.display()));
+        }
+    }
 }
 
 fn modes_of(units: &[GeneratedUnit]) -> Modes {

@@ -12,7 +12,7 @@
 //! * A tree keeps its mode, even across boots ([`kept_modes`]).
 //! * A tree that cannot be read at boot gets a second chance when the file systems are mounted ([`late`]).
 
-mod kept_modes;
+pub(crate) mod kept_modes;
 pub(crate) mod late;
 mod retired;
 
