@@ -95,16 +95,22 @@ pub(super) async fn list<H: DaemonApi>(
     Ok(json(StatusCode::OK, &all))
 }
 
-/// `GET /v1/changed-code?path=`.
+/// `GET /v1/changed-code?path=&recorded=`.
 pub(super) async fn changed_code<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
 ) -> Result<Response, Problem> {
     let asked = params.take("path");
+    let only_recorded = params.flag("recorded")?;
     params.finish()?;
 
     let top = super::server::resolve_one_or_all(&server.daemon, asked)?;
-    Ok(json(StatusCode::OK, &server.daemon.handle()?.changed_code(&top).await))
+    let runtime = server.daemon.handle()?;
+    let mut changes = runtime.changed_code(&top).await;
+    if !only_recorded {
+        changes.extend(runtime.modified_code(&top).await);
+    }
+    Ok(json(StatusCode::OK, &changes))
 }
 
 /// `POST /v1/save-variables?tree=`.

@@ -14,6 +14,7 @@ mod help;
 mod init;
 mod instances;
 mod logs;
+mod modified_code;
 mod options;
 mod projects;
 mod readme;

@@ -215,7 +215,7 @@ pub(crate) fn revisions(tree: &str) -> Route<Vec<Listed>> {
 }
 
 pub(crate) fn changed_code(path: &str) -> Route<Vec<ChangedCode>> {
-    get("/v1/changed-code").unless_empty("path", path)
+    get("/v1/changed-code").unless_empty("path", path).flag("recorded", true)
 }
 
 pub(crate) fn waits() -> Route<Vec<OpenWait>> {

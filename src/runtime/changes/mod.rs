@@ -19,6 +19,7 @@ mod first_start;
 mod following;
 mod list;
 pub(crate) mod machine;
+mod modified_code;
 mod new_code;
 mod next_start;
 #[cfg(feature = "full")]
