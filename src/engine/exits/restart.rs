@@ -132,7 +132,11 @@ pub(crate) fn backoff_delay(backoff: &Backoff, n: u32, salt: u64) -> Duration {
     let plain = if grown.is_finite() { grown.min(max) } else { max };
     let spread = f64::from(backoff.jitter_percent.min(100)) / 100.0;
     let jitter = mix(salt ^ u64::from(n)) as f64 / u64::MAX as f64 * 2.0 - 1.0;
-    Duration::from_millis((plain * (1.0 + spread * jitter) * 1000.0).round().max(0.0) as u64)
+
+    // Cutting the delay off at `max` would give half of the children the same one.
+    let varied = plain * (1.0 + spread * jitter);
+    let delay = if varied > max { plain * (1.0 - spread * jitter) } else { varied };
+    Duration::from_millis((delay * 1000.0).round().max(0.0) as u64)
 }
 
 /// Hashes a name together with a seed, using FNV-1a followed by [`mix`].

@@ -433,7 +433,7 @@ pub enum Shutdown {
 /// *Beyond OTP*: the delay between restarts.
 ///
 /// Restarts are numbered from 0 since the last reset. Restart `n` is immediate if `n < immediate`. Otherwise
-/// it waits `first * factor^(n - immediate)`, capped at `max` and varied by up to `jitter_percent`.
+/// it waits `first * factor^(n - immediate)`, varied by up to `jitter_percent` and never more than `max`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Backoff {
     /// The number of restarts without a delay.
