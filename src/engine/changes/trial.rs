@@ -24,7 +24,7 @@ use std::time::Duration;
 /// they have loaded the application, and many have no readiness condition at all.
 pub const MIN_UPTIME: Duration = Duration::from_secs(1);
 /// The trial is over when one process has been ready for this long.
-const PROBATION: Duration = Duration::from_secs(10);
+pub(crate) const PROBATION: Duration = Duration::from_secs(10);
 
 /// The stage of a child's trial.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,23 +6,19 @@
 //!
 //! | The dependency | The child |
 //! |---|---|
-//! | is down or restarting, or fails its health check | waits for it, and then starts |
+//! | is down or restarting, or fails its health check | [waits](super::waits) for it, and then starts |
 //! | has restarted under the running child | starts at once |
 //! | exits at most [`GRACE`] later | has been restarted as usual, and that restart is taken off the count |
 //!
 //! Giving up cannot be taken back, so the restart that would exceed a limit is decided only after [`GRACE`],
 //! and after the health checks that the failure has prompted.
 //!
-//! The start order makes a child wait for a direct dependency that is down. For any other, the child's retry
-//! stays pending until the dependency works again. A new engine repeats pending retries, so that wait need
-//! not be saved.
-//!
 //! A crash loop cannot escape the count, because each uncounted restart needs another exit of a dependency,
-//! or a run of [`INDEPENDENCE`] while the dependency is down.
+//! or another [`INDEPENDENCE`] for which the dependency is down.
 
 use crate::interface::spec::Strategy;
 use crate::records::child::{ChildIndex, ChildStatus};
-use crate::records::node::{Msg, NodeIndex};
+use crate::records::node::NodeIndex;
 use crate::records::timers::Alarm;
 use crate::{Blame, Engine, Exit, Gen, Output, PathId, Time};
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -38,8 +34,8 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 /// How long an idle child may take to notice the restart of a dependency. An even later failure is charged to
 /// the dependency only if it would otherwise exceed a limit.
 pub(super) const LATE_NOTICE: Duration = Duration::from_secs(600);
-/// A child that has run for this long without an indirect dependency may not need it, and does not wait for
-/// it.
+/// The longest delay by an inferred dependency. A child that has already run for this long without the
+/// dependency is not delayed at all.
 pub(super) const INDEPENDENCE: Duration = Duration::from_secs(60);
 /// SIGKILL, which always comes from outside. It shares a cause with a dependency only if both die together.
 const SIGKILL: i32 = 9;
@@ -62,8 +58,8 @@ pub(crate) struct Suspicions {
     recent: VecDeque<(Time, ChildIndex)>,
     /// The suspects of those children, so that the exit of any other child needs no search.
     suspected: HashSet<ChildIndex>,
-    /// The children that wait for each indirect dependency. Some may have stopped waiting.
-    waiting: BTreeMap<PathId, BTreeSet<ChildIndex>>,
+    /// The children that wait for each dependency. Some may have stopped waiting.
+    pub(super) waiting: BTreeMap<PathId, BTreeSet<ChildIndex>>,
     /// An apply may have changed what the waiting children depend on.
     pub is_plan_changed: bool,
 }
@@ -84,15 +80,20 @@ impl Engine {
         self.missing_dependency(child_index).or_else(|| self.restarted_dependency(child_index))
     }
 
-    /// Returns a dependency that has restarted under the child, if the failure can be a result of that.
+    /// Returns a dependency that has come back under the child, if the failure can be a result of that.
     fn restarted_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
         let child = &self.child[child_index];
         let signal = child.history.exit.and_then(fatal_signal);
         let was_killed = !child.is_sick() && signal.is_some_and(|signal| !OWN_SIGNALS.contains(&signal));
         let aftermath = if was_killed && signal == Some(SIGKILL) { GRACE } else { AFTERMATH };
+        let attempt = child.attempt().filter(|it| !was_killed && self.now.since(it.started) < LATE_NOTICE);
 
         self.suspects(child_index).find(|&dependency| {
             let dependency = &self.child[dependency];
+            if attempt.is_some_and(|attempt| attempt.without == dependency.path) {
+                return true;
+            }
+
             let elapsed = self.now.since(dependency.at);
             dependency.state == (ChildStatus::Up { ready: true })
                 && dependency.generation > child.generation
@@ -120,6 +121,7 @@ impl Engine {
         let incident = self.child[dependency].incident;
         self.current_incident = incident;
         self.child[child_index].incident = incident;
+        self.child[child_index].extensions().is_excused = true;
         self.mark_dirty(child_index);
 
         let child = &self.child[child_index];
@@ -132,19 +134,9 @@ impl Engine {
         }));
     }
 
-    /// Notes whether a ready child that is failing now has long done without `dependency`.
-    pub(crate) fn note_independence(&mut self, child_index: ChildIndex, dependency: ChildIndex) {
-        let dependency = &self.child[dependency];
-        let since =
-            self.child[child_index].at.max(dependency.failing_since().unwrap_or(dependency.history.since));
-        if self.now.since(since) >= INDEPENDENCE {
-            self.child[child_index].extensions().independent = Some(self.child[child_index].generation);
-        }
-    }
-
-    /// Restarts a failed child without a count, now or when its dependency is back. Returns `false` if no
+    /// Restarts a failed child without a count, now or after a wait. Returns `false` if no
     /// dependency is to blame.
-    pub(crate) fn restart_if_blameless(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+    pub(crate) fn restart_if_blameless(&mut self, child_index: ChildIndex) -> bool {
         if self.child[child_index].awaited_dependency().is_none() {
             let Some(dependency) = self.blamed_dependency(child_index) else { return false };
             self.record_blame(child_index, dependency);
@@ -153,65 +145,8 @@ impl Engine {
             }
         }
 
-        let child = &self.child[child_index];
-        let is_independent =
-            child.extensions.as_ref().is_some_and(|it| it.independent == Some(child.generation));
-        let blocks_start = |it: ChildIndex| {
-            self.is_direct_dependency(child_index, it) && self.child[it].failing_since().is_none()
-        };
-        match self.missing_dependency(child_index) {
-            Some(dependency) if !is_independent && !blocks_start(dependency) => {
-                self.wait_for_dependency(node_index, child_index, dependency)
-            }
-            _ => self.restart_group(node_index, child_index, false),
-        }
+        self.restart_or_wait(child_index);
         true
-    }
-
-    /// Stops the restart group of a failed child, and keeps its retry pending until `dependency` is back.
-    fn wait_for_dependency(
-        &mut self,
-        node_index: NodeIndex,
-        child_index: ChildIndex,
-        dependency: ChildIndex,
-    ) {
-        let path = self.child[dependency].path;
-        self.child[child_index].extensions().awaited_dependency = Some(path);
-        self.suspicions.waiting.entry(path).or_default().insert(child_index);
-
-        // An unhealthy child is stopped first, and is then retried.
-        if !matches!(self.child[child_index].state, ChildStatus::Up { .. }) {
-            self.cancel_timer(child_index);
-            self.set_state(child_index, ChildStatus::Pending { until: None });
-        }
-
-        // Under `one_for_all` the group can include the dependency, so it is left alone until the retry.
-        let node = &self.nodes[node_index];
-        let group = if node.by_dependencies() && node.sup.strategy == Strategy::OneForAll {
-            vec![child_index]
-        } else {
-            self.restart_group_of(node_index, child_index)
-        };
-        self.begin_group_restart(node_index, child_index, &group, false);
-    }
-
-    /// Queues the retries of the children whose indirect dependency is back or gone. Returns whether there
-    /// are any.
-    pub(crate) fn retry_waiting_dependents(&mut self) -> bool {
-        let is_plan_changed = std::mem::take(&mut self.suspicions.is_plan_changed);
-        let is_over =
-            |&path: &PathId| is_plan_changed || !self.paths[path].child.is_some_and(|it| self.is_missing(it));
-        let over: Vec<PathId> = self.suspicions.waiting.keys().copied().filter(is_over).collect();
-
-        for path in over {
-            for child_index in self.suspicions.waiting.remove(&path).unwrap_or_default() {
-                let child = &self.child[child_index];
-                if self.is_child_of(child_index, child.node) && child.awaited_dependency() == Some(path) {
-                    self.post(child.node, Msg::Retry(child.path));
-                }
-            }
-        }
-        !self.runnable.is_empty()
     }
 
     /// Notes the result of a health check. A failure excuses the dependents that have just failed.

@@ -165,9 +165,7 @@ impl Engine {
 
     /// Counts a restart of `child_index`, and either restarts its group or handles the exceeded limit.
     fn count_and_restart(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
-        if self.restart_if_blameless(node_index, child_index)
-            || self.postpone_verdict(node_index, child_index)
-        {
+        if self.restart_if_blameless(child_index) || self.postpone_verdict(node_index, child_index) {
             return;
         }
 

@@ -8,3 +8,4 @@ pub(super) mod outcome;
 pub(super) mod restart;
 mod suspects;
 pub(super) mod uptime;
+pub(super) mod waits;

@@ -32,6 +32,7 @@ impl Engine {
         let history = &mut self.child[child_index].history;
         (history.is_outdated, history.stays_finished) = (false, false);
         self.note_lost_dependency(child_index);
+        self.note_attempt(child_index);
 
         if self.begin_trial(child_index) {
             self.child[child_index].key = self.child[child_index].wanted_key;

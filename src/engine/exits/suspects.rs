@@ -8,6 +8,7 @@ use crate::interface::event::PathId;
 use crate::interface::spec::Strategy;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::plan::ChildSpec;
+use std::cmp::Reverse;
 use std::collections::{HashSet, VecDeque};
 
 /// A breadth-first search. It follows paths instead of edges, because a temporary one-shot loses its record
@@ -96,7 +97,7 @@ impl Engine {
     }
 
     /// Returns whether `dependency` is available, and has not failed its last health check.
-    fn is_working(&self, dependency: ChildIndex) -> bool {
+    pub(super) fn is_working(&self, dependency: ChildIndex) -> bool {
         self.is_available(dependency) && self.child[dependency].failing_since().is_none()
     }
 
@@ -115,19 +116,32 @@ impl Engine {
             || is_in_pool && self.children(child.node).any(stands_in))
     }
 
-    /// Returns the nearest dependency of `child_index` that is down.
+    /// Returns a dependency of `child_index` that is down: one that it names in `after`, or else the one that
+    /// went down last. The child may have been working without the others.
     pub(super) fn missing_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
-        self.suspects(child_index).filter(|&it| !self.is_working(it)).find(|&dependency| {
-            if !self.is_direct_dependency(child_index, dependency) || self.is_available(dependency) {
-                return self.is_missing(dependency);
+        let mut inferred = Vec::new();
+        for dependency in self.suspects(child_index).filter(|&it| !self.is_working(it)) {
+            if !self.is_direct_dependency(child_index, dependency) {
+                inferred.push(dependency);
+            } else if self.holds_back(dependency) {
+                return Some(dependency);
             }
+        }
 
-            // The child's restart group would start a finished dependency again, and nothing would count that
-            // loop.
-            let is_revived = self.node_of(dependency).sup.strategy == Strategy::OneForAll
-                && self.child[dependency].state == ChildStatus::Down
-                && !self.is_held(dependency);
-            !is_revived
-        })
+        inferred.sort_by_key(|&it| Reverse(self.child[it].last_worked(self.now)));
+        inferred.into_iter().find(|&it| self.is_missing(it))
+    }
+
+    /// Returns whether a dependency that does not work keeps the children down that name it in `after`.
+    fn holds_back(&self, dependency: ChildIndex) -> bool {
+        if self.is_available(dependency) {
+            return self.is_missing(dependency);
+        }
+
+        // The child's restart group would start a finished dependency again, and nothing would count that loop.
+        let is_revived = self.node_of(dependency).sup.strategy == Strategy::OneForAll
+            && self.child[dependency].state == ChildStatus::Down
+            && !self.is_held(dependency);
+        !is_revived
     }
 }

@@ -24,8 +24,9 @@ use super::node::{Node, NodeIndex, WaitKind};
 use super::paths::{FOREST, PathHistory};
 use super::plan::ChildSpec;
 use super::timers::{Alarm, TimerId};
-use crate::changes::trial::Trial;
+use crate::changes::trial::{PROBATION, Trial};
 use crate::exits::restart::RestartWindow;
+use crate::exits::waits::Attempt;
 use crate::interface::effect::ErrorKind;
 use crate::interface::event::{Exit, Gen, Key, PathId};
 use crate::interface::fact::{Fact, Incident, What};
@@ -180,7 +181,8 @@ pub(crate) struct Child {
     pub desired: DesiredState,
     /// In dependency order, the child is marked to stop.
     pub mark: bool,
-    /// The child has been ready at least once in this incarnation of its supervisor.
+    /// The child has been ready at least once in this incarnation of its supervisor, or the supervisor has
+    /// stopped waiting for that because a dependency is down.
     pub was_ready: bool,
     pub timer: TimerId,
     /// When `timer` expires.
@@ -203,6 +205,10 @@ pub(crate) struct Extensions {
     pub awaited_dependency: Option<PathId>,
     /// The generation that had long run without the dependency to which its failure is charged.
     pub independent: Option<Gen>,
+    /// A failure since the last start has been charged to a dependency.
+    pub is_excused: bool,
+    /// `Some` if the latest start followed such a failure while a dependency was still down.
+    pub attempt: Option<Attempt>,
     /// Since when the child's health checks have failed. It outlasts a restart of the child.
     pub failing_since: Option<Time>,
     /// Since when the result of a health check is awaited, because a dependent has failed.
@@ -277,6 +283,22 @@ impl Child {
             .as_ref()?
             .failing_since
             .filter(|_| !matches!(self.state, ChildStatus::Down | ChildStatus::Done))
+    }
+
+    /// Returns the last time at which its dependents could rely on the child. The short runs of a crash loop do
+    /// not count.
+    pub fn last_worked(&self, now: Time) -> Time {
+        self.failing_since().unwrap_or_else(|| self.steady_until(now))
+    }
+
+    fn steady_until(&self, now: Time) -> Time {
+        let is_steady = self.state.is_ready_or_done() && now.since(self.history.since) >= PROBATION;
+        if is_steady { now } else { self.history.steady_until }
+    }
+
+    /// See [`Extensions::attempt`].
+    pub fn attempt(&self) -> Option<Attempt> {
+        self.extensions.as_ref()?.attempt
     }
 
     /// Returns whether the last start failed before a program was executed.
@@ -383,6 +405,7 @@ impl Engine {
 
         child.history.trial = child.trial_at(self.now);
         child.history.trial_by_operator &= child.history.trial != Trial::None;
+        child.history.steady_until = child.steady_until(self.now);
         child.state = state;
         if let Some(extensions) = &mut child.extensions
             && !matches!(

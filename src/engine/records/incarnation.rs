@@ -129,7 +129,8 @@ impl Engine {
                 && (child.state == ChildStatus::Waiting || child.mark && child.desired == DesiredState::Up)
         };
         let is_changing = |child: &Child| {
-            child.state.is_pending() || child.state.is_live() && !child.state.is_ready_or_done()
+            let is_retried = child.state.is_pending() && child.attempt().is_none();
+            is_retried || child.state.is_live() && !child.state.is_ready_or_done()
         };
 
         self.nodes[node_index].swap.is_some() || children().any(is_due) && children().any(is_changing)

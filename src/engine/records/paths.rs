@@ -50,6 +50,8 @@ pub(crate) struct PathHistory {
     pub generation: Gen,
     /// When the child entered its current state.
     pub since: Time,
+    /// When its latest steady run ended.
+    pub steady_until: Time,
     pub exit: Option<Exit>,
     pub reason: Option<Reason>,
     pub restarts: u32,

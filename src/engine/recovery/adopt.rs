@@ -341,6 +341,7 @@ impl Engine {
                 restarts: saved_path.restarts,
                 generation: saved_path.generation,
                 since: saved_path.since,
+                steady_until: saved_path.since,
                 exit: saved_path.exit,
                 reason: saved_path.reason,
                 trial_by_operator: saved_path.trial_by_operator,

@@ -22,10 +22,14 @@ mod operator;
 mod play;
 #[path = "rules/queued.rs"]
 mod queued;
+#[path = "common/random.rs"]
+mod random;
 #[path = "rules/readiness.rs"]
 mod readiness;
 #[path = "rules/reload.rs"]
 mod reload;
+#[path = "rules/restart_loop.rs"]
+mod restart_loop;
 #[path = "rules/steps.rs"]
 mod steps;
 #[path = "rules/unrelated.rs"]
@@ -550,7 +554,7 @@ fn a_group_restart_cancels_the_backoff_of_a_member() {
 }
 
 #[test]
-fn jitter_is_deterministic_and_stays_within_its_percentage() {
+fn jitter_is_deterministic_and_stays_within_its_percentage_and_the_maximum() {
     let tree = "supervisor t intensity=9 period=60
                 worker t/a backoff=0,1000,1,1000,10,100000";
     let mut delays = Vec::new();
@@ -567,7 +571,7 @@ fn jitter_is_deterministic_and_stays_within_its_percentage() {
         delays.push(seen);
     }
     assert_eq!(delays[0], delays[1]);
-    assert!(delays[0].iter().all(|d| (900..=1100).contains(d)), "{delays:?}");
+    assert!(delays[0].iter().all(|d| (900..=1000).contains(d)), "{delays:?}");
     assert!(delays[0].iter().any(|&d| d != delays[0][0]), "{delays:?}");
 }
 

@@ -74,7 +74,7 @@ fn a_worker_waits_for_a_stopped_indirect_dependency_even_across_daemons() {
     for shape in shapes() {
         for daemon_dies in [false, true] {
             let mut stage = shape.after("DB: stop, DB exit 0");
-            shape.check(&mut stage, "WORKER exit 1, at 900000", "WORKER blames DB");
+            shape.check(&mut stage, "WORKER exit 1, at 59000", "WORKER blames DB");
             if daemon_dies {
                 stage = stage.succeed(&shape.tree);
             }
@@ -136,9 +136,9 @@ fn all_shapes() -> Vec<Shape> {
 #[test]
 fn a_worker_waits_until_a_dependency_passes_its_check_again() {
     for shape in all_shapes() {
-        for restart in ["at 900001", "DB: restart, DB exit 0, DB ready"] {
+        for restart in ["at 59001", "DB: restart, DB exit 0, DB ready"] {
             let mut stage = shape.after("DB check fails");
-            shape.check(&mut stage, "WORKER exit 1, at 900000", "WORKER blames DB");
+            shape.check(&mut stage, "WORKER exit 1, at 59000", "WORKER blames DB");
             assert!(!shape.play(&mut stage, restart).contains(&shape.spell("start WORKER")));
 
             shape.check(&mut stage, "DB check passes", "start WORKER");
@@ -150,7 +150,7 @@ fn a_worker_waits_until_a_dependency_passes_its_check_again() {
 #[test]
 fn a_new_daemon_keeps_a_worker_waiting_for_a_dependency_that_fails_its_check() {
     for shape in all_shapes() {
-        let mut stage = shape.after("DB check fails, WORKER exit 1, at 900000").succeed(&shape.tree);
+        let mut stage = shape.after("DB check fails, WORKER exit 1, at 59000").succeed(&shape.tree);
 
         let worker = row(&stage, shape.worker);
         assert_eq!((worker.state, worker.waits_for), (State::Waiting, Some(row(&stage, shape.db).path)));
@@ -227,6 +227,87 @@ fn a_worker_that_has_long_run_without_the_dependency_gets_another_try() {
         let mut stage = shape.after("DB: stop, DB exit 0, at 60000");
         shape.check(&mut stage, "WORKER exit 1", "WORKER blames DB, start WORKER");
         shape.check(&mut stage, "WORKER exit 1", "WORKER blames DB");
+    }
+}
+
+#[test]
+fn a_worker_is_tried_each_minute_without_an_inferred_dependency_even_across_daemons() {
+    for shape in shapes() {
+        for outage in ["DB: stop, DB exit 0", "DB check fails"] {
+            let mut stage = shape.after(outage);
+            for minute in 1..6 {
+                shape.check(
+                    &mut stage,
+                    &format!("WORKER exit 1, at {}", minute * 60_000 - 1),
+                    "WORKER blames DB",
+                );
+                if minute == 3 {
+                    stage = stage.succeed(&shape.tree);
+                }
+                shape.check(&mut stage, &format!("at {}", minute * 60_000), "start WORKER");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_named_dependency_holds_a_worker_back_without_a_limit() {
+    let shape = all_shapes().pop().expect("the shape with a direct dependency");
+    for (outage, checks) in [("DB: stop, DB exit 0", 0), ("DB check fails", 1)] {
+        let mut stage = shape.after(outage);
+        shape.check(&mut stage, "WORKER exit 1, at 900000", "WORKER blames DB");
+        assert_eq!(stage.engine.awaited_checks().len(), checks);
+    }
+}
+
+#[test]
+fn an_attempt_is_not_counted_if_the_dependency_returns_too_late_for_it() {
+    for shape in shapes() {
+        for (outage, end) in [("DB: restart, DB exit 0", "DB ready"), ("DB check fails", "DB check passes")] {
+            let mut stage = shape.after(&format!("{outage}, WORKER exit 1, at 65000, {end}"));
+            shape.check(&mut stage, "WORKER exit 1", "WORKER blames DB, start WORKER");
+            shape.check(&mut stage, "WORKER exit 1", "restart WORKER 1, start WORKER");
+        }
+    }
+}
+
+/// Returns a shape whose worker comes after a supervisor with the services `db` and `other`.
+fn group(db_keys: &str) -> Shape {
+    let tree =
+        format!("{ROOT}\nsupervisor t/d\nworker t/d/other\nworker t/d/db {db_keys}\nworker t/w after=d");
+    Shape { tree, db: "d/db", worker: "w" }
+}
+
+#[test]
+fn the_retries_of_a_dependency_do_not_reset_the_time_for_which_a_worker_has_done_without_it() {
+    let shape = group("limit=0,600,park,50000");
+    let mut stage = shape.after("at 20000, DB exit 1, at 71000, DB exit 1, at 80000");
+    shape.check(&mut stage, "WORKER exit 1", "WORKER blames DB, start WORKER");
+}
+
+#[test]
+fn a_worker_returns_with_its_dependency_although_an_unused_one_stays_down() {
+    let shape = group("probe");
+    let mut stage = shape.after("d/other: stop, d/other exit 0, at 90000, DB: restart, DB exit 0");
+    shape.check(&mut stage, "WORKER exit 1", "WORKER blames DB");
+    shape.check(&mut stage, "DB ready", "reply ok, start WORKER");
+}
+
+#[test]
+fn a_service_that_waits_for_an_inferred_dependency_delays_its_supervisor_only_for_a_minute() {
+    for (keys, expected) in [("probe", State::Up), ("oneshot restart=transient", State::Waiting)] {
+        let mut stage = ScriptRunner::new(&format!(
+            "{ROOT}
+             worker t/db
+             supervisor t/s after=db order=dependencies initial_start=retry contains_failures
+             worker t/s/w {keys}
+             worker t/s/next after=w
+             worker t/gui after=s"
+        ));
+        for step in ["boot", "db: stop", "db exit 0", "s/w exit 1", "at 60000", "s/w exit 1"] {
+            stage.input(step);
+        }
+        assert_eq!(row(&stage, "gui").state, expected, "{keys}");
     }
 }
 
