@@ -190,7 +190,7 @@ impl Health {
     pub fn words(&self, zone: i32) -> String {
         let mut text = format!("{} of {}", self.good, self.asked);
         if let Some(other) = &self.waits_for {
-            text.push_str(&format!("; not restarted for failed checks while {other} is down"));
+            text.push_str(&format!("; a restart for failed checks waits for {other}"));
         }
         if let Some(figures) = &self.starved {
             text.push_str(&format!("; starved, one grace period: {figures}"));

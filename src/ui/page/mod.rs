@@ -184,9 +184,10 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
             };
             parts.push(join_with_colon(&doing, what));
         }
-        State::Waiting => parts.push(match &row.waits_for {
-            Some(path) => format!("waiting for {}", leaf(path)),
-            None => join_with_colon("waiting for its turn", reason),
+        State::Waiting => parts.push(match (&row.waits_for, left()) {
+            (Some(path), Some(left)) => format!("waiting for {}, retry in {}", leaf(path), remaining(left)),
+            (Some(path), None) => format!("waiting for {}", leaf(path)),
+            (None, _) => join_with_colon("waiting for its turn", reason),
         }),
         State::Stopped
             if row.manual

@@ -605,7 +605,8 @@ pub(super) fn failing_checks(row: &Row) -> Option<RowCondition> {
         1 => format!("Its last health check {what}"),
         count => format!("Its last {count} health checks {what}"),
     };
-    Some(RowCondition::new(Degraded, sentence(&text, &why)))
+    let delay = checks_wait_for(row).map(|path| format!(", and any restart waits for {path}"));
+    Some(RowCondition::new(Degraded, sentence(&(text + &delay.unwrap_or_default()), &why)))
 }
 
 fn has_exceeded_limit(row: &ChildState) -> bool {

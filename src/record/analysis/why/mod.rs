@@ -188,6 +188,7 @@ impl<'a> Present<'a> {
 }
 
 /// The last incident that affected a path.
+#[derive(Default)]
 struct Chain<'a> {
     path: &'a str,
     /// The events of the incident, beginning with the cause. It is empty if nothing has happened to the path.
@@ -198,6 +199,8 @@ struct Chain<'a> {
     chaos: Option<&'a FactLine>,
     /// The end of the lease that has stopped the failover group, if that is what happened.
     lease: Option<&'a FactLine>,
+    /// The path's own last exit, if the incident is that of a dependency to which it was charged.
+    excused_exit: Option<&'a FactLine>,
 }
 
 impl<'a> Chain<'a> {
@@ -218,7 +221,7 @@ impl<'a> Chain<'a> {
 
         let last = runs().find_map(happened).or_else(|| runs().find_map(any));
         let Some((run, incident)) = last else {
-            return Chain { path, events: Vec::new(), operator: None, chaos: None, lease: None };
+            return Chain { path, ..Chain::default() };
         };
 
         let events = match failure_that_ended(run, path) {
@@ -235,11 +238,14 @@ impl<'a> Chain<'a> {
             }
         };
 
-        let chain = Chain { path, events, operator: None, chaos: None, lease: None };
+        let chain = Chain { path, events, ..Chain::default() };
         let chaos = chain.cause().and_then(|cause| injected_fault(run, cause));
         let operator = chain.cause().and_then(|cause| operator_action(run, cause));
         let lease = chain.cause().and_then(|cause| lost_lease(run, cause));
-        Chain { operator, chaos, lease, ..chain }
+        let is_excused = chain.own_events().any(|fact| fact.has_kind(EventKind::DependencyDown));
+        let excused_exit =
+            if is_excused { run.iter().rfind(|fact| fact.path == path && is_end(fact)) } else { None };
+        Chain { operator, chaos, lease, excused_exit, ..chain }
     }
 
     /// Returns the event that began the incident.
@@ -332,7 +338,12 @@ impl<'a> Chain<'a> {
         };
         let about = is_within(&fact.path, self.path)
             || is_within(self.path, &fact.path)
-            || self.cause().is_some_and(|cause| cause.path == fact.path);
+            || self.cause().is_some_and(|cause| {
+                // The retries of a dependency would crowd out the path's own events.
+                let is_first_or_last =
+                    || std::ptr::eq(cause, fact) || later.iter().all(|next| next.path != fact.path);
+                cause.path == fact.path && (self.excused_exit.is_none() || is_first_or_last())
+            });
         about && !is_covered_elsewhere
     }
 
@@ -396,15 +407,14 @@ impl<'a> Chain<'a> {
 
     /// Returns the last output of the child that exited.
     fn last_lines(&self, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Vec<Line> {
-        let ends = |fact: &&&FactLine| matches!(fact.event_kind(), EventKind::Ended | EventKind::StartFailed);
-        // Use the start that still fails, else the cause if it is an exit, else the path's last exit.
+        // Use an excused exit, else the start that still fails, else the cause if it is an exit, else the
+        // path's last exit.
         let Some(cause) = self.cause() else { return Vec::new() };
-        let ended = if ends(&&cause) {
-            Some(cause)
-        } else {
-            self.events.iter().filter(ends).rfind(|fact| fact.path == self.path).copied()
+        let ended = if is_end(cause) { Some(cause) } else { self.own_events().rfind(|fact| is_end(fact)) };
+        let Some(ended) = self.excused_exit.or(self.unresolved_start_failure()).or(ended) else {
+            return Vec::new();
         };
-        let Some(ended) = self.unresolved_start_failure().or(ended) else { return Vec::new() };
+
         let mut lines = lines(&ended.path);
         lines.retain(|line| line.path == ended.path && line.generation == ended.generation);
         let last = crate::record::excerpt(&lines, LAST_LINES);
@@ -415,6 +425,10 @@ impl<'a> Chain<'a> {
         let has_secret = stored.iter().any(|line| line.text.contains(crate::util::secrets::HIDDEN));
         if (is_intact && !has_secret) || stored.is_empty() { last } else { stored }
     }
+}
+
+fn is_end(fact: &FactLine) -> bool {
+    matches!(fact.event_kind(), EventKind::Ended | EventKind::StartFailed)
 }
 
 /// Returns whether an event adds evidence to an incident. It may be recorded after later incidents have

@@ -215,6 +215,24 @@ fn a_parked_child_shows_its_next_retry() {
 }
 
 #[test]
+fn a_client_shows_its_own_lines_and_not_the_retries_of_its_dependency() {
+    let exit = |after, path| {
+        fact(after, path, 1, "ended", "ended: exit 1").with("exit", "exit 1").with("exit_code", 1)
+    };
+    let mut facts = vec![exit(0, "t/ioc")];
+    facts.extend((2..9).map(|n| fact(n * 1000, "t/ioc", n, "start_failed", "start failed")));
+    facts.push(fact(9000, "t/ioc", 8, "parked", "parked"));
+    facts.push(exit(562_628, "t/client"));
+    facts.push(fact(562_628, "t/client", 0, "dependency_down", "not counted").with("dependency", "t/ioc"));
+
+    let lines = [line("t/ioc", 8, AT, "no device"), line("t/client", 1, AT, "disk full")];
+    let text = check("t/client", &facts, &[], &lines, AT + 600_000);
+
+    assert_eq!(text.matches("  ioc  ").count(), 2, "{text}");
+    assert!(text.contains("+9m 22s  client") && text.ends_with("disk full\n"), "{text}");
+}
+
+#[test]
 fn a_long_chain_of_failed_starts_is_shortened() {
     let path = "acs/x";
     let mut facts =
@@ -419,7 +437,7 @@ fn the_now_line_includes_health_check_results() {
     let waits = Health { waits_for: Some("t/db".to_owned()), ..good.clone() };
     assert_eq!(
         of(waits).as_deref(),
-        Some("up for 38s, health checks passed: 7 of 7; not restarted for failed checks while t/db is down")
+        Some("up for 38s, health checks passed: 7 of 7; a restart for failed checks waits for t/db")
     );
     let failure = Failure { at: rfc3339(AT), text: "tcp h:1: connection refused".to_owned() };
     let starved = Some("80% of the last 10s it waited for CPU".to_owned());

@@ -1,12 +1,16 @@
 //! Formats the answer of `woodward why` for a terminal, in 80 columns.
 
+use std::time::Duration;
+
 use super::{Step, Why};
 use crate::record::events::typed::Event;
-use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable};
+use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable, span};
 
 const WIDTH: usize = 80;
 /// The width of a timestamp such as `03:12:40.118`.
 const TIME_WIDTH: usize = 12;
+/// The smallest offset that is shown with units, in milliseconds.
+const LONG_OFFSET: u64 = 60_000;
 
 impl Why {
     /// Returns the answer as lines of at most 80 columns, each with its newline. Longer words are not broken.
@@ -61,6 +65,7 @@ impl Why {
             }
             let time = match at {
                 0 => clock_ms(step.fact.at, self.zone),
+                _ if step.after >= LONG_OFFSET => format!("+{}", span(Duration::from_millis(step.after))),
                 _ => format!("+{}", step.after),
             };
             let head = format!("{time:>TIME_WIDTH$}  {:<width$}", leaf(&step.who));
