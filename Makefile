@@ -311,7 +311,7 @@ one:
 # The check before a commit. It leaves out tests that need root or other software, and the slowest of the rest.
 QUICK_TESTS = cli:: config:: supervision:: recovery:: tidy::
 SLOW_TESTS = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killing_the_keeper upgrade::repeated \
-	no_input_panics hundreds_of_containers a_thousand_children cli::verdicts::every_route
+	no_input_panics hundreds_of_containers a_thousand_children cli::verdicts::every_route restart_loop::minutes::
 # These unit tests need cgroups, network namespaces, a real-time priority or systemd.
 ROOT_UNIT_TESTS = os::failover::net::tests:: os::tests:: the_forwarder_gets_a_real_time_priority saved_overrides_stay_in_effect \
 	agrees_with_systemd_analyze

@@ -37,6 +37,7 @@ mod output;
 mod probes;
 pub(crate) mod problems;
 mod readiness;
+mod restart_loop;
 mod restart_with;
 mod revisions;
 mod saved;

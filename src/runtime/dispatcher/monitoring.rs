@@ -14,17 +14,30 @@ use crate::plan::probe_options::MemoryMark;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed;
+use crate::record::state::Cause;
 use crate::runtime::Who;
 use crate::runtime::probes::health::memory::MemoryWatch;
-use crate::runtime::probes::health::{Outcome, TRIGGERED, WatchdogMessage, is_held};
+use crate::runtime::probes::health::{Outcome, PreviousRun, TRIGGERED, WatchdogMessage, is_held};
 use crate::runtime::probes::readiness::NotReady;
 use crate::runtime::recovery::state_log::NotifiedState;
+use crate::runtime::status::annotations::Annotation;
 
 /// Returns whether a child counts as down for the health checks of its dependents. A manual service that has
 /// never been started does not, because they came up without it.
 fn counts_as_down(row: &Row) -> bool {
     let was_never_there = row.manual && row.generation == Gen(0);
     !matches!(row.state, State::Up | State::Done) && !was_never_there
+}
+
+fn previous_run(annotation: Option<&Annotation>) -> PreviousRun {
+    let Some(annotation) = annotation else { return PreviousRun::Fine };
+
+    match annotation.cause.as_deref() {
+        _ if annotation.has_failed_by_itself => PreviousRun::Failed,
+        Some(Cause::DependencyDown { .. }) => PreviousRun::Excused,
+        _ if annotation.failed_runs.is_some() => PreviousRun::Failed,
+        _ => PreviousRun::Fine,
+    }
 }
 
 /// Starts, replaces or stops the watch of a generation's memory mark.
@@ -61,6 +74,8 @@ impl Dispatcher {
             self.apply_health_outcomes(generation, outcomes);
         }
 
+        self.recheck_awaited();
+
         for job in self.jobs.assign_blame(&self.engine, &self.monitor) {
             self.publisher.touch(Some(job));
         }
@@ -81,6 +96,17 @@ impl Dispatcher {
         self.report_checks();
     }
 
+    /// Brings forward the rechecks for which a dependent or a job waits.
+    fn recheck_awaited(&mut self) {
+        for path in self.monitor.take_awaited(&self.engine, self.jobs.awaited_dependencies()) {
+            if let Some(Row { generation, .. }) = self.engine.row(path)
+                && let Some(watched) = self.live.get_mut(&generation).and_then(|live| live.watched.as_mut())
+            {
+                self.monitor.recheck_soon(generation, watched);
+            }
+        }
+    }
+
     /// Tells the engine which services fail their checks.
     fn report_checks(&mut self) {
         for input in std::mem::take(&mut self.monitor.for_engine) {
@@ -99,7 +125,7 @@ impl Dispatcher {
 
     /// Starts and stops watches for the paths that have changed.
     fn update_watches(&mut self) {
-        let Dispatcher { engine, publisher, table, monitor, live, configuration, .. } = self;
+        let Dispatcher { engine, publisher, table, monitor, live, configuration, annotations, .. } = self;
         let mut unchecked = Vec::new();
         let mut resumed = Vec::new();
 
@@ -129,8 +155,8 @@ impl Dispatcher {
                 let plans = configuration.plans.load();
                 let said = live.notified().and_then(NotifiedState::watchdog);
                 let secrets = secrets(&plans, &live.worker.child.path);
-                live.watched =
-                    monitor.start_watch(row.generation, (id, row.since), &worker.plan, said, secrets);
+                let run = (id, row.since, previous_run(annotations.get(&live.worker.child.path)));
+                live.watched = monitor.start_watch(row.generation, run, &worker.plan, said, secrets);
                 // A service that an earlier daemon reported as unhealthy stays degraded until a check
                 // succeeds.
                 let reported = live.notified().and_then(|notified| notified.reported_failure.clone());
@@ -190,8 +216,8 @@ impl Dispatcher {
                     let plans = configuration.plans.load();
                     let said = live.notified().and_then(NotifiedState::watchdog);
                     let secrets = secrets(&plans, &live.worker.child.path);
-                    live.watched =
-                        monitor.start_watch(generation, (id, row.since), &worker.plan, said, secrets);
+                    let run = (id, row.since, previous_run(self.annotations.get(&live.worker.child.path)));
+                    live.watched = monitor.start_watch(generation, run, &worker.plan, said, secrets);
                 }
                 Vec::new()
             }

@@ -135,6 +135,12 @@ impl Jobs {
         self.by_path.keys()
     }
 
+    /// Returns the dependencies that keep due jobs from running.
+    pub(super) fn awaited_dependencies(&self) -> impl Iterator<Item = &str> {
+        let jobs = self.is_waiting.then(|| self.by_path.values()).into_iter().flatten();
+        jobs.filter_map(|job| job.blocked_by.as_deref())
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.by_path.is_empty()
     }

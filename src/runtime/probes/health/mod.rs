@@ -4,6 +4,7 @@
 //!   suspension.
 //! * [`memory`] compares the memory use of a service with its mark.
 //! * [`outage`] decides whether a dependency that is down excuses a failed check.
+//! * [`recheck`] adds the checks that find a recovery.
 //! * [`schedule`] holds the due times of all checks and spreads them over their intervals.
 //! * [`starved`] decides from pressure readings whether a service is starved rather than hung.
 //!
@@ -19,6 +20,7 @@
 
 pub(in crate::runtime) mod memory;
 pub(crate) mod outage;
+mod recheck;
 mod schedule;
 mod starved;
 pub(crate) mod watch;
@@ -103,12 +105,24 @@ pub(in crate::runtime) struct HealthMonitor {
     checking: HashSet<PathId>,
     /// The paths that have just failed, and whose dependencies are to be checked for that.
     suspicious: Vec<PathId>,
+    /// The paths that have just excused a failed check of a dependent.
+    excusing: Vec<PathId>,
     /// What the engine has yet to be told about the checks.
     pub(in crate::runtime) for_engine: Vec<EngineInput>,
     /// The number of watches started so far, which determines the phase of the next one.
     watches_started: u32,
     /// The secrets of the latest watch. The watches of a tree share them.
     secrets: Arc<[String]>,
+}
+
+/// What has preceded the start of a generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::runtime) enum PreviousRun {
+    /// There was none, or it has not failed.
+    Fine,
+    Failed,
+    /// It has failed because of a dependency.
+    Excused,
 }
 
 /// The health check state of one generation.
@@ -121,7 +135,7 @@ pub(in crate::runtime) struct Watched {
     secrets: Arc<[String]>,
     running_check: Option<AbortHandle>,
     /// The last observation of the file, for a check of a file's age.
-    last_observation: LastObservation,
+    pub(in crate::runtime) last_observation: LastObservation,
     /// The dependency because of which the checks were suspended.
     waited_for: String,
     pub(in crate::runtime) health_record: HealthRecord,
@@ -210,6 +224,29 @@ impl HealthMonitor {
         }
     }
 
+    /// Returns the services that fail their checks while a dependent or a due job waits for them.
+    pub(in crate::runtime) fn take_awaited<'a>(
+        &mut self,
+        engine: &Engine,
+        awaited_by_jobs: impl Iterator<Item = &'a str>,
+    ) -> Vec<PathId> {
+        let mut awaited = std::mem::take(&mut self.excusing);
+        if !self.failing.is_empty() {
+            awaited.extend(engine.awaited_checks());
+            awaited.extend(awaited_by_jobs.filter_map(|path| engine.find(path)));
+        }
+
+        awaited.retain(|path| self.failing.contains_key(path));
+        awaited
+    }
+
+    /// Repeats the failed check of a service within seconds.
+    pub(in crate::runtime) fn recheck_soon(&mut self, generation: Gen, watched: &mut Watched) {
+        let at = watched.watch.next_due();
+        watched.watch.recheck_soon();
+        self.schedule.set(generation, Some(at), Some(watched.watch.next_due()));
+    }
+
     /// Notes whether a service works for its dependents, and tells the engine unless that is no news.
     pub(in crate::runtime) fn conclude(&mut self, generation: Gen, path: PathId, has_passed: bool) {
         let was_checking = self.checking.remove(&path);
@@ -242,6 +279,7 @@ impl HealthMonitor {
         let running: Vec<(PathId, bool)> =
             failing.into_iter().filter(|(id, _)| !self.down.contains_key(id)).collect();
         let is_unhealthy = running.iter().any(|&(id, _)| !is_held(engine, id));
+        let blocks_start = down.iter().any(|&(_, is_direct)| is_direct);
         down.extend(running);
         let since =
             |id: PathId| self.down.get(&id).map_or(self.failing.get(&id).copied(), |at| *at).unwrap_or(now);
@@ -253,7 +291,7 @@ impl HealthMonitor {
 
         let outage = DependencyOutage {
             since: down.iter().map(|&(id, _)| since(id)).max()?,
-            blocks_start: down.iter().any(|&(_, is_direct)| is_direct),
+            blocks_start: blocks_start && !engine.is_retried_uncounted(watched.path),
             is_unhealthy,
         };
         Some((outage, cause))
@@ -264,20 +302,21 @@ impl HealthMonitor {
     pub(in crate::runtime) fn start_watch(
         &mut self,
         generation: Gen,
-        (path, ready): (PathId, Time),
+        (path, ready, previous): (PathId, Time, PreviousRun),
         plan: &WorkerRef,
         announced: Option<Option<Duration>>,
         secrets: &[String],
     ) -> Option<Box<Watched>> {
         let health = effective_check(plan.health.as_ref(), announced)?;
+        // A start that only tries a service again does not show that it has worked without its dependency.
+        let ready = if previous == PreviousRun::Excused { Time(0) } else { ready };
 
         let mut watch = Watch::new(&health, self.watches_started, clock::now())
             .retrying(plan.probing().retry_every)
             .of_task(plan.task)
             .ready_since(ready);
-        // Its dependents wait for the first check.
-        if self.failing.contains_key(&path) {
-            watch.check_early(clock::now());
+        if previous != PreviousRun::Fine || self.failing.contains_key(&path) {
+            watch = watch.after_failure();
         }
         self.watches_started = self.watches_started.wrapping_add(1);
         self.schedule.set(generation, None, Some(watch.next_due()));
@@ -462,7 +501,11 @@ impl HealthMonitor {
                 WatchAction::Suspended => {
                     let whom = down.map(|id| engine.path(id)).unwrap_or_default();
                     watched.health_record.change(|health| health.waits_for = Some(whom.clone()));
-                    let text = format!("failed health checks do not restart it while {whom} is down");
+                    let text = if watched.is_retried(engine) {
+                        format!("failed health checks restart it only once a minute while {whom} is down")
+                    } else {
+                        format!("failed health checks do not restart it while {whom} is down")
+                    };
                     watched.waited_for = whom;
                     outcomes.push(Outcome::Fact("suspended", text));
                 }
@@ -490,6 +533,11 @@ impl HealthMonitor {
                     outcomes.push(Outcome::Unhealthy(format!("{why}{times}{}", grace.unwrap_or_default())));
                 }
             }
+        }
+
+        if watched.watch.is_suspended() && watched.watch.running_check().is_none() {
+            self.excusing.extend(down);
+            outcomes.extend(watched.overdue_restart(engine));
         }
 
         if watched.health_record.failing() > 0 && is_held(engine, watched.path) {
@@ -520,6 +568,19 @@ impl Watched {
     /// Returns whether a dependency or a hold excuses its failed checks.
     pub(in crate::runtime) fn is_excused(&self, engine: &Engine) -> bool {
         self.watch.is_suspended() || is_held(engine, self.path)
+    }
+
+    /// Ends the delay of a restart that only inferred dependencies withhold. The engine must agree that they
+    /// are to blame, because counted restarts would make a supervisor give up during their outage.
+    fn overdue_restart(&self, engine: &Engine) -> Option<Outcome> {
+        let why = self.watch.overdue_verdict()?;
+        let verdict = || Outcome::Unhealthy(hide(&self.secrets, &describe_failure(&self.health, why)));
+
+        self.is_retried(engine).then(verdict)
+    }
+
+    fn is_retried(&self, engine: &Engine) -> bool {
+        !self.plan.probing().reports_only && engine.is_retried_uncounted(self.path)
     }
 
     /// Returns whether the health check is a watchdog.
@@ -663,7 +724,9 @@ mod tests {
         let path = PathId(1);
         let plan = WorkerRef::new(plan.workers.remove(0));
         let said = Some(Some(Duration::from_secs(1)));
-        let mut watched = monitor.start_watch(Gen(1), (path, Time(0)), &plan, said, &[]).expect("a watchdog");
+        let mut watched = monitor
+            .start_watch(Gen(1), (path, Time(0), PreviousRun::Fine), &plan, said, &[])
+            .expect("a watchdog");
         assert!(monitor.pop_due(Time(u64::MAX)).is_some());
         monitor.failing.insert(path, Time(0));
         monitor.skip(Gen(1), &mut watched);

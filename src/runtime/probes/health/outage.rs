@@ -8,8 +8,9 @@ use woodward_engine::Time;
 
 /// A service may need this long to notice that its dependency is gone.
 const NOTICED_WITHIN: Duration = Duration::from_secs(1);
-/// A service that works for this long without a dependency does not need it.
-const INDEPENDENT_AFTER: Duration = Duration::from_secs(60);
+/// A service that works for this long without a dependency does not need it. An inferred dependency withholds a
+/// restart for no longer.
+pub(super) const INDEPENDENT_AFTER: Duration = Duration::from_secs(60);
 
 /// The dependencies of a service that are down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,7 +18,8 @@
 //!   normal interval, because its purpose is to give an overloaded host time.
 //! * A check that fails while a dependency is down *suspends* the restart, unless the service does not need
 //!   that dependency. [`super::outage`] decides that, and whether the failure counts at all. The suspension
-//!   and the resumption are each recorded once.
+//!   and the resumption are each recorded once. A verdict that has been withheld for a minute is *overdue*.
+//! * [Rechecks](super::recheck) look for a recovery between the regular checks.
 //! * While it is not known whether a dependency passes its own checks, the verdict is deferred. Otherwise one
 //!   hung service would get all its dependents restarted.
 //! * A service that keeps failing and gets no verdict is reported, once per episode.
@@ -30,7 +31,8 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
-use super::outage::{Blame, DependencyOutage, Evidence};
+use super::outage::{Blame, DependencyOutage, Evidence, INDEPENDENT_AFTER};
+use super::recheck::{LONGEST_PAUSE, Recheck};
 use super::schedule::Phase;
 use super::starved::starved;
 use crate::os::cgroups::pressure::Pressure;
@@ -73,6 +75,19 @@ pub(crate) struct Watch {
     episode: Option<(Time, u32)>,
     /// When `start_after` ends.
     checked_from: Time,
+    recheck: Option<Recheck>,
+    /// While a recheck runs, when the next regular check is due. It takes that check's place if it lasts so long.
+    displaced: Option<Time>,
+    failures: Option<Box<Failures>>,
+}
+
+/// The checks that have failed since the last success, whether or not a dependency excuses them.
+struct Failures {
+    first: Time,
+    last: Time,
+    /// The number of regular checks among them, and the reason of the latest of those.
+    count: u32,
+    why: String,
 }
 
 /// What the watch is waiting for.
@@ -132,6 +147,11 @@ impl Watch {
         let from = now + health.start_after;
         let watchdog = if let Check::Watchdog(time) = health.check { Some(time) } else { None };
         let first = watchdog.map_or_else(|| phase.next(from, health.every), |time| from + time);
+
+        // A problem may have outlasted a reboot or a daemon, and then waits for the first success.
+        let earliest = from.max(now + EARLY_CHECK_GAP);
+        let due = if health.every > LONGEST_PAUSE { phase.next(earliest, LONGEST_PAUSE) } else { first };
+
         Watch {
             every: health.every,
             retry_every: None,
@@ -152,7 +172,31 @@ impl Watch {
             evidence: Evidence { ready: now, worked: None, is_at_fault: false },
             episode: None,
             checked_from: from,
+            recheck: watchdog.is_none().then(|| Recheck::between(earliest, due)),
+            displaced: None,
+            failures: None,
         }
+    }
+
+    /// Makes the first check early, because the previous run has failed.
+    pub(crate) fn after_failure(self) -> Watch {
+        Watch { recheck: self.recheck.map(Recheck::early), ..self }
+    }
+
+    /// Repeats a failed check within seconds, because something waits for the service.
+    pub(crate) fn recheck_soon(&mut self) {
+        if self.watchdog.is_none() {
+            self.recheck = self.recheck.map(Recheck::awaited);
+        }
+    }
+
+    /// Returns why the service is unhealthy, if a dependency has withheld that verdict for as long as an
+    /// inferred one may.
+    pub(crate) fn overdue_verdict(&self) -> Option<&str> {
+        let failures = self.failures.as_ref()?;
+        let has_lasted = failures.last.since(failures.first) >= INDEPENDENT_AFTER;
+
+        (self.suspended && has_lasted && failures.count >= self.misses).then_some(failures.why.as_str())
     }
 
     /// Sets when the service became ready, which may have been under an earlier daemon.
@@ -211,7 +255,8 @@ impl Watch {
     /// Returns when [`Watch::handle_due`] must be called next.
     pub(crate) fn next_due(&self) -> Time {
         match self.state {
-            State::Waiting(at) | State::Checking { until: at, .. } => at,
+            State::Waiting(at) => self.recheck.map_or(at, |recheck| recheck.due.min(at)),
+            State::Checking { until, .. } => until,
         }
     }
 
@@ -225,7 +270,10 @@ impl Watch {
                 *at = earliest.min(*at);
                 *at <= now + EARLY_CHECK_GAP
             }
-            State::Checking { .. } => true,
+            State::Checking { .. } => {
+                self.displaced = None;
+                true
+            }
         }
     }
 
@@ -242,9 +290,19 @@ impl Watch {
 
     /// Starts the next check or handles a timeout, when the time from [`Watch::next_due`] has come.
     pub(crate) fn handle_due(&mut self, moment: &StepContext<'_>) -> Vec<WatchAction> {
-        if self.watchdog.is_none() && matches!(self.state, State::Waiting(_)) {
-            return self.start_check(moment);
+        if let State::Waiting(regular) = self.state {
+            let is_recheck = self.next_due() < regular;
+            if self.watchdog.is_none() {
+                self.displaced = is_recheck.then_some(regular);
+                return self.start_check(moment);
+            }
+            // A watchdog cannot be probed, but any keep-alive would have cancelled the recheck.
+            if is_recheck {
+                self.plan_recheck(moment.now);
+                return Vec::new();
+            }
         }
+
         let Some(late) = self.timed_out.take() else {
             self.timed_out = Some(moment.late);
             let (State::Waiting(at) | State::Checking { until: at, .. }) = &mut self.state;
@@ -258,7 +316,9 @@ impl Watch {
                 self.state = State::Waiting(moment.now + time);
                 let keep_alive = if self.is_task { "call of alive()" } else { "WATCHDOG=1" };
                 let reason = format!("no {keep_alive} within {}", span(time));
-                self.count_miss(reason, moment)
+                let todo = self.count_miss(reason, moment);
+                self.plan_recheck(moment.now);
+                todo
             }
             (State::Checking { .. }, _) => {
                 let reason = format!("no answer within {}", span(self.timeout));
@@ -274,6 +334,7 @@ impl Watch {
     pub(crate) fn skip(&mut self, now: Time) {
         (self.missed, self.grace_used, self.timed_out, self.last_success) = (0, false, None, now);
         self.forget_episode();
+        (self.recheck, self.failures) = (None, None);
         self.checked_from = now;
         self.state =
             State::Waiting(self.watchdog.map_or_else(|| self.next_check_time(now), |time| now + time));
@@ -334,6 +395,11 @@ impl Watch {
         }
 
         self.timed_out = None;
+        self.recheck = Some(Recheck::following(self.recheck, now));
+        if self.end_recheck(now) {
+            return None;
+        }
+
         self.state = State::Waiting(self.next_retry_time(now));
         self.extend_episode(now);
         self.report_after(REPORT_AFTER, now)
@@ -362,6 +428,7 @@ impl Watch {
     fn count_success(&mut self, worked: Time, moment: &StepContext<'_>) -> Vec<WatchAction> {
         (self.missed, self.grace_used, self.last_success) = (0, false, moment.now);
         self.timed_out = None;
+        (self.recheck, self.failures) = (None, None);
         self.evidence.worked = Some(worked);
         self.forget_episode();
 
@@ -372,17 +439,65 @@ impl Watch {
 
     fn finish_failed_check(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
         self.timed_out = None;
-        let todo = self.count_miss(why, moment);
-        self.state = State::Waiting(self.next_retry_time(moment.now));
+        let todo = if self.end_recheck(moment.now) {
+            self.note_failed_recheck(why, moment)
+        } else {
+            let todo = self.count_miss(why, moment);
+            self.state = State::Waiting(self.next_retry_time(moment.now));
+            todo
+        };
+
+        self.plan_recheck(moment.now);
         todo
     }
 
-    fn count_miss(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
-        match self.evidence.blame(moment.dependency_down) {
-            Blame::Dependency => {
-                self.forget_episode();
-                return self.suspend().into_iter().chain([WatchAction::Excused]).collect();
+    /// Returns to the regular schedule after a recheck. Returns `false` after a check that counts.
+    fn end_recheck(&mut self, now: Time) -> bool {
+        let Some(regular) = self.displaced.take().filter(|regular| now < *regular) else { return false };
+        self.state = State::Waiting(regular);
+        true
+    }
+
+    /// Lets a service that keeps others waiting become a problem, although its verdict may be hours away.
+    fn note_failed_recheck(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
+        if !self.recheck.is_some_and(|recheck| recheck.is_awaited) {
+            return Vec::new();
+        }
+        if self.evidence.blame(moment.dependency_down) == Blame::Dependency {
+            return self.excuse();
+        }
+
+        let is_first = self.episode.is_none() && self.missed == 0;
+        self.extend_episode(moment.now);
+        if is_first { vec![WatchAction::Missed(why)] } else { Vec::new() }
+    }
+
+    /// Plans the recheck of a service that still fails at `now`.
+    fn plan_recheck(&mut self, now: Time) {
+        let mut recheck = Recheck::following(self.recheck, now);
+
+        if let Some(failures) = &mut self.failures {
+            failures.last = now;
+            let overdue = failures.first + INDEPENDENT_AFTER;
+            if self.suspended && now < overdue {
+                recheck.due = recheck.due.min(overdue);
             }
+        }
+        self.recheck = Some(recheck);
+    }
+
+    fn excuse(&mut self) -> Vec<WatchAction> {
+        self.forget_episode();
+        self.suspend().into_iter().chain([WatchAction::Excused]).collect()
+    }
+
+    fn count_miss(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
+        let (first, count) = self.failures.as_ref().map_or((moment.now, 0), |it| (it.first, it.count));
+        let count = count.saturating_add(1);
+        self.failures = Some(Box::new(Failures { first, last: moment.now, count, why: why.clone() }));
+
+        match self.evidence.blame(moment.dependency_down) {
+            Blame::Dependency => return self.excuse(),
             Blame::Unclear => {
                 self.extend_episode(moment.now);
                 let mut todo = self.suspend();
@@ -793,6 +908,64 @@ mod tests {
             assert_eq!(round(&mut watch, true, doubt), expected);
         }
         assert_eq!(round(&mut watch, true, plain), "missed sick");
+    }
+
+    /// Returns a watch whose regular checks are due at each full hour.
+    fn hourly(misses: u32) -> Watch {
+        let health = health(Check::Probe(Probe::Tcp("h:1".to_owned())));
+        Watch::new(&Health { every: Duration::from_secs(3600), misses, ..health }, 0, Time(0))
+    }
+
+    #[test]
+    fn an_awaited_check_is_repeated_within_seconds_without_hastening_the_verdict() {
+        let mut watch = hourly(3);
+        assert_eq!([false, true].map(|bad| round(&mut watch, bad, plain)), ["good", "missed"]);
+        assert_eq!(watch.next_due(), Time(3_660_000), "nothing waits yet");
+
+        for second in (3602..=10_800).step_by(2) {
+            watch.recheck_soon();
+            assert_eq!(watch.next_due(), Time(second * 1000));
+
+            let expected = match second {
+                7200 => "missed",
+                10_800 => "missed sick",
+                _ => "",
+            };
+            assert_eq!(round(&mut watch, true, plain), expected);
+            assert_eq!(watch.unhealthy_since(), (second > 3602).then_some(Time(3_600_000)));
+        }
+    }
+
+    #[test]
+    fn after_a_failure_the_first_checks_are_early_and_do_not_count() {
+        assert_eq!(hourly(1).next_due(), Time(60_000));
+
+        let mut watch = hourly(1).after_failure();
+        for second in [5, 7, 11, 19, 35, 67, 127] {
+            assert_eq!(watch.next_due(), Time(second * 1000));
+            assert_eq!(round(&mut watch, true, plain), "");
+        }
+        assert_eq!(round(&mut watch, false, plain), "good");
+
+        watch.recheck_soon();
+        assert_eq!(watch.next_due(), Time(3_600_000));
+    }
+
+    #[test]
+    fn a_withheld_verdict_is_overdue_after_a_minute_at_any_interval() {
+        let watchdog =
+            |seconds| Watch::new(&health(Check::Watchdog(Duration::from_secs(seconds))), 0, Time(0));
+        let down = |moment: &mut StepContext<'_>| moment.dependency_down = down_since(0);
+
+        for (mut watch, expected) in [(tcp(), 70), (hourly(1), 3660), (watchdog(7), 72), (watchdog(600), 665)]
+        {
+            let overdue = (0..100).find_map(|_| {
+                let now = watch.next_due();
+                round(&mut watch, true, down);
+                watch.overdue_verdict().map(|_| now.0 / 1000)
+            });
+            assert_eq!(overdue, Some(expected));
+        }
     }
 
     #[test]
