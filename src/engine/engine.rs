@@ -203,7 +203,7 @@ impl Engine {
 
         let result = change(self);
         self.run_supervisors();
-        while self.retry_waiting_dependents() || self.advance_followers() {
+        while self.retry_waiting_dependents() || self.advance_followers() || self.begin_second_tries() {
             self.run_supervisors();
         }
         self.retry_returning_followers();
@@ -306,7 +306,9 @@ fn timer_is_valid(
             .and_then(|sticky| sticky.hold)
             .is_some_and(|hold| hold.until == Some(at)),
         (Alarm::Stalled(node_index), None) => {
-            nodes[node_index].stall_check == at && !nodes[node_index].ops.is_empty()
+            let node = &nodes[node_index];
+            node.stall_check == at && !node.ops.is_empty()
+                || node.pending_swap().is_some_and(|swap| swap.review_at == Some(at))
         }
         (_, None) => false,
     }

@@ -8,6 +8,8 @@
 //! 2. Swap the plans.
 //! 3. Start the new and changed children, in the order of the new plan.
 //!
+//! If the stops take long, the starts that they do not concern [go ahead](super::early_starts).
+//!
 //! | child | result |
 //! |---|---|
 //! | same id, kind and [`Key`] | keeps running; the rest of its specification changes in place |
@@ -44,7 +46,7 @@ use crate::records::node::{Msg, NodeIndex, Phase, WaitKind};
 use crate::records::paths::FOREST;
 use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::records::timers::Alarm;
-use crate::{Engine, Reply};
+use crate::{Engine, Reply, Time};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -53,11 +55,11 @@ use std::sync::Arc;
 pub(crate) type ApplyToken = Arc<Vec<(Key, Key)>>;
 
 /// The part of a new plan that concerns one supervisor.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ApplyPart {
     pub sup: Arc<SupervisorSpec>,
     pub token: ApplyToken,
-    incident: Incident,
+    pub incident: Incident,
 }
 
 /// An [`ApplyPart`] that waits for children to stop before the plans are swapped.
@@ -65,13 +67,24 @@ pub(crate) struct ApplyPart {
 pub(crate) struct PendingSwap {
     pub part: ApplyPart,
     /// Children to start after the swap, if they still exist.
-    to_start: Vec<ChildIndex>,
+    pub to_start: Vec<ChildIndex>,
     /// The children that must be down before the swap and may start only after it.
     pub must_be_down: Vec<ChildIndex>,
     /// In dependency order, the children that are marked to stop only because of this swap.
     pub marked: Vec<ChildIndex>,
     /// Children that keep running during the swap and are then restarted one at a time.
     rolling: Vec<ChildIndex>,
+    /// When the supervisor next looks for children that can start before the swap.
+    pub review_at: Option<Time>,
+    /// The children that it has let start.
+    pub early: Vec<ChildIndex>,
+}
+
+/// The children that get their new specification.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Reach {
+    AllChildren,
+    DownChildren,
 }
 
 impl Engine {
@@ -90,8 +103,10 @@ impl Engine {
 
         let Apply { tree, instances } = apply;
         let token = Arc::new(instances);
+        let last_generation = self.last_generation();
         if let Some(of) = self.trees.iter_mut().find(|t| t.root == root) {
             of.seed = tree.seed;
+            of.second_tries.begin_apply(last_generation);
             if let Some((earlier, _)) = of.applying.replace((id, token.clone())) {
                 self.reply(earlier, Reply::Error(ErrorKind::Overtaken));
             }
@@ -263,27 +278,34 @@ impl Engine {
         live.sort_by_key(|&child_index| self.child[child_index].seq);
         live.dedup();
 
+        let mut swap = Box::new(PendingSwap {
+            part,
+            to_start,
+            must_be_down,
+            marked: Vec::new(),
+            rolling,
+            review_at: None,
+            early: Vec::new(),
+        });
         if self.nodes[node_index].by_dependencies() {
-            let mut marked = Vec::new();
             live.retain(|&child_index| !self.is_being_cancelled(child_index));
             for child_index in live.into_iter().rev() {
                 if !self.child[child_index].mark {
-                    marked.push(child_index);
+                    swap.marked.push(child_index);
                 }
                 self.mark_to_stop(child_index);
             }
-            self.nodes[node_index].swap =
-                Some(Box::new(PendingSwap { part, to_start, must_be_down, marked, rolling }));
+            self.nodes[node_index].swap = Some(swap);
             self.wake(node_index);
         } else {
-            let token = Some(part.token.clone());
-            let swap =
-                Some(Box::new(PendingSwap { part, to_start, must_be_down, marked: Vec::new(), rolling }));
+            let token = Some(swap.part.token.clone());
             let stop = live.into_iter().collect();
-            let op = Op { stop, swap, token, incident: self.current_incident, ..Op::default() };
+            let op = Op { stop, swap: Some(swap), token, incident: self.current_incident, ..Op::default() };
             self.merge_operations(node_index, op, &conflicting);
         }
 
+        self.note_pending_swap(node_index);
+        self.schedule_early_starts(node_index);
         self.mark_children_dirty(node_index);
     }
 
@@ -347,9 +369,29 @@ impl Engine {
 
     /// Replaces the supervisor's plan with the new one, and starts the new and changed children.
     pub(crate) fn swap_plans(&mut self, node_index: NodeIndex, swap: PendingSwap) {
-        let PendingSwap { part, to_start: mut again, rolling: mut rolled, .. } = swap;
+        let PendingSwap { part, to_start: mut again, rolling: mut rolled, early, .. } = swap;
         self.current_incident = part.incident;
 
+        let was_listed = !self.nodes[node_index].by_dependencies();
+        let unready = self.reclaim_early_starts(node_index, early);
+        self.drop_removed(node_index, &part);
+        again.retain(|&child_index| self.is_child_of(child_index, node_index));
+        again.extend(self.install_plan(node_index, &part, Reach::AllChildren));
+        again.iter().for_each(|&child_index| self.queue_trial(child_index));
+
+        rolled.retain(|&child_index| self.is_child_of(child_index, node_index));
+        again.extend(unready);
+        self.start_under_new_plan(node_index, &again, was_listed, part.token.clone());
+        self.begin_rolling_restart(node_index, rolled, &again, part.token);
+    }
+
+    pub(super) fn queue_trial(&mut self, child_index: ChildIndex) {
+        self.put_on_trial(self.child[child_index].path);
+        self.queue_for_start(child_index);
+    }
+
+    /// Forgets the children that are down and no longer planned.
+    pub(super) fn drop_removed(&mut self, node_index: NodeIndex, part: &ApplyPart) {
         let removed = self.difference(node_index, &part.sup, &part.token).removed;
         for child_index in removed
             .into_iter()
@@ -359,12 +401,18 @@ impl Engine {
             self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);
             self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Overtaken));
             self.remove_from_operation(child_index);
-            again.retain(|&other| other != child_index);
             self.drop_child(child_index);
         }
-        again.retain(|&child_index| self.is_child_of(child_index, node_index));
+    }
 
-        let was_listed = !self.nodes[node_index].by_dependencies();
+    /// Gives a supervisor its new plan. Returns the children that start because they are new or no longer manual.
+    pub(super) fn install_plan(
+        &mut self,
+        node_index: NodeIndex,
+        part: &ApplyPart,
+        reach: Reach,
+    ) -> Vec<ChildIndex> {
+        let mut again = Vec::new();
         let old = std::mem::replace(&mut self.nodes[node_index].sup, part.sup.clone());
         let mut fresh = Vec::new();
         if !part.sup.is_pool() {
@@ -375,6 +423,8 @@ impl Engine {
                     self.paths[place].nth = at as u32;
                 }
                 match self.child_by_id(node_index, &item.id) {
+                    Some(child_index)
+                        if reach == Reach::DownChildren && self.child[child_index].state.is_live() => {}
                     Some(child_index)
                         if self.child[child_index].state.is_live()
                             && self.child[child_index].is_supervisor() =>
@@ -410,14 +460,7 @@ impl Engine {
 
         self.sort_children_by_plan(node_index);
         self.suspicions.is_plan_changed = true;
-        for &child_index in &again {
-            self.put_on_trial(self.child[child_index].path);
-            self.queue_for_start(child_index);
-        }
-
-        rolled.retain(|&child_index| self.is_child_of(child_index, node_index));
-        self.start_under_new_plan(node_index, &again, was_listed, part.token.clone());
-        self.begin_rolling_restart(node_index, rolled, &again, part.token);
+        again
     }
 
     /// Returns whether `child_index` is a manual child that was never started, and the new plan starts it
@@ -448,12 +491,12 @@ impl Engine {
         self.set_state(child_index, ChildStatus::Waiting);
     }
 
-    fn mark_children_dirty(&mut self, node_index: NodeIndex) {
+    pub(super) fn mark_children_dirty(&mut self, node_index: NodeIndex) {
         self.list_children(node_index).into_iter().for_each(|child_index| self.mark_dirty(child_index));
     }
 
     /// Rebuilds the dependency graph or the start operation after the plans were swapped.
-    fn start_under_new_plan(
+    pub(super) fn start_under_new_plan(
         &mut self,
         node_index: NodeIndex,
         again: &[ChildIndex],

@@ -2,6 +2,8 @@
 
 pub(super) mod apply;
 pub mod difference;
+mod early_starts;
 pub(super) mod rolling_restart;
+pub(super) mod second_tries;
 #[doc(hidden)]
 pub mod trial;

@@ -245,13 +245,19 @@ impl Engine {
         self.child[child_index].history.trial == Trial::Starting
     }
 
-    /// Returns whether the failure of a child that would be restarted parks it at once.
+    /// Returns whether the failure of a child that would be restarted parks it at once, or leaves it to its
+    /// second try.
     pub(crate) fn fails_trial(&self, child_index: ChildIndex) -> bool {
-        self.is_unproven(child_index) && self.blamed_dependency(child_index).is_none()
+        (self.is_unproven(child_index) || self.has_second_try(child_index))
+            && self.blamed_dependency(child_index).is_none()
     }
 
     /// Parks a child that failed its trial. It is retried only if its own `limit` has a `retry_after`.
     pub(crate) fn fail_trial(&mut self, child_index: ChildIndex) {
+        if self.has_second_try(child_index) {
+            return self.await_second_try(child_index);
+        }
+
         let retry_after =
             self.child[child_index].worker().and_then(|worker| worker.limit.as_ref()?.retry_after);
         self.park(child_index, retry_after.map(|after| self.now + after));

@@ -314,6 +314,7 @@ impl Engine {
         let node_index = self.child[child_index].node;
         self.clear_stop_mark(child_index);
         self.cancel_timer(child_index);
+        self.note_stop_for_apply(node_index);
 
         let ending = self.nodes[node_index].is_ending();
         let path = self.child[child_index].path;

@@ -8,6 +8,7 @@ use super::node::{FOREST_NODE, Node, Phase, WaitKind};
 use super::paths::FOREST;
 use super::plan::{ChildSpec, SupervisorSpec};
 use crate::changes::apply::ApplyToken;
+use crate::changes::second_tries::SecondTries;
 use crate::interface::effect::{Effect, ErrorKind, TreeEnd};
 use crate::interface::event::ReqId;
 use crate::interface::fact::What;
@@ -25,6 +26,7 @@ pub(crate) struct Tree {
     pub end: Option<TreeEnd>,
     /// The request and the token of the apply in progress.
     pub applying: Option<(ReqId, ApplyToken)>,
+    pub second_tries: SecondTries,
 }
 
 /// Returns the specification of a tree's root as a child of the forest.
@@ -82,7 +84,13 @@ impl Engine {
         self.reset_backoff_below(place);
         self.forget_finished_below(place);
         let child_index = self.add_child(FOREST_NODE, Arc::new(item), place, ChildStatus::Down);
-        self.trees.push(Tree { root: child_index, seed, end: None, applying: None });
+        self.trees.push(Tree {
+            root: child_index,
+            seed,
+            end: None,
+            applying: None,
+            second_tries: SecondTries::default(),
+        });
         Some(child_index)
     }
 

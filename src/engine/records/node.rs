@@ -241,6 +241,15 @@ impl Node {
         matches!(self.phase, Phase::Ending(_) | Phase::Gone)
     }
 
+    /// Returns the new plan that waits for children to stop, in either order.
+    pub fn pending_swap(&self) -> Option<&PendingSwap> {
+        self.swap.as_deref().or_else(|| self.ops.iter().find_map(|op| op.swap.as_deref()))
+    }
+
+    pub fn pending_swap_mut(&mut self) -> Option<&mut PendingSwap> {
+        self.swap.as_deref_mut().or_else(|| self.ops.iter_mut().find_map(|op| op.swap.as_deref_mut()))
+    }
+
     /// Notes that a child has changed, so that the dependency rules are evaluated for it.
     pub fn notice(&mut self, child_index: ChildIndex) {
         if self.by_dependencies() {
@@ -346,7 +355,7 @@ impl Engine {
                 Progress::AwaitingReady => self.report_started(node_index),
                 Progress::Idle => self.check_ready(node_index),
             }
-            if self.advance_rolling_restart(node_index) {
+            if self.start_early(node_index) || self.advance_rolling_restart(node_index) {
                 continue;
             }
 

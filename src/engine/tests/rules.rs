@@ -6,6 +6,8 @@ mod added;
 mod chain;
 #[path = "rules/contain.rs"]
 mod contain;
+#[path = "rules/early_starts.rs"]
+mod early_starts;
 #[path = "rules/essential.rs"]
 mod essential;
 #[path = "rules/extended.rs"]
