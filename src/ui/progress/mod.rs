@@ -18,6 +18,9 @@ use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
 use crate::util::report::{Code, Failure};
 
+/// With this many milliseconds between a stop and a start, the time until readiness could be taken for a slow start.
+const LONG_GAP: u64 = 5000;
+
 /// Formats the daemon's progress messages as text.
 ///
 /// A service gets one line, when it has reached its new state. Supervisors get none. Everything that goes wrong
@@ -43,6 +46,8 @@ pub(crate) struct ProgressPrinter {
 struct Progress {
     /// The operation in progress, and its start time in milliseconds since the Unix epoch.
     operation: Option<(Operation, u64)>,
+    /// When an apply asked the previous process to stop.
+    down_since: Option<u64>,
     /// The PID of the main process, from the `started` event.
     pid: Option<i32>,
     is_supervisor: bool,
@@ -229,6 +234,9 @@ impl ProgressPrinter {
             kind @ (EventKind::Asked | EventKind::Stopping) => {
                 child.is_supervisor |= kind == EventKind::Stopping;
                 child.begin(Operation::Stop, fact.at);
+                if child.expected.is_some() {
+                    child.down_since.get_or_insert(fact.at);
+                }
                 None
             }
             EventKind::Started => {
@@ -236,7 +244,7 @@ impl ProgressPrinter {
                 None
             }
             EventKind::Ready => {
-                let after = child.end(fact.at);
+                let after = child.end_downtime(fact.at);
                 let was_stopped = child.withheld.take_if(is_stop).is_some();
                 let pid = child.pid.map(|pid| format!(", pid {pid}")).unwrap_or_default();
                 let description = format!("{}up{after}{pid}", if was_stopped { "restarted, " } else { "" });
@@ -376,6 +384,15 @@ impl Progress {
         if self.operation.is_none_or(|(known, _)| known != operation) {
             self.operation = Some((operation, at));
         }
+    }
+
+    /// Like [`Progress::end`], but counts from the stop of the previous process if an apply has replaced it.
+    fn end_downtime(&mut self, at: u64) -> String {
+        let Some((since, (operation, began))) = self.down_since.take().zip(self.operation) else {
+            return self.end(at);
+        };
+        self.operation = Some((operation, since));
+        self.end(at) + if began.saturating_sub(since) >= LONG_GAP { " of downtime" } else { "" }
     }
 
     /// Ends the operation and returns ` after <duration>`, or an empty string if none was in progress.

@@ -240,3 +240,18 @@ fn skipped_events_and_failed_stop_commands_are_shown() {
     let expected = "(12 events were skipped here; woodward events shows them)\na  stop command: exit 3\n";
     assert_eq!(text, expected);
 }
+
+#[test]
+fn an_apply_counts_the_downtime_from_the_stop() {
+    let mut printer = ProgressPrinter::new("apply", "t", true, Style::plain(true));
+    printer.expect("t/web", What::Restart, None);
+    let steps = [
+        fact(0, "t/web", "asked", ""),
+        with(with(fact(20, "t/web", "ended", "ended"), "asked", json!(true)), "exit_code", json!(0)),
+        fact(45_000, "t/web", "starting", ""),
+        fact(50_000, "t/web", "ready", "ready"),
+    ];
+
+    let text: String = steps.iter().map(|step| printer.step(step, 0)).collect();
+    assert_eq!(text, "t/web  restarted, up after 50s of downtime\n");
+}
