@@ -10,6 +10,7 @@ use super::runner::RunnerContext;
 use crate::os::failover::net::Presence;
 use crate::os::{ExitStatus, TreeGroup, clock};
 use crate::plan::ChildPath;
+use crate::plan::mounts::{Words, directory_after_stop};
 use crate::record::events::fact::FactLine;
 use crate::runtime::command;
 use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
@@ -40,7 +41,11 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
             let attempt = async {
                 let worker = worker.ok_or("not run: the service is no longer in the tree file")?;
                 let gate = confine(means, directory.as_ref().filter(|_| has_gate))?;
-                let (program, additions) = hooks.late_program(&format!("{name}/hook"), worker, hook);
+                let (mut program, additions) = hooks.late_program(&format!("{name}/hook"), worker, hook);
+                program.working_directory = directory_after_stop(hook, worker);
+                let unmounted = Words::of(hook, worker).unmounted();
+                let _closed = means.dispatcher.record().close_logs_below(&unmounted).await;
+
                 let timeout = deadline.since(clock::now());
                 let ended = command::run_program(&means.os, program, additions, Vec::new(), timeout).await;
                 if let Err(error) = gate.dismiss() {

@@ -235,6 +235,12 @@ async fn supervise(
 
     trees_running.set(true);
     let has_no_tree = plans.is_empty();
+    // systemd does not restart woodward after a configuration error.
+    let no_tree_code = if kernel_config.applied.invalid.iter().any(|tree| tree.lacks_mount) {
+        Code::TryAgain
+    } else {
+        Code::Config
+    };
     #[cfg(feature = "full")]
     let node = directory.as_ref().map(|directory| directory.node.as_str());
     #[cfg(not(feature = "full"))]
@@ -310,7 +316,7 @@ async fn supervise(
     let code = finish(end, &handle, os).await;
     #[cfg(feature = "full")]
     own_unit.stop().await;
-    Ok(if has_no_tree { Code::Config.number() } else { code })
+    Ok(if has_no_tree { no_tree_code.number() } else { code })
 }
 
 fn cannot(what: &str, error: std::io::Error) -> Failure {

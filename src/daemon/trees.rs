@@ -68,7 +68,9 @@ pub(crate) fn read<'t>(
     if errors > 0 {
         all.iter().for_each(print_stderr);
         let s = if errors == 1 { "" } else { "s" };
-        return Err(config(format!("cannot run: {errors} error{s}; nothing was started")));
+        // systemd does not restart woodward after a configuration error.
+        let code = if options.files.lacks_mount() { Code::TryAgain } else { Code::Config };
+        return Err(Failure::new(code, format!("cannot run: {errors} error{s}; nothing was started")));
     }
 
     for (n, plan) in plans.iter().enumerate() {

@@ -15,6 +15,7 @@ pub mod failing;
 pub mod failover;
 pub(crate) mod files;
 mod instance;
+pub(crate) mod mounts;
 pub mod outline;
 pub mod patience;
 pub(crate) mod probe_options;

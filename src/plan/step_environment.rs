@@ -86,9 +86,12 @@ impl WorkerPlan {
     }
 }
 
-/// Keeps the sources of the services of a tree only if it has a step, and then marks its steps.
+/// Keeps the sources of the services of a tree only if it has a step or a file that has yet to be mounted, and
+/// then marks its steps.
 pub(crate) fn keep_if_needed(workers: &mut [WorkerPlan]) {
-    let is_needed = workers.iter().any(WorkerPlan::is_step)
+    let lacks_file =
+        |worker: &WorkerPlan| worker.environment_files.iter().any(|it| !it.may_miss && !it.there);
+    let is_needed = workers.iter().any(|worker| worker.is_step() || lacks_file(worker))
         && workers.iter().any(|worker| worker.step_environment.is_some());
 
     for worker in workers {

@@ -231,6 +231,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
 
     checks::rules::report_unknown_siblings(&mut reader);
     sockets::twice(&mut reader);
+    reader.environments.report_unmounted(&mut reader.vars, &reader.workers, options.is_for_units);
     let digests = named_files::add_digests(&mut reader, path);
     let failed = reader.report().errors() > 0;
 

@@ -1,17 +1,14 @@
 //! Finds *bare* mount points: those that fstab(5) names, and on which nothing is mounted. Whatever is written
 //! below one goes to the wrong disk, and is hidden by the mount later.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
-use std::time::Duration;
+use std::{fmt, fs};
 
 use super::input::hang;
 use super::mounts::{self, Mount};
 
 const FSTAB: &str = "/etc/fstab";
-/// How long the search for symbolic links may block the daemon. The path is then taken as it is written.
-const RESOLVE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of symbolic links that Linux follows in one path.
 const MAX_LINKS: usize = 40;
 /// The bit of `CAP_SYS_ADMIN`, without which nothing can be mounted.
@@ -23,6 +20,21 @@ pub(crate) struct MountPoint {
     pub(crate) path: PathBuf,
     /// Whether the line has the option `noauto`, so that a program or an operator is expected to mount it.
     pub(crate) is_noauto: bool,
+    line: usize,
+}
+
+impl MountPoint {
+    /// Returns where the mount point is named, such as `line 3 of /etc/fstab`.
+    pub(crate) fn place(&self) -> String {
+        format!("line {} of {FSTAB}", self.line)
+    }
+}
+
+/// Describes a bare mount point.
+impl fmt::Display for MountPoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is not mounted ({})", self.path.display(), self.place())
+    }
 }
 
 /// Returns the mount points in this host's fstab.
@@ -31,7 +43,7 @@ pub(crate) fn mount_points() -> Vec<MountPoint> {
 }
 
 pub(crate) fn parse(table: &[u8]) -> Vec<MountPoint> {
-    let parse_line = |line: &[u8]| {
+    let parse_line = |(line, number): (&[u8], usize)| {
         let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
         let (source, path) = (fields.next()?, mounts::unescape(fields.next()?));
         let is_unused = source.starts_with(b"#") || matches!(fields.next(), Some(b"swap" | b"ignore"));
@@ -41,16 +53,23 @@ pub(crate) fn parse(table: &[u8]) -> Vec<MountPoint> {
         };
 
         let is_noauto = has(b"noauto") && !has(b"x-systemd.automount");
-        (!is_unused && path.is_absolute() && path.parent().is_some())
-            .then_some(MountPoint { path, is_noauto })
+        (!is_unused && path.is_absolute() && path.parent().is_some()).then_some(MountPoint {
+            path,
+            is_noauto,
+            line: number,
+        })
     };
 
-    table.split(|&byte| byte == b'\n').filter_map(parse_line).collect()
+    table.split(|&byte| byte == b'\n').zip(1..).filter_map(parse_line).collect()
 }
 
 /// The bare mount points of this host at one moment.
 #[derive(Debug, Default)]
-pub(crate) struct BareMounts(Vec<MountPoint>);
+pub(crate) struct BareMounts {
+    points: Vec<MountPoint>,
+    /// The mount points that do have a file system.
+    mounted: Vec<PathBuf>,
+}
 
 impl BareMounts {
     pub(crate) fn read() -> BareMounts {
@@ -61,10 +80,12 @@ impl BareMounts {
         let Ok(mounts) = mounts::read() else { return BareMounts::default() };
 
         let bare = BareMounts::among(points, &mounts);
-        if bare.0.is_empty() || is_stale_in_a_container(&mounts) { BareMounts::default() } else { bare }
+        if bare.points.is_empty() || is_stale_in_a_container(&mounts) { BareMounts::default() } else { bare }
     }
 
     fn among(points: Vec<MountPoint>, mounts: &[Mount]) -> BareMounts {
+        let mounts = mounts::visible(mounts);
+
         // The first access to a path below an automount mounts it.
         let is_mounted = |point: &MountPoint| {
             let covers =
@@ -74,18 +95,28 @@ impl BareMounts {
         let unmatched = points.into_iter().filter(|point| !is_mounted(point));
         let resolved = unmatched.map(|point| MountPoint { path: resolve(&point.path), ..point });
 
-        BareMounts(resolved.filter(|point| !is_mounted(point)).collect())
+        BareMounts {
+            points: resolved.filter(|point| !is_mounted(point)).collect(),
+            mounted: mounts.iter().map(|mount| mount.point.clone()).collect(),
+        }
     }
 
-    /// Returns the outermost bare mount point at or above a path.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.points.is_empty()
+    }
+
+    /// Returns the nearest mount point at or above a path, if that one is bare.
     pub(crate) fn above(&self, path: &Path) -> Option<&MountPoint> {
-        if self.0.is_empty() {
+        if self.points.is_empty() {
             return None;
         }
 
         let path = resolve(path);
-        let above = self.0.iter().filter(|point| path.starts_with(&point.path));
-        above.min_by_key(|point| point.path.components().count())
+        let above = self.points.iter().filter(|point| path.starts_with(&point.path));
+        let nearest = above.max_by_key(|point| point.path.components().count())?;
+
+        let is_nearer = |point: &PathBuf| point.starts_with(&nearest.path) && path.starts_with(point);
+        if self.mounted.iter().any(is_nearer) { None } else { Some(nearest) }
     }
 }
 
@@ -109,9 +140,9 @@ fn is_stale_in_a_container(mounts: &[Mount]) -> bool {
 }
 
 /// Returns a path without its symbolic links. Neither the path nor the targets of its links need to exist.
+/// Only the part on a file system that does not respond is taken as it is written.
 pub(crate) fn resolve(path: &Path) -> PathBuf {
-    let follow = |path: &Path| Ok(follow_links(path, &mut 0));
-    hang::within(path, RESOLVE_TIMEOUT, follow).unwrap_or_else(|_| path.to_owned())
+    follow_links(path, &mut 0)
 }
 
 fn follow_links(path: &Path, links: &mut usize) -> PathBuf {
@@ -123,12 +154,21 @@ fn follow_links(path: &Path, links: &mut usize) -> PathBuf {
         }
 
         let next = resolved.join(part);
-        resolved = match fs::read_link(&next) {
-            Ok(target) if *links < MAX_LINKS => {
+        if *links >= MAX_LINKS {
+            resolved = next;
+            continue;
+        }
+        resolved = match hang::read_link(&next) {
+            Ok(target) => {
                 *links += 1;
                 follow_links(&resolved.join(target), links)
             }
-            _ => next,
+            Err(error) if hang::is_unanswered(&error) => {
+                // Each further part would cost another timeout.
+                *links = MAX_LINKS;
+                next
+            }
+            Err(_) => next,
         };
     }
 
@@ -157,6 +197,20 @@ mod tests {
         for path in ["/no", "/no/comment", "/no/swap", "/no/disks", "/no/mounted/db", "/no/auto/db"] {
             assert_eq!(above(path), None, "{path}");
         }
+    }
+
+    #[test]
+    fn only_the_nearest_mount_point_counts_and_a_hidden_mount_does_not() {
+        let fstab = parse(b"# disks\na /no/a ext4\nb /no/a/data/b ext4\nc /no/c/old ext4\nd /no/c/old/d ext4\ne /no/c/new ext4\n");
+        let mounts = mounts::parse(
+            b"2 1 8:1 / /no/a/data rw - ext4 x rw\n1 1 8:1 / / rw - ext4 x rw\n3 1 8:1 / /no/c/old rw - ext4 x rw\n\
+              4 3 8:1 / /no/c/old/d rw - ext4 x rw\n5 6 8:1 / /no/c/new rw - ext4 x rw\n6 1 8:1 / /no/c rw - ext4 x rw\n",
+        );
+        let bare = BareMounts::among(fstab, &mounts);
+
+        let paths = ["/no/a/x", "/no/a/data/x", "/no/a/data/b/x", "/no/c/old", "/no/c/old/d", "/no/c/new"];
+        let lines = paths.map(|path| bare.above(Path::new(path)).map(|point| point.line));
+        assert_eq!(lines, [Some(2), None, Some(3), Some(4), Some(5), None]);
     }
 
     #[test]

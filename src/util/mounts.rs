@@ -1,6 +1,7 @@
 //! Reads the kernel's mount table, which proc_pid_mountinfo(5) describes. The file systems themselves are not
 //! accessed, because one of them may hang.
 
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,11 @@ use std::{fs, io};
 /// One line of the mount table.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Mount {
+    id: u64,
+    /// The ID of the mount that contains the mount point.
+    parent: u64,
+    /// The device or the remote file system.
+    pub(crate) source: PathBuf,
     /// The directory of the file system that appears at the mount point.
     pub(crate) root: PathBuf,
     /// The mount point.
@@ -41,15 +47,20 @@ pub(crate) fn parse(table: &[u8]) -> Vec<Mount> {
 
 fn parse_line(line: &[u8]) -> Option<Mount> {
     let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();
-    let mut fields = line.split(|&byte| byte == b' ').skip(3);
-    let (root, point, options) = (fields.next()?, fields.next()?, fields.next()?);
+    let mut fields = line.split(|&byte| byte == b' ');
+    let id = text(fields.next()?).parse().ok()?;
+    let parent = text(fields.next()?).parse().ok()?;
+    let (root, point, options) = (fields.nth(1)?, fields.next()?, fields.next()?);
     // A hyphen ends the optional fields, whose number varies.
     fields.find(|field| *field == b"-")?;
     Some(Mount {
+        id,
+        parent,
         root: unescape(root),
         point: unescape(point),
         options: text(options),
         file_system: text(fields.next()?),
+        source: unescape(fields.next().unwrap_or_default()),
         super_options: text(fields.last().unwrap_or_default()),
     })
 }
@@ -64,6 +75,26 @@ pub(super) fn unescape(mut field: &[u8]) -> PathBuf {
         field = if byte.is_some() { &rest[3..] } else { rest };
     }
     PathBuf::from(OsString::from_vec(bytes))
+}
+
+/// Returns the mounts that no later mount on a directory above them hides. The order of the table does not show
+/// that, because mounts can be moved.
+pub(super) fn visible(mounts: &[Mount]) -> Vec<&Mount> {
+    let by_id: HashMap<u64, &Mount> = mounts.iter().map(|mount| (mount.id, mount)).collect();
+    let places: HashSet<(u64, &Path)> = mounts.iter().map(|mount| (mount.parent, &*mount.point)).collect();
+
+    // A process keeps its root directory when something is mounted on it.
+    let is_covered = |mount: &Mount| {
+        let mut above = mount.point.ancestors().skip(1);
+        above.any(|directory| directory.parent().is_some() && places.contains(&(mount.parent, directory)))
+    };
+    let is_hidden = |mount: &Mount| {
+        // The first mount of a namespace can be its own parent.
+        let chain = std::iter::successors(Some(mount), |below| by_id.get(&below.parent).copied());
+        chain.take_while(|it| it.id != it.parent).take(mounts.len()).any(is_covered)
+    };
+
+    mounts.iter().filter(|mount| !is_hidden(mount)).collect()
 }
 
 /// Returns the innermost mount point that contains an absolute path, or `/` if there is none.
@@ -85,6 +116,9 @@ mod tests {
         assert_eq!(mounts[0].point.as_os_str().as_encoded_bytes(), b"/media/f\xfcr");
         assert_eq!((&*mounts[0].file_system, &*mounts[0].super_options), ("vfat", "ro"));
         let expected = Mount {
+            id: 24,
+            parent: 22,
+            source: "cgroup".into(),
             root: "/a\\b".into(),
             point: "/c d".into(),
             options: "rw,nosuid".into(),

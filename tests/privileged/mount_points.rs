@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::supervision::problems::start;
-use crate::support::bed::Bed;
+use crate::support::bed::{Bed, write_program};
 use crate::support::daemon::kill_the_daemon;
 
 /// A directory `disk` that fstab mounts on `share`. Only the calling thread and its children see that fstab.
@@ -54,7 +54,8 @@ impl Drop for Share {
 
 fn wait_for_the_wait(bed: &Bed) {
     bed.wait("the service to wait for its mount", |bed| {
-        String::from_utf8_lossy(&bed.client(&["status", "--json"]).stdout).contains("share (not mounted)")
+        String::from_utf8_lossy(&bed.client(&["status", "--json"]).stdout)
+            .contains("share (not mounted) from line 1 of /etc/fstab")
     });
 }
 
@@ -64,7 +65,8 @@ fn a_service_waits_for_the_mount_above_its_directories() {
         "directories = ['ROOT/share/db']",
         "directories = ['ROOT/link/db']",
         "working_directory = 'ROOT/share'",
-        "output = { file = 'ROOT/share/log' }\nbefore_start = 'echo hello'",
+        "directories = ['ROOT/share/db']\nbefore_start = 'mkdir -p ROOT/share/db/cache'",
+        "working_directory = 'ROOT/share'\nbefore_start = 'mkdir cache'",
         "directories = ['ROOT/share/db']\nbefore_start = 'touch ROOT/share/db/x'\nafter_stop = 'true'",
     ] {
         let share = Share::new("nofail");
@@ -112,6 +114,151 @@ fn a_hook_or_an_earlier_service_may_mount_the_file_system() {
 
             share.sh("test -d disk/db && umount -l share");
             assert!(share.is_untouched(), "{children}");
+        }
+    }
+}
+
+/// Returns a tree whose service `a` has these keys.
+fn tree(share: &Share, keys: &str) -> String {
+    let command = "['sh', '-c', 'echo hello $WHO; exec sleep 1000']";
+    share.fill(&format!("id = 't'\n[[child]]\nid = 'a'\ncommand = {command}\n{keys}"))
+}
+
+fn wait_for_log(bed: &Bed, share: &Share, file: &str, text: &str) {
+    bed.wait(text, |_| fs::read_to_string(share.join(file)).is_ok_and(|log| log.contains(text)));
+}
+
+/// Returns whether a command succeeded, and everything that it printed.
+fn run(bed: &Bed, arguments: &[&str]) -> (bool, String) {
+    let output = bed.client(arguments);
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn a_disk_below_an_unused_line_is_used() {
+    let share = Share::new("nofail");
+    share.sh("mkdir share/data disk/app && mount --bind disk share/data");
+    let bed =
+        Bed::up(&tree(&share, "working_directory = 'ROOT/share/data/app'\nbefore_start = 'touch here'"));
+
+    bed.stop();
+    share.sh("umount share/data && test -e disk/app/here");
+}
+
+#[test]
+fn a_log_file_holds_nothing_back_and_is_written_once_its_disk_is_there() {
+    let share = Share::new("nofail");
+    let bed = Bed::up(&tree(&share, "output.file = 'ROOT/share/log'"));
+    bed.wait("the loss to be reported", |bed| run(bed, &["events"]).1.contains("line 1 of /etc/fstab"));
+    assert!(share.is_untouched());
+
+    share.sh("mount ROOT/share");
+    wait_for_log(&bed, &share, "disk/log", "1 lines dropped");
+
+    bed.client_ok(&["stop", "t/a"]);
+    bed.wait("the log to be closed", |_| {
+        Command::new("umount").arg(share.join("share")).output().unwrap().status.success()
+    });
+}
+
+#[test]
+fn a_program_of_supervisord_ignores_fstab() {
+    let share = Share::new("nofail");
+    let mut bed = Bed::new();
+    let program = "[supervisord]\n[program:a]\ncommand=sh -c 'echo hello; exec sleep 1000'\ndirectory=ROOT/share\nstdout_logfile=ROOT/share/log\n";
+    bed.write("supervisord.conf", &share.fill(program));
+    bed.run(&["supervisord.conf"]);
+
+    wait_for_log(&bed, &share, "share/log", "hello");
+}
+
+#[test]
+fn a_one_shot_waits_for_a_disk_unless_it_may_prepare_the_mount() {
+    let share = Share::new("noauto");
+    let step = |id: &str, command: &str| {
+        share.fill(&format!("[[child]]\nid = '{id}'\nkind = 'oneshot'\nworking_directory = 'ROOT/share'\ncommand = '{command}'\n"))
+    };
+    let bed = start("", &format!("id = 't'\n{}", step("a", "touch result")));
+    wait_for_the_wait(&bed);
+    assert!(share.is_untouched());
+    bed.stop();
+
+    write_program(&share.join("attach"), &share.fill("#!/bin/sh\nmount ROOT/share\n"));
+    let steps = [step("unlock", "true"), step("attach", "ROOT/attach"), step("a", "touch result")];
+    let bed = start("", &format!("id = 't'\n{}", steps.concat()));
+    bed.wait("the result", |_| share.join("disk/result").exists());
+}
+
+#[test]
+fn an_apply_announces_the_wait_and_is_rolled_back_at_the_start_timeout() {
+    let share = Share::new("nofail");
+    let bed = start("", &tree(&share, ""));
+    bed.wait_until_up();
+    bed.write("tree.toml", &tree(&share, "directories = ['ROOT/share/db']\nready.within = '1s'"));
+
+    for arguments in [&["check", "tree.toml"][..], &["apply", "--dry-run"]] {
+        let (_, text) = run(&bed, arguments);
+        assert!(text.contains("share is not mounted (line 1 of /etc/fstab)"), "{text}");
+    }
+
+    let (has_succeeded, text) = run(&bed, &["apply", "--rollback"]);
+    assert!(!has_succeeded && text.contains("rolled back"), "{text}");
+    assert!(bed.state("t/a") == "up" && share.is_untouched());
+}
+
+#[test]
+fn a_service_waits_for_the_disk_of_its_environment_file() {
+    for (of_root, own) in
+        [("environment_file = 'ROOT/share/env'\n", ""), ("", "environment_file = 'ROOT/share/env'")]
+    {
+        let share = Share::new("nofail");
+        share.sh("echo WHO=you >disk/env");
+        let bed =
+            start("", &(share.fill(of_root) + &tree(&share, &format!("output.file = 'ROOT/log'\n{own}"))));
+        wait_for_the_wait(&bed);
+
+        share.sh("mount ROOT/share");
+        wait_for_log(&bed, &share, "log", "hello you");
+
+        kill_the_daemon(&bed);
+        bed.wait_until_up();
+        bed.client_ok(&["restart", "t/a"]);
+        wait_for_log(&bed, &share, "log", "hello you\nhello you");
+    }
+}
+
+#[test]
+fn a_tree_that_cannot_be_read_before_a_mount_is_a_temporary_failure() {
+    let share = Share::new("nofail");
+    let root = share.fill("environment_file = 'ROOT/share/env'\n");
+    let mut bed = start("", &(root + &tree(&share, "environment.PORT = '${env.PORT:-80}'")));
+
+    assert_eq!(bed.wait_for_exit().code(), Some(75), "{}", bed.output());
+}
+
+#[test]
+fn neither_a_log_nor_the_directory_of_a_hook_keeps_a_disk_busy() {
+    let data = "working_directory = 'ROOT/share'\noutput.file = 'ROOT/share/log'";
+    let hooks = "before_start = 'mount ROOT/share'
+        after_stop = [['touch', 'cleaned'], ['sh', '-c', 'seq 10000; umount ROOT/share && echo unmounted']]";
+    let user = "[[child]]\nid = 'b'\ncommand = ['sh', '-c', 'echo hello; exec sleep 1000']";
+
+    for keys in
+        [format!("{hooks}\n{data}"), format!("{hooks}\nworking_directory = 'ROOT/share'\n{user}\n{data}")]
+    {
+        let share = Share::new("noauto");
+        let bed = Bed::up(&tree(&share, &keys));
+        wait_for_log(&bed, &share, "disk/log", "hello");
+
+        if keys.contains(user) {
+            bed.client_ok(&["stop", "t/b"]);
+        }
+        bed.client_ok(&["stop", "t/a"]);
+        assert!(share.is_untouched() && share.join("disk/cleaned").exists(), "{keys}: {}", bed.output());
+
+        if !keys.contains(user) {
+            bed.client_ok(&["start", "t/a"]);
+            wait_for_log(&bed, &share, "disk/log", "10000\nunmounted\nhello");
         }
     }
 }

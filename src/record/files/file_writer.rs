@@ -37,6 +37,8 @@ pub(in crate::record) enum Job {
     Create(Arc<LogFileHandle>),
     /// Reopens a log file if it has been moved or deleted.
     Reopen(Arc<LogFile>),
+    /// Closes a log file until its next line.
+    Close(Arc<LogFile>),
     /// Appends encoded events to the history.
     Facts(Vec<u8>),
     /// Appends those events of earlier daemons, given oldest first, that are still missing from the history.
@@ -293,6 +295,7 @@ impl JobHandler for FileWriter {
             Job::Lines(share, batch) => self.write_lines(&share, &batch),
             Job::Create(handle) => handle.create(),
             Job::Reopen(file) => file.reopen_if_moved(),
+            Job::Close(file) => file.close(),
             Job::Facts(lines) => self.write_events(lines),
             Job::CatchUp(facts) => self.catch_up(&facts),
             Job::CheckHistory => self.check_history(),

@@ -9,6 +9,7 @@
 
 use std::borrow::Cow;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ use crate::util::sync::Locked;
 pub(in crate::record) const LONG_LINE_TIMEOUT: Duration =
     Duration::from_secs(if cfg!(test) { 60 } else { 1 });
 
+/// The number of bytes that may wait for a paused file. More are written despite the pause.
+const MAX_POSTPONED: usize = 1 << 20;
+
 /// A log file, shared by all services that write to it.
 #[derive(Debug)]
 pub(in crate::record) struct LogFile {
@@ -37,6 +41,8 @@ pub(in crate::record) struct LogFile {
     handles: Mutex<Vec<Weak<LogFileHandle>>>,
     /// The logger token of the service whose long line is in progress.
     open_line_owner: Mutex<Option<u64>>,
+    /// The number of hooks that are unmounting its disk.
+    pauses: AtomicU32,
 }
 
 #[derive(Debug)]
@@ -45,6 +51,18 @@ struct Writer {
     /// Whether this daemon has written to the file.
     has_written: bool,
     partial_line: Option<PartialLine>,
+    /// The lines that arrived during a pause.
+    postponed: Vec<u8>,
+    /// Whether no running service has written since the file was closed.
+    is_idle: bool,
+}
+
+impl Writer {
+    fn close_if_idle(&mut self) {
+        if self.is_idle {
+            self.file.file.close();
+        }
+    }
 }
 
 /// The unfinished line at the end of the file.
@@ -78,6 +96,8 @@ impl LogFile {
             file: LossTrackingFile::new(RotatingFile::for_service_log(path.clone())),
             has_written: false,
             partial_line: None,
+            postponed: Vec::new(),
+            is_idle: false,
         };
         LogFile {
             path,
@@ -85,6 +105,7 @@ impl LogFile {
             spans: Arc::default(),
             handles: Mutex::default(),
             open_line_owner: Mutex::default(),
+            pauses: AtomicU32::new(0),
         }
     }
 
@@ -124,10 +145,38 @@ impl LogFile {
     /// Reopens the file if it has been moved, and recreates it if it has been deleted.
     pub(in crate::record) fn reopen_if_moved(&self) {
         let mut writer = self.writer.locked();
-        if writer.has_written {
+        if writer.has_written && !self.is_paused() {
             // If the file cannot be opened, the next write reports that.
             let _ = writer.file.file.reopen_if_moved();
+            writer.close_if_idle();
         }
+    }
+
+    /// Keeps further lines in memory, until [`LogFile::resume`] is called.
+    pub(super) fn pause(&self) {
+        self.pauses.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(super) fn resume(&self) {
+        self.pauses.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    fn is_paused(&self) -> bool {
+        self.pauses.load(Ordering::SeqCst) > 0
+    }
+
+    /// Closes the file. The lines from a pause are written first, unless their disk is gone.
+    pub(super) fn close(&self) {
+        let writer = &mut *self.writer.locked();
+        if !writer.postponed.is_empty() && !self.is_paused() && self.path.exists() {
+            let mut lines = std::mem::take(&mut writer.postponed);
+            if let Err(partial) = writer.file.file.append(&lines) {
+                writer.postponed = lines.split_off(partial.written);
+            }
+        }
+
+        writer.is_idle = true;
+        writer.close_if_idle();
     }
 
     pub(in crate::record) fn name(&self) -> String {
@@ -167,6 +216,12 @@ impl LogFileHandle {
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
         writer.file.file.index = (!has_time).then(|| (self.log.spans.clone(), batch.at));
 
+        if self.log.is_paused() && writer.postponed.len() < MAX_POSTPONED {
+            writer.postponed.extend_from_slice(&self.with_prefixes(batch, 0, batch.offset > 0));
+            writer.partial_line = None;
+            return AppendOutcome::Written;
+        }
+
         let token = batch.source.token;
         if !std::mem::replace(&mut writer.has_written, true) {
             let unfinished = writer.file.file.unfinished_line();
@@ -181,10 +236,18 @@ impl LogFileHandle {
         let end = memchr::memchr(b'\n', &batch.bytes).unwrap_or(batch.bytes.len());
         let there = long.map_or(0, |long| long.written - batch.offset);
         let skip = usize::try_from(there).unwrap_or(end).min(end);
-        let bytes = self.with_prefixes(batch, skip, long.is_some());
+        let mut bytes = self.with_prefixes(batch, skip, long.is_some());
+
+        let postponed = std::mem::take(&mut writer.postponed);
+        let lines = batch.lines + memchr::memchr_iter(b'\n', &postponed).count() as u64;
+        if !postponed.is_empty() {
+            bytes = Cow::Owned([&postponed[..], &bytes[..]].concat());
+        }
 
         let word = |missed: u64, error: &str| loss_notice(&self.line_prefix(batch), missed, error);
-        let outcome = writer.file.append(&bytes, batch.lines, long.is_some(), word);
+        let outcome = writer.file.append(&bytes, lines, long.is_some(), word);
+        writer.is_idle &= batch.origin.ended || self.log.is_paused();
+        writer.close_if_idle();
 
         let fails = matches!(outcome, AppendOutcome::Failed { .. });
         if !fails && !batch.bytes.is_empty() && !batch.bytes.ends_with(b"\n") {
@@ -251,14 +314,16 @@ impl LogFileHandle {
     /// Tries whether the file can be written again. Returns the number of lost lines if it can.
     pub(in crate::record) fn retry(&self) -> Option<u64> {
         let mut writer = self.log.writer.locked();
-        if !writer.file.is_failing() || !writer.file.has_room() {
+        if self.log.is_paused() || !writer.file.is_failing() || !writer.file.has_room() {
             return None;
         }
 
         let now = clock::wall();
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
         let prefix = if has_time { format::stamp(now, clock::zone(now)) + " " } else { String::new() };
-        writer.file.retry(|missed, error| loss_notice(&prefix, missed, error))
+        let missed = writer.file.retry(|missed, error| loss_notice(&prefix, missed, error));
+        writer.close_if_idle();
+        missed
     }
 
     fn with_prefixes<'b>(&self, batch: &'b Batch, skip: usize, goes_on: bool) -> Cow<'b, [u8]> {

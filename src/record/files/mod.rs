@@ -1,5 +1,6 @@
 //! Writes and rotates log files.
 
+mod closing;
 pub(super) mod file_writer;
 pub(super) mod log_file;
 pub(super) mod loss_tracking;

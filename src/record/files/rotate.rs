@@ -185,6 +185,11 @@ impl RotatingFile {
         self.file.as_ref().map_or(Ok(()), |open| open.file.sync_data())
     }
 
+    /// Closes a regular file until it is next used. The reader of a FIFO would take that for the end.
+    pub(in crate::record) fn close(&mut self) {
+        self.file.take_if(|open| open.regular && !open.is_descriptor);
+    }
+
     /// Reopens the file if it has been moved or deleted, and creates it if it is missing.
     pub(in crate::record) fn reopen_if_moved(&mut self) -> io::Result<()> {
         if let Some(open) = &mut self.file {
@@ -318,8 +323,10 @@ impl RotatingFile {
             return Ok(open);
         };
 
-        if let Some(point) = crate::util::fstab::BareMounts::read().above(&self.path) {
-            return Err(io::Error::other(format!("{} is not mounted", point.path.display())));
+        if !self.is_of_supervisord
+            && let Some(point) = crate::util::fstab::BareMounts::read().above(&self.path)
+        {
+            return Err(io::Error::other(point.to_string()));
         }
 
         let entry = access.resolve(&self.path, self.device_id)?;

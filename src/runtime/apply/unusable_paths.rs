@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::{Applier, Batch, Purpose, Refused, What};
 use crate::plan::Plan;
+use crate::plan::mounts::first_bare;
 use crate::runtime::changes::Refusal;
 use crate::tree::unusable_paths;
 use crate::util::report::{Code, Failure};
@@ -23,7 +24,9 @@ fn errors(plan: &Plan) -> HashMap<String, String> {
         let mut unusable = unusable_paths(worker).into_iter();
         let first = unusable.find(|it| it.error.kind() != ErrorKind::NotFound || !may_appear);
 
-        let error = worker.environment_refusal.clone().or(first.map(|it| it.to_string()));
+        let unmounted = if may_create_files { None } else { first_bare(worker.missing_environment_files()) };
+        let unmounted = unmounted.map(|point| format!("cannot read its `environment_file`: {point}"));
+        let error = worker.environment_refusal.clone().or(unmounted).or(first.map(|it| it.to_string()));
         errors.extend(error.map(|error| (worker.path.clone(), error)));
     }
     errors

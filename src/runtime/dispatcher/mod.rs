@@ -319,6 +319,8 @@ impl Dispatcher {
             engine,
             queues: TurnQueues::default(),
             context: Arc::new(WorkerContext {
+                record: record.clone(),
+                plans: handle.plans.clone(),
                 supervisord,
                 shared_memory_limit: crate::os::SharedMemoryLimit::find(),
                 os,

@@ -258,7 +258,13 @@ impl Dispatcher {
                 }
             }
             WorkerEvent::Extended(by) => self.feed_engine(Event::Extended { generation, by }),
-            WorkerEvent::StartDelayed => {
+            // An apply has to come to an end, so that it can be rolled back.
+            WorkerEvent::AwaitsMount
+                if self
+                    .engine
+                    .path_of(generation)
+                    .is_some_and(|path| self.engine.is_on_apply_trial(path)) => {}
+            WorkerEvent::StartDelayed | WorkerEvent::AwaitsMount => {
                 if let Some(within) = self.engine.ready_timeout(generation) {
                     let by = within + crate::plan::container::PULL_NOTICE_INTERVAL;
                     self.feed_engine(Event::Extended { generation, by });

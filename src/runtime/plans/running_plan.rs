@@ -246,10 +246,6 @@ impl CompactWorker {
     pub(in crate::runtime) fn external(&self) -> Option<&External> {
         self.labels.as_ref()?.external.as_ref()
     }
-
-    pub(in crate::runtime) fn has_log_file(&self) -> bool {
-        self.labels.as_ref().is_some_and(|labels| labels.output.is_some())
-    }
 }
 
 /// A command in a single allocation. Each argument is prefixed with its length and a colon.

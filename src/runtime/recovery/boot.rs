@@ -46,6 +46,9 @@ pub(crate) struct InvalidTree {
     pub hint: String,
     /// When it was found, in milliseconds since the Unix epoch.
     pub since: u64,
+    /// Whether a file of this tree or an earlier one is on a disk that has yet to be mounted.
+    #[serde(skip)]
+    pub lacks_mount: bool,
 }
 
 impl InvalidTree {
@@ -164,6 +167,7 @@ impl<'a> NextStart<'a> {
                 error: failure.message,
                 hint: failure.hint.unwrap_or(format!("fix the errors that woodward check {quoted} shows")),
                 since: clock::wall(),
+                lacks_mount: options.files.lacks_mount(),
             });
         }
         invalid

@@ -34,7 +34,7 @@ pub(in crate::runtime) struct RuntimeDetails {
     /// Why the last attempt of the readiness probe failed.
     pub(in crate::runtime) probe_failure: Option<String>,
     /// The bare mount point that holds its start back.
-    pub(in crate::runtime) awaited_mount: Option<std::path::PathBuf>,
+    pub(in crate::runtime) awaited_mount: Option<crate::util::fstab::MountPoint>,
 }
 
 impl RuntimeDetails {
@@ -93,10 +93,13 @@ impl Annotations {
             running.status =
                 Some(watched.map_or("external".to_owned(), |what| hide(&path, &format!("external: {what}"))));
         }
-        let mount = running.awaited_mount.take().map(|point| hide(&path, &point.to_string_lossy()));
+        let mount = running
+            .awaited_mount
+            .take()
+            .map(|point| (hide(&path, &point.path.to_string_lossy()), point.place()));
         let waits_for = match row.state {
             view::State::Starting if mount.is_some() => {
-                mount.as_ref().map(|point| format!("mount point {point} (not mounted)"))
+                mount.as_ref().map(|(point, place)| format!("mount point {point} (not mounted) from {place}"))
             }
             view::State::Starting => condition()
                 .map(|condition| hide(&path, &with_last_result(condition, running.probe_failure.as_deref()))),
@@ -153,7 +156,7 @@ impl Annotations {
         let obstacle = match (state, external.map(|external| &external.device)) {
             (State::Waiting, _) => waits_for.clone().map(|path| Cause::WaitingFor { path }),
             (State::Starting, None) => {
-                mount.clone().map(|device| Cause::DeviceMissing { device, is_mount: true })
+                mount.clone().map(|(device, _)| Cause::DeviceMissing { device, is_mount: true })
             }
             (State::Starting, Some(Some(device))) => running
                 .probe_failure

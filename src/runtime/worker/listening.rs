@@ -142,7 +142,7 @@ impl WorkerState {
         }
         drop(progress);
         // A hook, which runs at the first connection, may be what mounts the file system.
-        if self.child.plan.before_start.is_empty() && self.must_wait_for_mount() {
+        if self.child.plan.before_start.is_empty() && self.must_wait_for_mount(0) {
             return None;
         }
 

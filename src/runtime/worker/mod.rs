@@ -104,8 +104,11 @@ pub(super) enum WorkerEvent {
     Phase(Option<&'static str>),
     /// The service asked for more time with `EXTEND_TIMEOUT_USEC=`.
     Extended(Duration),
-    /// The start still waits for the image of a container or for a mount, so its timeout starts again.
+    /// The start still waits for the image of a container, or has just got its mount, so its timeout starts
+    /// again.
     StartDelayed,
+    /// The start still waits for a mount.
+    AwaitsMount,
     /// The answer of the `busy` probe or why it gave none, and when that probe began.
     BusyProbed { answer: Result<bool, String>, probed_at: Time },
     /// The result of `busy.drain` or `busy.resume`.

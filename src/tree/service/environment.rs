@@ -7,7 +7,8 @@
 //! 3. The service's `environment_file`, which may come from `[defaults]`, and its `environment`.
 //!
 //! Files are read together with the tree, not at each start, so `plan` shows exactly what will run. The
-//! exception is a file that a one-shot writes: see [`crate::plan::step_environment`].
+//! exception is a file that a one-shot writes or whose disk is mounted later: see
+//! [`crate::plan::step_environment`].
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use super::environment_file;
 use super::environment_layers::{Contents, Layer};
 pub use super::environment_layers::{EnvSource, Environment};
 use crate::plan::step_environment::StepEnvironment;
-use crate::plan::{EnvironmentFile, Passes};
+use crate::plan::{EnvironmentFile, Passes, WorkerPlan};
 use crate::tree::expansion::variables::{Context, Mode, Variables};
 use crate::tree::keys;
 use crate::tree::syntax::decode::{self, Section};
@@ -120,6 +121,10 @@ pub struct Environments {
     /// Whether the service that is being read comes after an init step, which may create its files.
     pub(super) awaits_init_step: bool,
     files: BTreeMap<PathBuf, Arc<Contents>>,
+    /// The files whose disk has yet to be mounted, each with its position and a message.
+    unmounted: Vec<(PathBuf, Span, String)>,
+    /// Whether a file of the root is among them.
+    lacks_root_file: bool,
     inherited: Option<(Selection, Environment)>,
     last: Environment,
     last_list: Arc<Vec<(String, String)>>,
@@ -223,6 +228,7 @@ impl Environments {
         let mut all = Vec::new();
         for layer in self.read_files(vars, env_keys, context, on_refusal) {
             let Layer::File { contents, span, .. } = layer else { continue };
+            self.lacks_root_file = !self.unmounted.is_empty();
             if !vars.count_expanded(span, size(&contents.pairs)) {
                 break;
             }
@@ -329,6 +335,30 @@ impl Environments {
         self.last_sources.1.clone()
     }
 
+    /// Reports the files whose disk has yet to be mounted. That is an error unless they can be read at the start of
+    /// their services.
+    pub(in crate::tree) fn report_unmounted(
+        &self,
+        vars: &mut Variables,
+        workers: &[WorkerPlan],
+        is_for_units: bool,
+    ) {
+        for (path, span, message) in &self.unmounted {
+            let needs_it_now = |worker: &WorkerPlan| {
+                worker.step_environment.is_none()
+                    && worker.environment_files.iter().any(|it| it.path == *path)
+            };
+            if is_for_units
+                || self.lacks_root_file && vars.has_used_environment
+                || workers.iter().any(needs_it_now)
+            {
+                vars.report.error(*span, message).hint("mount it and try again");
+            } else {
+                vars.report.host_problem(*span, format!("{message}, so its services wait for it"));
+            }
+        }
+    }
+
     fn load_file(&mut self, vars: &mut Variables, written: &str, span: Span) -> Arc<Contents> {
         let (name, may_miss) = split_optional(written);
         let path = vars.report.sources.file(span.file).dir.join(encoding::to_path(name));
@@ -351,12 +381,17 @@ impl Environments {
             }
             Err(error) => {
                 let is_missing = error.kind() == std::io::ErrorKind::NotFound;
-                let hint = is_missing.then(|| {
-                    "put `-` in front of the path if the file is optional, or if a one-shot writes it"
-                        .to_owned()
-                });
-                let message = format!("cannot read {name}: {}", layers::describe_io_error(&error));
-                vars.report.error(span, message).maybe_hint(hint);
+                if is_missing && let Some(why) = vars.files.missing_mount(&path) {
+                    exists = false;
+                    self.unmounted.push((path.clone(), span, format!("cannot read {name}: {why}")));
+                } else {
+                    let hint = is_missing.then(|| {
+                        "put `-` in front of the path if the file is optional, or if a one-shot writes it"
+                            .to_owned()
+                    });
+                    let message = format!("cannot read {name}: {}", layers::describe_io_error(&error));
+                    vars.report.error(span, message).maybe_hint(hint);
+                }
                 Rc::default()
             }
         };

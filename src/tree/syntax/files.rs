@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::safe_path;
 use crate::tree::named_files::{Hashing, LeftOut, Recorded};
 use crate::util::diagnostic::source::is_toml;
+use crate::util::fstab::BareMounts;
 use crate::util::input::{self, hang};
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
@@ -57,6 +58,9 @@ pub struct Seen {
     /// The reason why `safe_path` has refused a file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     refusals: BTreeMap<String, String>,
+    /// The environment files that were missing because of a bare mount point, with its description.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    unmounted: BTreeMap<String, String>,
     /// The files that the services name, by tree file. Two trees may have seen one path at different times.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     named: BTreeMap<String, Recorded>,
@@ -168,6 +172,22 @@ impl Files {
         self.lock().refusals.get(&from_path(&absolute(path))).cloned()
     }
 
+    /// Describes the bare mount point above a file that is missing, if there is one.
+    pub(crate) fn missing_mount(&self, path: &Path) -> Option<String> {
+        let key = absolute(path);
+        if self.is_disk()
+            && let Some(point) = BareMounts::read().above(&key)
+        {
+            self.lock().unmounted.insert(from_path(&key), point.to_string());
+        }
+        self.lock().unmounted.get(&from_path(&key)).cloned()
+    }
+
+    /// Returns whether [`Files::missing_mount`] has found one, so that a later reading may succeed.
+    pub(crate) fn lacks_mount(&self) -> bool {
+        !self.lock().unmounted.is_empty()
+    }
+
     fn read_with(&self, path: &Path, from_disk: fn(&Path) -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
         let key = self.key(path);
         if let Some(text) = self.memory_layer(&key) {
@@ -268,6 +288,8 @@ impl Seen {
     /// Merges a later snapshot into this one.
     pub fn go_on(&mut self, later: Seen) {
         self.files.retain(|path, _| !later.refusals.contains_key(path));
+        self.unmounted.retain(|path, _| !later.files.contains_key(path));
+        self.unmounted.extend(later.unmounted);
         self.refusals.retain(|path, _| !later.files.contains_key(path));
         self.refusals.extend(later.refusals);
         self.files.extend(later.files);
@@ -292,7 +314,7 @@ impl Seen {
 
     /// Returns every path about which the snapshot has an entry.
     pub(crate) fn paths(&self) -> BTreeSet<String> {
-        let files = self.files.keys().chain(self.refusals.keys());
+        let files = self.files.keys().chain(self.refusals.keys()).chain(self.unmounted.keys());
         files.chain(self.layers.keys()).chain(self.links.keys()).cloned().collect()
     }
 
@@ -310,6 +332,7 @@ impl Seen {
         self.layers.retain(|path, _| is_needed(path));
         self.links.retain(|path, _| is_needed(path));
         self.refusals.retain(|path, _| is_needed(path));
+        self.unmounted.retain(|path, _| is_needed(path));
         self.named.retain(|path, _| is_needed(path));
     }
 }

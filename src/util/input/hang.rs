@@ -132,6 +132,15 @@ pub(crate) fn stat(path: &Path) -> io::Result<FileStat> {
     lookup(path, true).unwrap_or_else(|| within(path, CHECK_TIMEOUT, blocking_stat))
 }
 
+/// Returns the target of a symbolic link, or [`ErrorKind::TimedOut`] after [`CHECK_TIMEOUT`].
+pub(crate) fn read_link(path: &Path) -> io::Result<PathBuf> {
+    match lookup(path, false).transpose()? {
+        Some(stat) if stat.st_mode & libc::S_IFMT != libc::S_IFLNK => Err(ErrorKind::InvalidInput.into()),
+        Some(stat) if is_essential(stat.st_dev) => path.read_link(),
+        _ => within(path, CHECK_TIMEOUT, Path::read_link),
+    }
+}
+
 /// Returns whether an error of [`cached_stat`] or [`stat`] means that the file system has not answered.
 pub(crate) fn is_unanswered(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)

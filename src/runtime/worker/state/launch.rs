@@ -12,6 +12,7 @@ use super::{Helper, MainProcess, Step, WorkerState};
 use crate::os::channels::notify::Notice;
 use crate::os::{Hook, Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
 use crate::plan::container::{OUT_OF_MEMORY, PULLING};
+use crate::plan::mounts::{directory_after_stop, directory_before_mount};
 use crate::plan::{Check, Health, Output, Probe};
 use crate::record::Stream;
 use crate::runtime::command;
@@ -103,7 +104,7 @@ impl WorkerState {
 
         let mut program = self.up_to_date(self.child.program(self.first));
         if plan.is_step() {
-            super::mounts::leave_bare_directory(&mut program);
+            Arc::make_mut(&mut program).working_directory = directory_before_mount(plan);
         }
         if plan.supervisord.is_some() {
             Arc::make_mut(&mut program).identity.ignored_signals = self.context.supervisord.ignored_signals();
@@ -314,9 +315,13 @@ impl WorkerState {
         additions.extend(self.context.groups.variables(&self.child.path));
 
         let mut program = self.up_to_date(commands::helper(&self.child.path, &self.child.plan, command));
-        if matches!(self.step(), Step::BeforeStartHook(_) | Step::AfterStopHook(_)) {
-            super::mounts::leave_bare_directory(&mut program);
+        let directory = &mut Arc::make_mut(&mut program).working_directory;
+        match self.step() {
+            Step::BeforeStartHook(_) => *directory = directory_before_mount(&self.child.plan),
+            Step::AfterStopHook(_) => *directory = directory_after_stop(command, &self.child.plan),
+            _ => {}
         }
+
         Launch {
             program,
             generation: self.generation.0,

@@ -8,7 +8,7 @@
 //! * `launch` starts the processes of a generation and handles their events.
 //! * `adoption` continues a generation of an earlier daemon.
 //! * `credentials` installs and removes its credentials.
-//! * `mounts` holds its start back until its file systems are mounted.
+//! * `mounts` holds its start back until its file systems are mounted, and frees them for an unmount.
 //! * `step_files` reads the environment files that a one-shot has written.
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `last_stop` saves how to stop a service if the program that embeds the tree dies.
@@ -36,6 +36,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use ractor::{ActorId, ActorRef, ActorRuntime};
 use tokio::net::unix::pipe;
 use tokio::task::AbortHandle;
@@ -49,13 +50,13 @@ use crate::os::process::credentials::CredentialStore;
 use crate::os::{self, ExitStatus, Os, Program, SpawnError, clock};
 use crate::plan::container::is_internal_hook;
 use crate::plan::{Probe, WorkerPlan};
-use crate::record::Stream;
+use crate::record::{Record, Stream};
 use crate::runtime::access::console::{Consoles, OpenTerminal};
 use crate::runtime::dispatcher::inbox::{Inbox, Input, Turn};
 use crate::runtime::embedding::task::{TaskHandle, Tasks};
 use crate::runtime::faults::Faults;
 use crate::runtime::hosts::groups::Groups;
-use crate::runtime::plans::running_plan::WorkerRef;
+use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
 use crate::runtime::probes::readiness::{ATTEMPT_TIMEOUT, FileStamp};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
@@ -66,6 +67,8 @@ pub(in crate::runtime) use timeouts::ProbeStart;
 /// The services that all workers share.
 pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) os: Os,
+    pub(in crate::runtime) record: Record,
+    pub(in crate::runtime) plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
     pub(in crate::runtime) notify: Option<NotifyServer>,
     pub(in crate::runtime) credentials: CredentialStore,
     pub(in crate::runtime) step_runs: StepRuns,
@@ -189,6 +192,7 @@ struct Rare {
     credentials: credentials::Credentials,
     reading_step_files: Option<crate::util::input::hang::Task>,
     mount_wait: Option<mounts::MountWait>,
+    log_closures: Vec<mounts::LogClosure>,
     previous_run: task::PreviousRun,
     /// The stamp of the readiness file from before the start.
     file_stamp: Option<FileStamp>,

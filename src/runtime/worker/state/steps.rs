@@ -42,6 +42,7 @@ impl WorkerState {
                 Step::AfterStopHook(n) => self.step_after_stop(n),
                 Step::KillingLeftovers => self.kill_leftovers().then_some(Step::Closing),
                 Step::Closing => {
+                    self.lock().rare.iter_mut().for_each(|rare| rare.log_closures.clear());
                     self.remove_credentials();
                     self.remove_stop_instructions();
                     Some(if self.try_listen_again() { Step::Listening } else { self.step_closing() })
@@ -71,8 +72,7 @@ impl WorkerState {
         }
 
         if n == 0 && matches!(helper, Helper::Idle) {
-            let may_hook_mount = !self.child.plan.before_start.is_empty() && self.awaited_mount().is_none();
-            if !may_hook_mount && self.must_wait_for_mount() {
+            if self.must_wait_for_mount(0) {
                 return None;
             }
             if let Err(error) = self.await_previous_run()? {
@@ -92,7 +92,7 @@ impl WorkerState {
 
         let hook = self.child.plan.before_start.get(n);
         match (helper, hook) {
-            (Helper::Idle, None) if n > 0 && self.must_wait_for_mount() => Some(Step::BeforeStartHook(0)),
+            (Helper::Idle, _) if n > 0 && self.must_wait_for_mount(n) => Some(Step::BeforeStartHook(0)),
             (Helper::Idle, None) if !self.has_start_capacity() => None,
             (Helper::Idle, None) => {
                 self.record_cleanup_failure(None);
@@ -106,7 +106,10 @@ impl WorkerState {
             (Helper::Finished(end), _) if self.is_result_lost(&end) => Some(Step::BeforeStartHook(n)),
             (Helper::Finished(end), hook) => match hook_result("before_start", hook, end) {
                 Ok(()) => Some(Step::BeforeStartHook(n + 1)),
-                Err(why) if self.lacks_automatic_mount() && self.must_wait_for_mount() => {
+                Err(why)
+                    if self.lacks_automatic_mount()
+                        && self.must_wait_for_mount(self.child.plan.before_start.len()) =>
+                {
                     self.report(WorkerEvent::Note("hook_failed", why.text));
                     Some(Step::BeforeStartHook(0))
                 }
@@ -443,6 +446,7 @@ impl WorkerState {
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), _) => None,
+            (Helper::Idle, Some(command)) if !self.close_logs_for(n, command) => None,
             (Helper::Idle, Some(command)) => {
                 let progress = self.lock();
                 let additions = progress.outcome.as_ref().map(|end| {
@@ -531,6 +535,7 @@ impl WorkerState {
         self.note_step_end();
         if let Some(stream) = &self.child.stream {
             stream.end();
+            stream.close_files();
         }
         if let (true, Some(server)) = (self.wants_notify(), &self.context.notify) {
             server.mute(&self.child.path);

@@ -114,6 +114,8 @@ pub struct Variables {
     inherited: usize,
     /// Whether an expansion has used `${id}` or `${path}` since this was last reset.
     pub(crate) has_used_path: bool,
+    /// Whether an expansion has used `${env.NAME}`.
+    pub(crate) has_used_environment: bool,
     /// The bytes of the files that were used so far; a file that is included twice counts twice.
     file_bytes: usize,
     /// The files that were read. Clones share them, because a pipe can be read only once.
