@@ -44,6 +44,7 @@ mod saved;
 mod scheduled_jobs;
 mod scheduling;
 mod services;
+mod slow_stops;
 mod sockets;
 mod stopping;
 mod subtree;
