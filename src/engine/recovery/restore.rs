@@ -424,6 +424,8 @@ impl Engine {
                 ..Op::default()
             };
             self.nodes[node_index].ops = Vec::from_iter(op.current().is_some().then_some(op));
+            // If the state was saved in dependency order, it has no operation for the waiting children.
+            self.nodes[node_index].has_changed_step = true;
         }
 
         for (child_index, exit) in ends {
