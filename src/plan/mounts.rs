@@ -1,9 +1,10 @@
 //! Finds the mounts that a service needs, and the commands that mount or unmount them.
 
+use std::cell::{LazyCell, OnceCell};
 use std::path::{Path, PathBuf};
 
-use super::WorkerPlan;
 use super::programs::{self, DEFAULT_PATH};
+use super::{Output, WorkerPlan};
 use crate::util::fstab::{self, BareMounts, MountPoint};
 use crate::util::input::{self, hang};
 use crate::util::mounts::{self, Mount};
@@ -36,8 +37,54 @@ impl WorkerPlan {
 
 /// Returns the first bare mount point above one of `paths`.
 pub(crate) fn first_bare<'a>(paths: impl Iterator<Item = &'a Path>) -> Option<MountPoint> {
-    let bare = std::cell::LazyCell::new(BareMounts::read);
+    let bare = LazyCell::new(BareMounts::read);
     paths.into_iter().find_map(|path| bare.above(path).cloned())
+}
+
+/// Looks for bare mount points on behalf of the services of one tree, in the order of its file.
+#[derive(Default)]
+pub(crate) struct MountCheck {
+    bare: OnceCell<BareMounts>,
+    /// The commands so far that may mount a file system.
+    mounters: Vec<Words>,
+}
+
+impl MountCheck {
+    /// Returns each key of a service that names a path below a bare mount point, with a message. A mount point
+    /// that this service or an earlier one mounts is left out.
+    pub(crate) fn obstacles(&mut self, worker: &WorkerPlan) -> Vec<(&'static str, String)> {
+        let bare = self.bare.get_or_init(BareMounts::read);
+        if bare.is_empty() || worker.supervisord.is_some() || worker.external.is_some() {
+            return Vec::new();
+        }
+        let commands = worker.before_start.iter().chain(worker.is_step().then_some(&worker.command));
+        self.mounters.extend(commands.map(|command| Words::of(command, worker)).filter(Words::may_mount));
+
+        let mut found = Vec::new();
+        let mut check = |key: &'static str, path: &Path, effect: &str| {
+            let Some(point) = bare.above(path) else { return };
+            if !self.mounters.iter().any(|words| point.is_noauto || words.paths().any(|it| it == point.path))
+            {
+                found.push((key, format!("{point}, so {effect}")));
+            }
+        };
+        for directory in worker.awaited_directories() {
+            let is_listed = worker.directories.iter().any(|listed| listed == directory);
+            check(
+                if is_listed { "directories" } else { "working_directory" },
+                directory,
+                "the service waits for it",
+            );
+        }
+        for (key, output) in ["output", "stderr"].into_iter().zip(worker.outputs()) {
+            if let Output::File { file, .. } = output {
+                check(key, file, "the log cannot be written");
+            }
+        }
+
+        found.dedup_by(|one, other| one.1 == other.1);
+        found
+    }
 }
 
 /// The words of a command and of the scripts that it names, with the values of the variables among them.

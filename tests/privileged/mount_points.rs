@@ -194,7 +194,10 @@ fn an_apply_announces_the_wait_and_is_rolled_back_at_the_start_timeout() {
     let share = Share::new("nofail");
     let bed = start("", &tree(&share, ""));
     bed.wait_until_up();
-    bed.write("tree.toml", &tree(&share, "directories = ['ROOT/share/db']\nready.within = '1s'"));
+    bed.write(
+        "tree.toml",
+        &tree(&share, "directories = ['ROOT/share/db']\nready.within = '1s'\nenvironment.WHO = 'me'"),
+    );
 
     for arguments in [&["check", "tree.toml"][..], &["apply", "--dry-run"]] {
         let (_, text) = run(&bed, arguments);

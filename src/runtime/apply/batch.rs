@@ -12,7 +12,7 @@ use crate::record::events::typed::Notice;
 use crate::runtime::Handle;
 use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Revision};
 use crate::runtime::changes::store::{Snapshot, format_vars};
-use crate::runtime::changes::{Refusal, Terms, notice};
+use crate::runtime::changes::{Refusal, Terms, Update, notice};
 use crate::runtime::plans::set::{self, Set};
 use crate::runtime::recovery::applied::{Applied, Source};
 use crate::runtime::recovery::boot::{InvalidTree, NextStart};
@@ -289,7 +289,7 @@ impl Applier<'_> {
         &self,
         operation: Operation,
         terms: &Terms,
-    ) -> Result<(Vec<FactLine>, Vec<Forecast>), Refusal> {
+    ) -> Result<Vec<Update>, Refusal> {
         let batch = self.read_batch(operation, terms.clone()).await;
         self.progress.notify_apply_finished();
         let Batch { removals, proposals, mut announcements, remarks, cause, .. } = batch?;
@@ -302,11 +302,19 @@ impl Applier<'_> {
         for (tree, expected) in removals {
             reloads.push(self.remove_tree(tree, true, expected, terms.who.clone()).await?);
         }
+        let mut notices = Vec::new();
         for proposal in proposals {
+            notices.extend(super::unusable_paths::mount_notices(proposal.plan.clone()).await);
             reloads.push(self.propose(proposal, true, &terms.who).await?);
         }
         digest::publish(&mut reloads);
-        Ok((announcements, reloads.into_iter().map(|reload| reload.forecast).collect()))
+
+        let forecasts = reloads.into_iter().map(|reload| reload.forecast).collect();
+        Ok(announcements
+            .into_iter()
+            .map(Update::Event)
+            .chain([Update::forecasts(forecasts, notices)])
+            .collect())
     }
 
     /// Describes the trees of a request for the machine.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use super::{Applier, Batch, Purpose, Refused, What};
 use crate::plan::Plan;
-use crate::plan::mounts::first_bare;
-use crate::runtime::changes::Refusal;
+use crate::plan::mounts::{MountCheck, first_bare};
+use crate::record::events::fact::FactLine;
+use crate::runtime::changes::{Refusal, notice};
 use crate::tree::unusable_paths;
 use crate::util::report::{Code, Failure};
 use crate::util::secrets::hide;
@@ -30,6 +31,22 @@ fn errors(plan: &Plan) -> HashMap<String, String> {
         errors.extend(error.map(|error| (worker.path.clone(), error)));
     }
     errors
+}
+
+/// Returns a notice for each service that a bare mount point would hinder.
+pub(super) async fn mount_notices(plan: Arc<Plan>) -> Vec<FactLine> {
+    let find = move || {
+        let mut check = MountCheck::default();
+        let mut notices = Vec::new();
+        for worker in &plan.workers {
+            for (_, message) in check.obstacles(worker) {
+                notices
+                    .push(notice(&plan.tree.id, hide(&plan.secrets, &format!("{}: {message}", worker.path))));
+            }
+        }
+        notices
+    };
+    spawn_blocking(find).await.unwrap_or_default()
 }
 
 impl Applier<'_> {

@@ -206,10 +206,8 @@ impl Changes {
         spawn(async move {
             if terms.dry || changes.runtime.applied.load().sources().is_empty() {
                 let previewed = changes.applier().dry_run(operation, &terms).await;
-                let result = previewed.map(|(notices, forecasts)| {
-                    notices.into_iter().for_each(|notice| drop(follower.send(Update::Event(notice))));
-                    drop(follower.send(Update::forecasts(forecasts, Vec::new())));
-                });
+                let result = previewed
+                    .map(|updates| updates.into_iter().for_each(|update| drop(follower.send(update))));
                 // The client may have disconnected.
                 return drop(follower.send(Update::Finished(result.map(|()| Vec::new()))));
             }

@@ -1,7 +1,6 @@
 //! Produces the warnings of `check`: about trees that can run but probably do not do what their author
 //! intends.
 
-use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,10 +11,10 @@ use woodward_engine::spec::{self, Exhausted, Kind, Order, Shutdown, Strategy};
 use crate::plan::accounts;
 use crate::plan::background;
 use crate::plan::command_line;
-use crate::plan::mounts::Words;
+use crate::plan::mounts::MountCheck;
 use crate::plan::patience;
 use crate::plan::programs::{self, DEFAULT_PATH, Executor};
-use crate::plan::{KillMode, Output, WorkerPlan};
+use crate::plan::{KillMode, WorkerPlan};
 use crate::safe_path;
 use crate::tree::expansion::expand::{Level, PlannedChild};
 use crate::tree::expansion::variables::Mode;
@@ -24,7 +23,6 @@ use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
-use crate::util::fstab::BareMounts;
 use crate::util::input::hang;
 use crate::util::secrets::names_a_secret;
 use crate::util::values::durations;
@@ -164,7 +162,11 @@ pub fn worker(
     sandbox::advise(report, settings, plan, mode == Mode::Template);
     if mode != Mode::Template {
         check_host(report, programs, settings, plan);
-        check_mounts(report, programs, settings, plan);
+        for (key, message) in programs.mounts.obstacles(plan) {
+            report
+                .host_problem(settings.span(key).unwrap_or(span), message)
+                .hint("mount it, or remove that line if it is unused");
+        }
         check_busy(report, programs, settings, plan);
     }
     warn_about_lasting_drain(report, settings, plan);
@@ -250,39 +252,6 @@ fn check_host(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
     }
     if let Some(span) = settings.span("directories") {
         plan.directories.iter().for_each(|directory| check_directory_owner(report, span, plan, directory));
-    }
-}
-
-/// Reports the bare mount points above the directories and log files of the service, unless the tree mounts disks.
-fn check_mounts(report: &mut Report, host: &mut Programs, settings: &DecodedTable, plan: &WorkerPlan) {
-    let bare = host.bare_mounts.get_or_init(BareMounts::read);
-    if bare.is_empty() || plan.supervisord.is_some() {
-        return;
-    }
-    let mut commands = plan.before_start.iter().chain(plan.is_step().then_some(&plan.command));
-    host.may_mount = host.may_mount || commands.any(|command| Words::of(command, plan).may_mount());
-
-    let mut check = |key: &str, path: &Path, effect: &str| {
-        if let (Some(span), Some(point)) = (settings.span(key), bare.above(path))
-            && !host.may_mount
-        {
-            report
-                .host_problem(span, format!("{point}, so {effect}"))
-                .hint("mount it, or remove that line if it is unused");
-        }
-    };
-    for directory in plan.awaited_directories() {
-        let is_listed = plan.directories.iter().any(|listed| listed == directory);
-        check(
-            if is_listed { "directories" } else { "working_directory" },
-            directory,
-            "the service waits for it",
-        );
-    }
-    for (key, output) in ["output", "stderr"].into_iter().zip(plan.outputs()) {
-        if let Output::File { file, .. } = output {
-            check(key, file, "the log cannot be written");
-        }
     }
 }
 
@@ -411,9 +380,7 @@ pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -
 pub struct Programs {
     searches: HashMap<Search, Result<bool, PathBuf>>,
     /// The mount table is read only once too.
-    bare_mounts: OnceCell<BareMounts>,
-    /// Whether one of the services so far may mount a file system.
-    may_mount: bool,
+    mounts: MountCheck,
 }
 
 /// Everything that decides whether a program is found.
