@@ -9,6 +9,8 @@
 //! * A *found* process is one that the keeper already had when this daemon started.
 //! * A *spared* process is one that a stop leaves running, because its service has `stop.kill = "process"`.
 
+#[cfg(feature = "full")]
+pub(crate) mod attributes;
 pub(crate) mod cgroups;
 pub(crate) mod channels;
 pub mod clock;

@@ -188,3 +188,34 @@ fn a_copy_does_not_follow_another_accounts_link_to_a_directory_of_root() {
     operator.run(78, &["apply", "t.toml", "-H", "a"]).shows("who may not write to its target");
     assert_eq!(fs::read_dir(host.path().join("system/lib")).expect("a directory").count(), 1);
 }
+
+#[test]
+fn a_rollback_restores_the_owner_the_mode_and_the_capabilities_of_a_file() {
+    let operator = Operator::new("");
+    let host = operator.host("a", super::TREE);
+    let on_host = |script: &str| {
+        let output = std::process::Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(host.path())
+            .output()
+            .expect("sh starts");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    write(&operator.bed, "t.toml", TREE);
+    write_release(&operator, "one");
+    operator.run(0, &["apply", "t.toml", "-H", "a"]);
+
+    // With the cache, the replaced state has another digest than the revision.
+    on_host("cd app; chown 7:8 serve; chmod 2750 serve; setcap cap_net_bind_service=ep serve; echo x >cache");
+    write_release(&operator, "two");
+    operator.run(0, &["apply", "t.toml", "-H", "a"]);
+    operator.run(0, &["rollback", "-H", "a"]);
+
+    assert_eq!(release_of(&host), both("one"));
+    let attributes = on_host("stat -c '%u:%g %a' app/serve; getcap app/serve");
+    assert!(
+        attributes.starts_with("7:8 2750") && attributes.contains("cap_net_bind_service"),
+        "{attributes}"
+    );
+}

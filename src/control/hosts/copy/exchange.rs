@@ -209,7 +209,7 @@ fn remove(directory: &Directory, name: &OsStr) {
     let _ = directory.remove(name).or_else(|_| fs::remove_dir_all(path));
 }
 
-fn open_directory(above: BorrowedFd<'_>, path: &Path) -> io::Result<File> {
+pub(super) fn open_directory(above: BorrowedFd<'_>, path: &Path) -> io::Result<File> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     Ok(openat(above, path, flags, Mode::empty())?.into())
 }
@@ -265,8 +265,13 @@ impl Writer<'_> {
         self.hand_over(&file, name, mode).map(|()| file)
     }
 
-    /// Sets the mode, and the owner of what is replaced or else of the nearest directory.
+    /// Sets the mode, and the owner of what is replaced or else of the nearest directory. A kept file gets
+    /// its own attributes back.
     fn hand_over(&self, file: &File, name: &Path, mode: u32) -> io::Result<()> {
+        if let Some(attributes) = self.replacement.wanted.attributes.get(name) {
+            return attributes.restore(file);
+        }
+
         let present = &self.replacement.present.about;
         let like = name.ancestors().find_map(|name| present.get(name)).unwrap_or(self.above);
 

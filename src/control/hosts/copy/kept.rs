@@ -2,19 +2,22 @@
 //!
 //! | File in `.woodward-kept/HASH-OF-THE-PATH`, beside the tree file | Contents |
 //! |---|---|
-//! | `DIGEST.json` | The files that had this digest |
+//! | `DIGEST.json` | The files that had this digest, with the attributes that they had on this host |
 //! | `copied` | The names that were ever copied |
 //! | `modes` | The mode with which each file was last sent |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
+use std::io::{self, BufReader, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use super::Listing;
+use crate::os::attributes::Attributes;
 use crate::plan::files::KEPT_DIRECTORY;
+use crate::safe_path;
 use crate::tree::named_files::{Checksum, Checksums};
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::input;
@@ -33,6 +36,23 @@ pub(in crate::control::hosts) struct Kept(PathBuf);
 struct Stored {
     listing: Listing,
     left_out: Vec<String>,
+    #[serde(default)]
+    attributes: BTreeMap<PathBuf, Attributes>,
+}
+
+impl Stored {
+    fn read(path: &Path) -> Option<Stored> {
+        let file = safe_path::open_regular(path).ok()?;
+        let owner = file.metadata().ok()?.uid();
+        let reader = BufReader::new(file.take(input::limits::RECORDING_SIZE.max as u64));
+        let mut stored: Stored = serde_json::from_reader(reader).ok()?;
+
+        // Another account must not choose the owner and the capabilities of a program.
+        if owner == nix::unistd::geteuid().as_raw() {
+            stored.listing.attributes = std::mem::take(&mut stored.attributes);
+        }
+        Some(stored)
+    }
 }
 
 impl Kept {
@@ -47,7 +67,7 @@ impl Kept {
 
     /// Returns the files that had this digest, and the paths that were left out then.
     pub(in crate::control::hosts) fn read(&self, digest: u64) -> Option<(Listing, Vec<PathBuf>)> {
-        let stored: Stored = read_json(&self.file(digest))?;
+        let stored = Stored::read(&self.file(digest))?;
         Some((stored.listing, stored.left_out.iter().map(|path| to_path(path)).collect()))
     }
 
@@ -60,11 +80,26 @@ impl Kept {
         needed: &[&PathBuf],
     ) -> Option<Listing> {
         let mut states = [self.file(digest)].into_iter().chain(self.states().ok()?);
-        states.find_map(|state| {
-            let mut listing = read_json::<Stored>(&state)?.listing;
+        let mut found = states.find_map(|state| {
+            let mut listing = Stored::read(&state)?.listing;
             listing.files.retain(|name, (mode, hash)| files.get(name) == Some(&Checksum::new(*mode, *hash)));
             needed.iter().all(|name| listing.files.contains_key(*name)).then_some(listing)
-        })
+        })?;
+
+        // A state as it was sent has no attributes. They are in the state that the next copy has replaced.
+        for state in self.states().ok()? {
+            if needed.iter().all(|name| found.attributes.contains_key(*name)) {
+                break;
+            }
+            let Some(Stored { listing, .. }) = Stored::read(&state) else { continue };
+            for (name, attributes) in listing.attributes {
+                let checksum = listing.files.get(&name).map(|(mode, hash)| Checksum::new(*mode, *hash));
+                if checksum.as_ref() == files.get(&name) {
+                    found.attributes.entry(name).or_insert(attributes);
+                }
+            }
+        }
+        Some(found)
     }
 
     /// Returns the files of the states, newest first.
@@ -76,8 +111,15 @@ impl Kept {
     }
 
     /// Stores files, and drops the oldest ones.
-    pub(super) fn add(&self, digest: u64, listing: Listing, left_out: &BTreeSet<PathBuf>) -> io::Result<()> {
-        let stored = Stored { listing, left_out: left_out.iter().map(|path| from_path(path)).collect() };
+    pub(super) fn add(
+        &self,
+        digest: u64,
+        mut listing: Listing,
+        left_out: &BTreeSet<PathBuf>,
+    ) -> io::Result<()> {
+        let attributes = std::mem::take(&mut listing.attributes);
+        let stored =
+            Stored { listing, attributes, left_out: left_out.iter().map(|path| from_path(path)).collect() };
         atomic_file::create_directory(&self.0, 0o700)?;
         atomic_file::replace(&self.file(digest), serde_json::to_vec(&stored)?, PRIVATE)?;
 

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use base64ct::{Base64, Encoding};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::os::attributes::Attributes;
 use crate::safe_path::Accept;
 use crate::tree::named_files::{Digest, Found, LeftOut, hash_contents, walk};
 use crate::util::input::limits::{COPY_SIZE, FILE_SIZE};
@@ -34,6 +35,9 @@ pub(crate) struct Listing {
     directories: BTreeMap<PathBuf, u32>,
     /// It is empty in a check, which needs only the hashes.
     pub contents: Contents,
+    /// The attributes that kept files had on this host. Another machine cannot supply them.
+    #[serde(skip)]
+    attributes: BTreeMap<PathBuf, Attributes>,
 }
 
 /// The contents of files in Base64. Clones share them, because many hosts get the same files.
@@ -81,7 +85,11 @@ impl Scan {
                     if is_loaded(name) { COPY_SIZE.add(total, size) } else { COPY_SIZE.check(size) }?;
 
                     let mut bytes = Vec::with_capacity(size.min(FILE_SIZE.max));
-                    entry.open_to_read(Accept::Regular)?.take(about.len()).read_to_end(&mut bytes)?;
+                    let file = entry.open_to_read(Accept::Regular)?;
+                    if is_loaded(name) {
+                        scan.listing.attributes.insert(name.into(), Attributes::of(&file)?);
+                    }
+                    file.take(about.len()).read_to_end(&mut bytes)?;
                     scan.listing.files.insert(name.into(), (about.mode() & 0o777, hash_contents(&bytes)));
                     scan.about.insert(name.into(), about.clone());
                     contents.extend(is_loaded(name).then(|| (name.into(), Base64::encode_string(&bytes))));
@@ -105,7 +113,8 @@ impl Scan {
 impl Listing {
     /// Reads a named path. Returns `None` if it does not exist. `total` adds up the sizes of a tree's files.
     pub(super) fn read(root: &Path, left_out: &LeftOut, total: &mut usize) -> io::Result<Option<Listing>> {
-        let listing = Scan::of(root, left_out, &|_| true, total)?.listing;
+        let mut listing = Scan::of(root, left_out, &|_| true, total)?.listing;
+        listing.attributes.clear();
         listing.check_names()?;
         Ok(listing.has(Path::new("")).then_some(listing))
     }

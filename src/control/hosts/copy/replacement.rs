@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::io;
 use std::ops::Bound;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::exchange::Exchanged;
+use super::exchange::{Exchanged, open_directory};
 use super::{Kept, Listing, Scan, below};
 use crate::control::hosts::install::{cannot_write, real_path};
 use crate::control::message::Problem;
+use crate::os::attributes::Attributes;
 use crate::plan::files::normalize;
 use crate::safe_path;
 use crate::tree::named_files::LeftOut;
@@ -199,6 +201,11 @@ impl Replacement {
         let is_own = |name: &Path| !self.foreign.contains(name);
         let mut listing = Scan::of(&self.named, &self.left_out, &is_own, &mut 0)?.listing;
         listing.retain(&is_own);
+        for name in listing.directories.keys().filter(|name| self.changed.contains(*name)) {
+            let directory = safe_path::directory(&below(&self.root, name), None)?;
+            let attributes = Attributes::of(&open_directory(directory.as_fd(), Path::new("."))?)?;
+            listing.attributes.insert(name.clone(), attributes);
+        }
         self.kept.add(self.before, listing, &self.left_out.paths)?;
         if self.is_restore {
             return Ok(());
