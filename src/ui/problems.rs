@@ -46,6 +46,7 @@ pub(crate) fn format(list: &ProblemList, host: Option<&str>, layout: Layout) -> 
 
     let mut text = match count {
         0 => String::new(),
+        _ if list.problems.iter().all(|problem| problem.recovering) => format!("recently{place}:\n"),
         1 => format!("1 problem{place}:\n"),
         _ => format!("{count} problems{place}:\n"),
     };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
+use woodward_engine::trial::MIN_UPTIME;
 
 use super::{Awaited, Judge, Proof, Unmet, Uptimes, Verdict};
 use crate::os::clock;
@@ -113,7 +114,9 @@ impl Announcer {
             return None;
         }
 
-        let known = (*awaited != Awaited::Request).then(|| awaited.to_string());
+        // Every start ends with this short wait, so it is no news.
+        let is_routine = matches!(awaited, Awaited::Uptime { required, .. } if *required <= MIN_UPTIME);
+        let known = (*awaited != Awaited::Request && !is_routine).then(|| awaited.to_string());
         if known == self.announced {
             return None;
         }

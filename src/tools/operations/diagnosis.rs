@@ -36,6 +36,8 @@ const MAX_EXPLAINED: usize = 3;
 
 const BUFFER_HINT: &str = "a program that writes to a pipe often buffers its output; for Python, set \
      environment = { PYTHONUNBUFFERED = \"1\" }, and start other programs with stdbuf -oL";
+const RETRY_NOTE: &str = "note: this command waits through all retries, which can take minutes; Ctrl-C or \
+     --timeout ends the wait, and leaves woodward running";
 const PORT_HINT: &str = TakenPort::HINT;
 
 /// What is known about one start, and what has been reported.
@@ -79,7 +81,12 @@ impl Diagnosis {
             return;
         }
 
+        let had_failures = !self.explained.is_empty();
         self.explain_failures();
+        if !had_failures && !self.explained.is_empty() {
+            print_stderr(RETRY_NOTE);
+        }
+
         let rows = rows(target);
         let slow_before = clock::wall().saturating_sub(SLOW.as_secs() * 1000 / 2);
         let is_slow = |row: &&Row| {

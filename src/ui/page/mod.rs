@@ -220,6 +220,17 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
     parts.join("; ")
 }
 
+/// Returns a row without the apply that has started it. After a deploy, that would be on most rows of a
+/// table. The details of a service still show it.
+pub(crate) fn as_listed(row: &ChildState) -> std::borrow::Cow<'_, ChildState> {
+    let mut listed = std::borrow::Cow::Borrowed(row);
+    let is_applied = matches!(row.cause(), Some(Cause::Applied { .. })) && !row.is_outdated;
+    if is_applied && matches!(row.state, State::Up | State::Done) {
+        listed.to_mut().set_cause(None);
+    }
+    listed
+}
+
 /// Like [`explain`], but never empty: `stopped by ana`, `restart in 2s: exit 1`, `up`.
 pub fn describe_state(status: Status<'_>, now: u64, zone: i32) -> String {
     let why = explain(status, now, zone);
@@ -473,14 +484,7 @@ impl Page<'_> {
         let since = format::from_rfc3339(&row.since);
         let name = leaf(&row.path).to_owned();
         let status = self.status(row);
-        let mut reason = explain(status, self.now, self.zone);
-        // After a deploy, this would be on most rows. The details of a service still show it.
-        let is_applied = matches!(row.cause(), Some(Cause::Applied { .. })) && !row.is_outdated;
-        if is_applied && matches!(row.state, State::Up | State::Done) {
-            let mut plain = row.clone();
-            plain.set_cause(None);
-            reason = explain(Status { row: &plain, ..status }, self.now, self.zone);
-        }
+        let mut reason = explain(Status { row: &as_listed(row), ..status }, self.now, self.zone);
         let mut strategy = row.strategy.clone().filter(|_| supervisor);
         let begin = STRATEGY_START.max(2 * depth + 3 + width(&name));
         if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end()) {

@@ -74,7 +74,10 @@ fn rule(board: &Board, title: &str) -> Line<'static> {
 /// Returns the state of a child in words.
 fn reason(board: &Board, child: &ChildRow) -> String {
     let now = clock::wall();
-    marks(board).for_locale(&printable(&page::describe_state(child.status(), now, clock::zone(now))))
+    let row = page::as_listed(child.status().row);
+    let mut status = child.status();
+    status.row = &row;
+    marks(board).for_locale(&printable(&page::describe_state(status, now, clock::zone(now))))
 }
 
 /// Returns a heading and two lines for each of the `most` urgent problems, or nothing if there are none.

@@ -42,6 +42,8 @@ function renderSummary(incident) {
   const { began, kind, outcome, failures, affected_count: affected } = incident;
   const notes = [failures > 1 && plural(failures, "failure"), affected > 0 && `affected ${plural(affected, "other")}`].filter(Boolean);
   const pill = kind === "operator" ? conditionPill("planned", "manual")
+    // Such an incident is a single event, such as a failed migration, and "done" would read as a success.
+    : outcome === "done" ? conditionPill("stopped", "event")
     : isUnstable(incident) ? conditionPill("degraded", "unstable")
     : conditionPill(outcome === "open" ? "failed" : outcome === "recovered" ? "healthy" : "stopped", outcome.replaceAll("_", " "));
   return el("summary", {}, el("time", {}, dateTime(began)), el("span", { class: "outcome" }, pill),

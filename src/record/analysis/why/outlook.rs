@@ -107,7 +107,12 @@ pub(super) fn next(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
         return Some(format!("it starts again with its dependency: run woodward start {path}"));
     }
 
-    let repair = format!("fix the cause, then run woodward start {path}");
+    let mut repair = format!("fix the cause, then run woodward start {path}");
+    if matches!(row.cause().map(Cause::innermost), Some(Cause::Exited { code: 0 })) && row.job.is_none() {
+        repair = format!(
+            "if it is meant to exit regularly, set `limit.min_uptime` and run woodward apply; otherwise {repair}"
+        );
+    }
     Some(match forecast(known, chain).filter(|_| row.job.is_some()) {
         Some(schedule) => format!("{schedule}; to repeat the failed run, {repair}"),
         None => repair,
