@@ -53,11 +53,13 @@ pub(super) async fn apply<H: DaemonApi>(
     let operation = match (undo, remove) {
         (false, _) if tree.is_some() => return Err(usage("`tree` needs `undo`")),
         (false, None) if save && !vars.is_empty() && unset.is_empty() => {
-            daemon
-                .handle()?
-                .check_saving_variables(file.as_deref(), &vars, &terms.who)
-                .await
-                .map_err(problem)?;
+            let runtime = daemon.handle()?;
+            if let Err(failure) = runtime.check_saving_variables(file.as_deref(), &vars, &terms.who).await {
+                if !terms.dry {
+                    runtime.changes().note_refused_apply(file).await;
+                }
+                return Err(problem(failure));
+            }
             terms.save.clone_from(&vars);
             terms.saving = vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
             Operation::Wanted(Wanted::File(file, vars))

@@ -16,8 +16,9 @@ pub(crate) const KEPT_DIRECTORY: &str = ".woodward-kept";
 pub(crate) const STAGING_PREFIX: &str = ".woodward-new-";
 
 /// The extensions of files that services usually write.
-const DATA_EXTENSIONS: &[&str] =
-    &["aof", "db", "db-shm", "db-wal", "log", "pid", "rdb", "sqlite", "sqlite3", "state"];
+const DATA_EXTENSIONS: &[&str] = &["aof", "db", "log", "pid", "rdb", "sqlite", "sqlite3", "state"];
+/// What a database appends to its own name for the files that it keeps beside itself.
+const SIDE_FILE_SUFFIXES: &[&str] = &["-journal", "-shm", "-wal", ".lock", ".manifest", ".wal"];
 /// What development and deployment leave in a directory.
 const LITTER: &[&str] = &[".git", ".hg", ".svn", KEPT_DIRECTORY];
 
@@ -29,6 +30,9 @@ pub struct NamedPath {
     pub path: PathBuf,
     /// The digest of its contents, if they have been read.
     pub digest: Option<u64>,
+    /// The targets of the links above both this path and the service's working directory. A process stays in
+    /// its directory when such a link moves, so it must restart even if the contents are the same.
+    pub(crate) release: Vec<PathBuf>,
 }
 
 /// Adds the digest of a service's files to its environment, if it has one.
@@ -44,7 +48,10 @@ pub(crate) fn add_digest_variable(worker: &mut WorkerPlan) {
 
 /// Returns whether a file has the name of a database, a log or the like.
 pub(crate) fn has_data_name(path: &Path) -> bool {
-    has_extension(path, DATA_EXTENSIONS)
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let database = SIDE_FILE_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix));
+
+    has_extension(database.map_or(path, Path::new), DATA_EXTENSIONS)
         || rotated_from(path).is_some_and(|log| has_extension(&log, &["log"]))
 }
 

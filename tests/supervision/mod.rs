@@ -7,6 +7,7 @@ mod apply_expected;
 mod availability;
 mod bad_input;
 mod boot;
+mod builds;
 mod busy;
 mod chaos;
 mod console;

@@ -207,6 +207,9 @@ impl<'a> Follower<'a> {
         }
 
         if self.output.wait && !self.route.has("dry_run") {
+            let values = forecast.paths.iter().flat_map(|path| &path.values);
+            let files: BTreeSet<String> = values.filter_map(describe_file).collect();
+            text.extend(files);
             text.extend(forecast.paths.iter().filter_map(|path| self.expect(path)));
         } else {
             text.extend(self.output.several_trees.then(|| format!("{}:\n", forecast.tree)));
@@ -519,8 +522,21 @@ fn is_informative(path: &PathForecast, value: &ChangedValue) -> bool {
     !is_masked || path.changed.iter().all(|changed| changed.change.key != value.key)
 }
 
+/// Returns the line of a value that stands for a named file.
+fn describe_file(value: &ChangedValue) -> Option<String> {
+    let change = match (&value.from, &value.to) {
+        (None, _) => "new",
+        (_, None) => "removed",
+        _ => "changed",
+    };
+    Some(format!("{change} file: {}\n", printable(value.file()?)))
+}
+
 /// Formats a changed value, such as `memory_max  "1G" -> "2G"`. Long values are printed on separate lines.
 fn format_changed_value(value: &ChangedValue) -> String {
+    if let Some(line) = describe_file(value) {
+        return format!("    {line}");
+    }
     let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "(not set)".to_owned());
     let (from, to) = (text(&value.from), text(&value.to));
     if value.key.len() + from.chars().count() + to.chars().count() < WIDTH - 10 {

@@ -179,8 +179,10 @@ impl Installation {
 
     /// Returns whether the daemon's configuration was read from these files.
     pub(super) fn is_in_effect(&self) -> bool {
-        let running = Applied::kept(&self.run).and_then(|applied| running_plan(&applied, &self.file));
-        running.is_some_and(|plan| plan.version == self.version)
+        let Some(applied) = Applied::kept(&self.run) else { return false };
+        let submitted = applied.named_files(&self.tree).and_then(|(_, named)| named.submitted_version);
+        submitted == Some(self.version)
+            || running_plan(&applied, &self.file).is_some_and(|plan| plan.version == self.version)
     }
 }
 

@@ -121,28 +121,50 @@ impl Attempt<'_> {
 
 impl Applier<'_> {
     /// Runs the one-shots with `apply_first` for the change `id`, and notes in the proposal which of them the
-    /// engine is to skip. Going back skips them all: an old migration must not run against a newer schema,
-    /// and its failure must not keep the old release down.
+    /// engine is to skip. Going back runs only builds: an old migration must not run against a newer
+    /// schema, and its failure must not keep the old release down.
     pub(in crate::runtime) async fn run_one_shots_first(
         &self,
         id: u64,
         proposal: &mut Proposal,
         who: &Who,
     ) -> Result<(), Refused> {
-        let marked = marked(&proposal.plan);
-        let differs = self.changed_since_their_run(proposal).await?;
-        let mut due_now = Vec::new();
-        if !marked.is_empty() && proposal.purpose != Purpose::Set {
-            let attempt = Attempt { id, proposal, who };
-            let forecast = self.preview_after_earlier_runs(attempt, &marked).await?;
-            due_now = due(&marked, &proposal.plan, &forecast, &differs);
-            for path in due_now.iter().filter(|_| proposal.purpose == Purpose::Files) {
-                self.run_first(attempt, path).await?;
-            }
+        let plan = proposal.plan.clone();
+        let marked = marked(&plan);
+        let mut differs = self.changed_since_their_run(proposal).await?;
+        let mut ran: Vec<String> = Vec::new();
+
+        // A step can make another one due by writing its files.
+        while !marked.is_empty() && proposal.purpose != Purpose::Set {
+            let forecast = self.preview_after_earlier_runs(Attempt { id, proposal, who }, &marked).await?;
+            let mut with_stale = differs.clone();
+            with_stale.extend(
+                proposal.builds.iter().filter(|(_, it)| it.is_stale).map(|(path, _)| (path.clone(), true)),
+            );
+
+            let may_run =
+                |path: &String| proposal.purpose == Purpose::Files || proposal.builds.contains_key(path);
+            let next = due(&marked, &plan, &forecast, &with_stale)
+                .into_iter()
+                .find(|it| may_run(it) && !ran.contains(it));
+            let Some(path) = next else {
+                // The engine skips the next start of these steps, so it must be about to start them.
+                ran.retain(|step| forecast.paths.iter().any(|it| it.path == *step && it.what != What::Stay));
+                ran.extend(due(&marked, &plan, &forecast, &differs));
+                break;
+            };
+
+            let before = proposal.possible_outputs(&path).await;
+            let result = self.run_first(Attempt { id, proposal, who }, &path).await;
+            ran.push(path);
+            let recorded = self.record_step(proposal, &ran, before, result.is_ok(), who).await;
+            result.and(recorded)?;
+            differs = self.changed_since_their_run(proposal).await?;
         }
+
         proposal.not_run =
             differs.into_iter().filter(|(_, differs)| *differs).map(|(path, _)| path).collect();
-        proposal.already_run = due_now;
+        proposal.already_run = ran;
         Ok(())
     }
 

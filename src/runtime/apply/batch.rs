@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::going_back::note_on_skipped_steps;
 use super::proposal::{self, source_of};
 use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
 use crate::plan::Plan;
@@ -199,6 +200,20 @@ impl Batch {
             }
         }
 
+        let stored = handle.revisions().stored();
+        for proposal in self.proposals.iter_mut().filter(|proposal| proposal.is_from_disk) {
+            proposal.find_builds(&stored);
+
+            let tree = &proposal.source.id;
+            let current = stored.ledgers.get(tree).and_then(|ledger| ledger.current());
+            if let Some(note) =
+                current.and_then(|it| note_on_skipped_steps(tree, &it.configuration.skipped_steps))
+                && !proposal.changes_anything(&self.earlier, &running)
+            {
+                self.remarks.push(note);
+            }
+        }
+
         for proposal in self.proposals.iter().filter(|_| !self.changes_only_limits) {
             let note = proposal.note_on_unnamed_code(&running);
             self.remarks.extend(note.map(|text| notice(&proposal.source.id, text)));
@@ -219,6 +234,7 @@ impl Applier<'_> {
         operation: Operation,
         terms: Terms,
     ) -> Result<Batch, Refusal> {
+        self.runtime.wait_for_compared_files().await;
         let earlier = self.runtime.applied.load_full();
         if earlier.sources().is_empty() {
             let failure =
@@ -354,6 +370,8 @@ impl Applier<'_> {
                 source,
                 changed_variables: earlier.map(|it| snapshot.differing_environment(&it)).unwrap_or_default(),
                 summary,
+                skipped_steps: proposal.skipped_steps.clone(),
+                continues: None,
             };
             trees.push((tree, Candidate::Configure { configuration, differs, retries }));
             snapshots.push(snapshot);

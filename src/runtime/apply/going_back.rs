@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use super::proposal::{self, source_of};
-use super::{Batch, Proposal, Refused};
+use super::{Batch, Proposal, Purpose, Refused};
 use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::Notice;
+use crate::record::format::is_within;
 use crate::runtime::changes::machine::{Cause, Revision, RevisionLedger, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Revisions, notice};
 use crate::runtime::plans::set;
-use crate::runtime::recovery::applied::{Applied, Source};
-use crate::tree::named_files::ChangedPath;
+use crate::runtime::recovery::applied::Source;
+use crate::tree::named_files::{ChangedPath, LaterRelease, Recorded};
 use crate::util::input;
 use crate::util::report::{Code, Failure};
 use crate::util::values::shell_quote;
@@ -46,53 +47,108 @@ fn describe(revision: &Revision, snapshot: &Snapshot) -> String {
     format!("revision {} ({})", revision.number, parts.join(", "))
 }
 
-/// Fails if a named file of revision `number` is missing or different. Going back would start other code under
-/// the name of that revision. Files that have appeared since are usually data, so they only get a notice.
+/// Returns the releases after revision `number` whose files may be on disk in place of its own.
+fn later_releases(revisions: &Revisions, target: &Snapshot, number: u64) -> Vec<LaterRelease> {
+    let tree = &target.source.id;
+    let stored = revisions.stored();
+    let all = stored.ledgers.get(tree).into_iter().flat_map(|ledger| &ledger.revisions);
+    let later = all.filter(|it| it.number > number && it.configuration.source != Some(number));
+
+    let snapshots =
+        later.filter_map(|it| revisions.store().read_snapshot(tree, &it.configuration.identity).ok());
+    snapshots.map(|snapshot| snapshot.as_later_release(target)).collect()
+}
+
+/// Fails if the disk plainly has other code than revision `number`, which going back would start under the name
+/// of that revision. Other differences are usually data, so they only get a notice.
 fn check_named_files(
+    revisions: &Revisions,
     snapshot: &Snapshot,
     number: u64,
-    applied: &Applied,
+    proposal: &Proposal,
+    running: &Recorded,
 ) -> Result<Option<FactLine>, Failure> {
     let Source { id, file, .. } = &snapshot.source;
-    let recorded = snapshot.seen.named(file);
-    if recorded.is_empty() {
+    let recorded = snapshot.named();
+    let mut changed = recorded.changed(file, &running.left_out());
+    if changed.is_empty() {
         return Ok(None);
     }
 
-    let left_out_now = applied.named_files(id).map(|(_, now)| now.left_out()).unwrap_or_default();
-    let changed = recorded.changed(file, &left_out_now);
+    let mut other_code = recorded.with_other_code(&changed, &later_releases(revisions, snapshot, number));
+    for build in proposal.builds.values() {
+        other_code.retain(|path| !build.outputs.contains(&path.root));
+        changed.retain(|path| !build.is_stale || !build.outputs.contains(&path.root));
+    }
     let restore = recorded.command_to_restore(&changed);
-    let (extended, mut lost): (Vec<_>, Vec<_>) =
-        changed.into_iter().partition(ChangedPath::has_only_new_files);
     let list = |paths: &[ChangedPath]| paths.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
 
-    if lost.is_empty() {
-        let mut text = format!("files that revision {number} did not have stay in {}", list(&extended));
-        text.extend(
-            restore.map(|command| format!("; if they are code, run `{command}`, and roll back again")),
+    if other_code.is_empty() {
+        let remedy = restore.map_or_else(|| "restore or rebuild them".to_owned(), |it| format!("run `{it}`"));
+        let text = format!(
+            "the files on disk are not exactly those of revision {number}: {}; if these are code, {remedy}, and roll back again",
+            list(&changed)
         );
-        return Ok((!extended.is_empty()).then(|| notice(id, text)));
+        return Ok((!changed.is_empty()).then(|| notice(id, text)));
     }
 
-    lost.iter_mut().for_each(|path| path.files.retain(|file| file.before.is_some()));
+    other_code.iter_mut().for_each(|path| path.files.retain(|file| file.before.is_some()));
     let message = format!(
         "cannot roll back {id}: the files of revision {number} are no longer on disk at {}, so nothing was changed",
-        list(&lost)
+        list(&other_code)
     );
     let apply = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
-    let hint = match restore {
-        // Git restores no file that it ignores, and woodward cannot tell a cache from a build's output.
-        Some(command) => format!(
-            "restore the files with `{command}`; if data such as a cache still differs, run `{apply}`, and otherwise run woodward rollback {id} --to {number}"
-        ),
-        None => format!(
-            "if the code on disk is right and only data differs, run `{apply}`; otherwise restore or rebuild those files, then run woodward rollback {id} --to {number}"
-        ),
-    };
+    let restore = restore.map_or_else(
+        || "restore or rebuild those files".to_owned(),
+        |it| format!("restore the files with `{it}`"),
+    );
+    let hint = format!(
+        "{restore}\n  then run woodward rollback {id} --to {number}\n  or, if the code on disk is right, run `{apply}`"
+    );
     Err(Failure::new(Code::Failed, message).hint(hint))
 }
 
+/// Returns a warning about steps that may be builds whose output no service names.
+pub(super) fn note_on_skipped_steps(tree: &str, steps: &[String]) -> Option<FactLine> {
+    let names = shell_quote(steps);
+    let text = format!(
+        "going back does not run {names}; if that is a build, the services still have its later output: run woodward restart {names}, restart them too, and name the output in their `files`"
+    );
+    (!steps.is_empty()).then(|| notice(tree, text))
+}
+
 impl Batch {
+    /// Reads a rollback after a refused apply. It only undoes what the refused release has done nevertheless,
+    /// through its build or through a restart, and only once the files of the `current` revision are back.
+    fn read_rollback_of_refusal(
+        &mut self,
+        revisions: &Revisions,
+        tree: &str,
+        current: &Revision,
+        running: &[Arc<Plan>],
+    ) -> Result<(), Refusal> {
+        let runs_other_release = self.earlier.runs_other_release(tree);
+        match self.read_revision(revisions, tree, current, running) {
+            Err(refusal) if runs_other_release => return Err(refusal),
+            Err(_) => {}
+            Ok(_) => {
+                let has_other_files = self.earlier.other_files.keys().any(|path| is_within(path, tree));
+                let is_withdrawn = runs_other_release || has_other_files && self.notices.is_empty();
+                if is_withdrawn || self.proposals.iter().any(Proposal::has_stale_build) {
+                    return Ok(());
+                }
+            }
+        }
+
+        let source = source_of(&self.earlier, tree).cloned();
+        self.proposals = proposal::rebind(Vec::from_iter(source), Purpose::Set, &self.earlier, running)?;
+        self.notices.clear();
+        self.restores.clear();
+        self.changes_only_limits = true;
+        self.skips_hooks = true;
+        Ok(())
+    }
+
     /// Reads revision `to` of a tree, or the last one that has served.
     pub(super) fn read_rollback(
         &mut self,
@@ -103,10 +159,35 @@ impl Batch {
     ) -> Result<(), Refusal> {
         self.cause = Cause::Rollback;
         let ledger = revisions.stored().ledgers.get(tree).cloned().unwrap_or_default();
-        let target = rollback_target(&ledger, tree, to)?;
-        let snapshot = self.read_revision(revisions, tree, target, running)?;
+        if let (None, Some(current)) = (to, ledger.kept_by_refusal()) {
+            self.read_rollback_of_refusal(revisions, tree, current, running)?;
 
-        let current = ledger.current().filter(|current| current.has_served());
+            let mut text =
+                format!("the last apply was refused, so {tree} stays at revision {}", current.number);
+            text.extend(self.changes_only_limits.then_some(", and nothing is changed"));
+            text.push_str(&match ledger.previous() {
+                Some(it) => format!("; to go further back, run woodward rollback {tree} --to {}", it.number),
+                None => "; choose another revision with --to".to_owned(),
+            });
+            self.announcements.push(notice(tree, text));
+            return Ok(());
+        }
+
+        let read = rollback_target(&ledger, tree, to)
+            .map_err(Refusal::from)
+            .and_then(|target| Ok((target, self.read_revision(revisions, tree, target, running)?)));
+        let (target, snapshot) = match (read, ledger.current()) {
+            // After a pull and a restart, the release before the running one is the revision in effect.
+            (Err(_), Some(current))
+                if to.is_none() && current.has_served() && self.earlier.runs_other_release(tree) =>
+            {
+                self.notices.clear();
+                (current, self.read_revision(revisions, tree, current, running)?)
+            }
+            (read, _) => read?,
+        };
+
+        let current = ledger.current().filter(|it| it.has_served() && !self.earlier.runs_other_release(tree));
         let text = if current.is_some_and(|current| current.configuration.identity == snapshot.identity()) {
             format!("{tree} already runs revision {}; choose another one with --to", target.number)
         } else {
@@ -180,8 +261,7 @@ impl Batch {
                 .hint(format!("choose another one from woodward revisions {tree}"))
         })?;
 
-        self.notices.extend(check_named_files(&snapshot, number, &self.earlier)?);
-
+        let as_stored = snapshot.clone();
         let source = source_of(&self.earlier, tree);
         let running_vars = source.map_or(&[][..], |source| &source.vars);
         let reread = snapshot.restore_secrets(running_vars).join(", ");
@@ -203,11 +283,23 @@ impl Batch {
             // A tree that was removed has only its saved limits.
             None => input::read(&set::layer_of(&snapshot.source.file)).ok().and_then(|it| it.try_into().ok()),
         };
-        let proposal = proposal::restore(&snapshot, limits, &self.earlier, running)?;
+        let mut proposal = proposal::restore(&snapshot, limits, &self.earlier, running)?;
         if proposal.overrides.is_some() {
             let text =
                 format!("the limits of woodward set do not fit revision {number}, and no longer apply");
             self.notices.push(notice(tree, text));
+        }
+
+        proposal.find_builds(&revisions.stored());
+        let (_, running_files) = self.earlier.named_files(tree).unwrap_or_default();
+        self.notices.extend(check_named_files(revisions, &as_stored, number, &proposal, &running_files)?);
+        if proposal.builds.is_empty() {
+            let recorded = proposal.named();
+            let skipped = proposal.steps().filter(|step| {
+                step.files.iter().any(|it| recorded.differs_in_place(&running_files, &it.path))
+            });
+            proposal.skipped_steps = skipped.map(|step| step.path.clone()).collect();
+            self.notices.extend(note_on_skipped_steps(tree, &proposal.skipped_steps));
         }
 
         self.proposals.push(proposal);

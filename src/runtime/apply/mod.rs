@@ -12,6 +12,7 @@
 
 pub(crate) mod apply_first;
 mod batch;
+mod builds;
 pub(super) mod digest;
 mod going_back;
 mod hidden_edits;
@@ -221,11 +222,16 @@ impl Applier<'_> {
         for proposal in batch.proposals.iter_mut().filter(|proposal| !proposal.is_joined) {
             self.run_one_shots_first(id, proposal, &batch.terms.who).await?;
         }
-        if batch.removals.len() + batch.proposals.len() > 1 {
+        if batch.removals.len() + batch.proposals.len() > 1 && !batch.terms.expect.is_empty() {
             // The commands may have run for minutes, and no tree should change if a later one would be
             // refused.
-            let Batch { terms, removals, proposals, .. } = batch;
-            self.require_digest(&terms.expect, removals, proposals, &terms.who).await?;
+            let who = &batch.terms.who;
+            for (tree, expected) in &batch.removals {
+                self.remove_tree(tree.clone(), true, expected.clone(), who.clone()).await?;
+            }
+            for proposal in &batch.proposals {
+                self.preview(proposal, who).await?;
+            }
         }
         Ok(())
     }
@@ -294,12 +300,15 @@ impl Applier<'_> {
     async fn propose(&self, proposal: Proposal, dry: bool, who: &Who) -> Result<Reload, Refused> {
         let (old_keys, new_keys) = (proposal.keys_before.clone(), proposal.keys.clone());
         let is_from_disk = proposal.is_from_disk;
+        let (plan, new_files) = (proposal.plan.clone(), proposal.named());
+        let (_, old_files) = self.runtime.applied.load().named_files(&proposal.source.id).unwrap_or_default();
         let (answer, answered) = oneshot::channel();
         self.runtime.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
         let (mut forecast, done) = answered.await.map_err(|_| Refused::Closed)??;
         // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
         let explained = spawn_blocking(move || {
             old_keys.inspect(|old_keys| values::explain(&mut forecast, old_keys, &new_keys, is_from_disk));
+            values::name_changed_files(&mut forecast, &plan, &old_files, &new_files);
             forecast
         });
         Ok(Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done })

@@ -1,11 +1,12 @@
 //! Reads and validates the tree files of a change. The result is one [`Proposal`] for each affected tree.
 
 use std::cell::LazyCell;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::Refused;
+use super::builds::KnownBuild;
 use crate::plan::{ChildPath, Plan, diff, sockets};
 use crate::runtime::changes::Refusal;
 use crate::runtime::changes::machine::Revision;
@@ -46,6 +47,12 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) already_run: Vec<String>,
     /// One-shots that have run for an earlier change, and that the engine has to run for this one.
     pub(in crate::runtime) not_run: Vec<String>,
+    /// The one-shots with `apply_first` that are known to be builds, by path.
+    pub(super) builds: BTreeMap<String, KnownBuild>,
+    /// The other ones that going back skips, although their files were replaced in place.
+    pub(super) skipped_steps: Vec<String>,
+    /// The version of the plan before any of them has run.
+    pub(super) submitted_version: u64,
     /// The revision that this proposal creates or joins.
     pub(in crate::runtime) revision: Option<Revision>,
     /// Whether that revision is already in effect.
@@ -67,6 +74,7 @@ impl Proposal {
         let plan = Arc::new(plan);
         let keys = Arc::new(keys);
         Proposal {
+            submitted_version: plan.version,
             plan,
             source,
             options,
@@ -79,6 +87,8 @@ impl Proposal {
             warnings: Vec::new(),
             already_run: Vec::new(),
             not_run: Vec::new(),
+            builds: BTreeMap::new(),
+            skipped_steps: Vec::new(),
             revision: None,
             is_joined: false,
             expected: None,
@@ -96,6 +106,7 @@ impl Proposal {
         let Some(old) = running.iter().find(|old| old.tree.id == self.plan.tree.id) else { return true };
         let (before, after) = (&old.workers, &self.plan.workers);
         !self.has_same_input(applied, old)
+            || self.has_stale_build()
             || before.len() != after.len()
             || before.iter().zip(after).any(|(old, new)| !diff::worker(old, new).is_empty())
     }

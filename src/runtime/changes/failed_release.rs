@@ -30,8 +30,10 @@ use crate::util::values::shell_quote;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after an examination is at least this multiple of the time that it took.
 const REST_FACTOR: u32 = 20;
-/// How long a client waits for an examination.
+/// How long a query waits for an examination.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the result of a change waits for it. Unlike a query, the result is printed only once.
+pub(super) const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The failed releases that are on disk, by tree.
 pub(super) type FailedReleases = Mutex<BTreeMap<String, FailedRelease>>;
@@ -82,7 +84,12 @@ fn edited_file(running: &Snapshot, failed: &Snapshot) -> Option<String> {
 fn named_path(running: &Snapshot, failed: &Snapshot, changed: &[ChangedPath]) -> Option<ChangedPath> {
     let [own, theirs] = [running, failed].map(|it| it.seen.named(&it.source.file));
 
-    changed.iter().find_map(|path| {
+    // What a rollback would accept as data is not the failed release either.
+    let other_code = own.with_other_code(changed, &[failed.as_later_release(running)]);
+    let is_suspect =
+        |path: &&ChangedPath| path.has_only_new_files() || other_code.iter().any(|it| it.root == path.root);
+
+    changed.iter().filter(is_suspect).find_map(|path| {
         let files = theirs.files(&path.root).filter(|_| !path.files.is_empty());
         let Some(files) = files else {
             // Without the names of the files, the whole path must be that of the failed release.
@@ -101,6 +108,7 @@ fn named_path(running: &Snapshot, failed: &Snapshot, changed: &[ChangedPath]) ->
                 && running.vars() == failed.vars()
                 && theirs.command_to_restore(std::slice::from_ref(path)).is_none()
                 && before.iter().all(|(name, checksum)| files.get(name) == Some(checksum))
+                && !own.has_other_origin(&theirs)
         };
         let is_data = left.has_only_new_files()
             && own.command_to_restore(std::slice::from_ref(path)).is_none()
@@ -196,23 +204,23 @@ impl Changes {
     pub(crate) async fn list_revisions(&self, tree: &str, number: Option<u64>) -> Vec<Listed> {
         let is_known = || self.revisions.failed_releases.locked().contains_key(tree);
         if is_known() {
-            self.failed_release(tree).await;
+            self.failed_release(tree, TIMEOUT).await;
         }
 
-        let all = self.revisions.list(tree, number).await;
+        let all = self.revisions.list(&self.runtime, tree, number).await;
         // A failed release that has come back to the disk shows as a difference from what runs.
         let has_differences = all.iter().any(|revision| !revision.notices.is_empty());
-        if has_differences && !is_known() && self.failed_release(tree).await.is_some() {
-            return self.revisions.list(tree, number).await;
+        if has_differences && !is_known() && self.failed_release(tree, TIMEOUT).await.is_some() {
+            return self.revisions.list(&self.runtime, tree, number).await;
         }
         all
     }
 
     /// Brings the problem of a tree up to date, and returns it. A slow examination goes on in the background.
-    pub(super) async fn failed_release(&self, tree: &str) -> Option<FailedRelease> {
+    pub(super) async fn failed_release(&self, tree: &str, timeout: Duration) -> Option<FailedRelease> {
         let (changes, tree) = (self.clone(), tree.to_owned());
         let examination = spawn(async move { changes.examine_disk(tree).await });
-        tokio::time::timeout(TIMEOUT, examination).await.ok()?.ok()?
+        tokio::time::timeout(timeout, examination).await.ok()?.ok()?
     }
 
     async fn examine_disk(&self, tree: String) -> Option<FailedRelease> {

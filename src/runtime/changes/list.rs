@@ -12,6 +12,7 @@ use super::store::{Snapshot, Store, digest_of, revisions_directory};
 use super::{Revisions, report};
 use crate::record::analysis::condition::Externals;
 use crate::record::format::rfc3339;
+use crate::runtime::Handle;
 use crate::runtime::plans::values;
 use crate::runtime::recovery::applied::Applied;
 use crate::tree;
@@ -179,7 +180,7 @@ impl Revisions {
     }
 
     /// Returns the revisions of a tree, newest first, or only the one with this `number`.
-    pub(crate) async fn list(&self, tree: &str, number: Option<u64>) -> Vec<Listed> {
+    pub(crate) async fn list(&self, runtime: &Handle, tree: &str, number: Option<u64>) -> Vec<Listed> {
         // An outcome that is already visible in the status is usually being stored.
         drop(tokio::time::timeout(STORE_TIMEOUT, self.lock()).await);
         let machine = self.stored();
@@ -197,7 +198,7 @@ impl Revisions {
                 }
                 listed.notices = self.next_start(tree, revision.stage, true).await;
                 let failed = self.failed_releases.locked().get(tree).map(FailedRelease::describe);
-                listed.notices.extend(if failed.is_some() { failed } else { self.new_code(tree).await });
+                listed.notices.extend(if failed.is_some() { failed } else { runtime.new_code(tree).await });
                 listed.notices.extend(self.store().error(tree));
                 if !self.store().has_state_directory() && revision.number > 1 {
                     listed.notices.push(

@@ -31,6 +31,7 @@ pub(crate) mod store;
 mod watch;
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ use crate::os::{Os, clock};
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::{self, Notice};
 use crate::record::format::span;
+use crate::tree::syntax::head::literal_tree_id;
+use crate::util::input::hang;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
@@ -250,17 +253,21 @@ impl Changes {
         let (cause, by) = if is_cold { (Cause::Run, "run") } else { (Cause::Found, "an earlier version") };
         let origin = Origin { by: by.to_owned(), at: clock::wall(), ..Origin::default() };
         let describe = |it: &Snapshot| Configuration::new(it.identity(), cause, it.summary(None));
-        let trees: Vec<_> = snapshots.iter().map(|it| (it.source.id.clone(), describe(it))).collect();
+        let mut trees: Vec<_> = snapshots.iter().map(|it| (it.source.id.clone(), describe(it))).collect();
         // `supervisord` names its `AUTO` log files differently at each start, so its revisions always differ.
         let drop_in = self.runtime.program_groups().drop_in_tree();
-        for (tree, running) in trees.iter().filter(|(tree, _)| drop_in.as_ref() != Some(tree)) {
-            let last = machine.ledgers.get(tree).and_then(machine::RevisionLedger::last_live);
+        for (tree, running) in trees.iter_mut().filter(|(tree, _)| drop_in.as_ref() != Some(tree)) {
+            let last = machine.ledgers.get(tree.as_str()).and_then(machine::RevisionLedger::last_live);
             let last = last.filter(|last| is_cold && last.configuration.identity != running.identity);
-            let is_restorable = |last: &&machine::Revision| {
-                let stored = self.revisions.store().read_snapshot(tree, &last.configuration.identity);
-                !stored.is_ok_and(|stored| snapshots.iter().any(|it| it.differs_only_in_secrets(&stored)))
-            };
-            if let Some(last) = last.filter(is_restorable) {
+            let Some(last) = last else { continue };
+
+            let stored = self.revisions.store().read_snapshot(tree, &last.configuration.identity);
+            if let Some(stored) =
+                stored.ok().filter(|stored| snapshots.iter().any(|it| it.is_same_release(stored)))
+            {
+                running.continues =
+                    stored.named().has_origin().then(|| last.configuration.release().to_owned());
+            } else {
                 let number = last.number;
                 let text = format!(
                     "{tree} differs from revision {number}, which was live last; to get that back, run woodward rollback {tree} --to {number}"
@@ -324,6 +331,27 @@ impl Changes {
 
     pub(super) async fn feed(&self, event: Event) {
         self.advance(self.revisions.lock().await, vec![event], Vec::new()).await;
+    }
+
+    /// Gives a revision that is being prepared the files that its `apply_first` steps have left.
+    pub(super) async fn amend(&self, number: u64, snapshot: Snapshot) {
+        let event =
+            Event::Rehashed { tree: snapshot.source.id.clone(), number, identity: snapshot.identity() };
+        self.advance(self.revisions.lock().await, vec![event], vec![snapshot]).await;
+    }
+
+    /// Records that an apply of `file` was refused, so that a rollback after it undoes no earlier deploy. If
+    /// the file does not show which tree was meant, that applies to all of them.
+    pub(crate) async fn note_refused_apply(&self, file: Option<PathBuf>) {
+        let applied = self.runtime.applied.load_full();
+        let meant = match applied.sources().iter().find(|source| Some(&source.file) == file.as_ref()) {
+            Some(source) => Some(source.id.clone()),
+            None => hang::in_background("tree id", &[], move || literal_tree_id(file.as_ref()?)).await,
+        };
+
+        let trees = meant.map_or_else(|| self.revisions.trees(), |tree| vec![tree]);
+        let events = trees.into_iter().map(Event::ApplyRefused).collect();
+        self.advance(self.revisions.lock().await, events, Vec::new()).await;
     }
 
     /// Steps the machine, stores it with the files of its new revisions, and only then acts.
@@ -484,7 +512,7 @@ impl Changes {
         let mut error = message.lines().next_back().unwrap_or_default().to_owned();
         // No client follows an automatic rollback, so its hint would be lost.
         let is_automatic = self.revisions.stored().change(id).is_some_and(|change| change.reverts.is_some());
-        error.extend(hint.iter().filter(|_| is_automatic).map(|hint| format!("; {hint}")));
+        error.extend(hint.iter().filter(|_| is_automatic).map(|hint| format!("\n{hint}")));
         let fault = ChangeFault::Refused { code: code.number(), error };
         self.progress.with_pending(id, |pending| pending.refusal = Some(refusal));
         self.progress.notify_apply_finished();
@@ -519,6 +547,13 @@ impl Changes {
     /// Saves the variables of a change that has succeeded, and reports its outcome.
     async fn finish(&self, change: &Change, pending: Pending, machine: &Machine) {
         let who = Who { by: change.order.origin.by.clone(), text: change.order.origin.message.clone() };
+        if let Some(deferral::SavedRequest::File(file, _)) = pending.saved_request
+            && change.refusal.is_some()
+            && change.parts.is_empty()
+        {
+            self.note_refused_apply(file).await;
+        }
+
         let mut result: Result<Vec<Outcome>, Refusal> = match (&change.refusal, pending.refusal) {
             (Some(ChangeFault::Refused { .. }), Some(refusal)) => Err(refusal),
             (Some(fault), _) => Err(report::refusal(fault).into()),
@@ -544,7 +579,7 @@ impl Changes {
 
         for part in &change.parts {
             // A rollout restores the files on each host itself.
-            let release = self.failed_release(&part.tree).await;
+            let release = self.failed_release(&part.tree, failed_release::RESULT_TIMEOUT).await;
             let Some(release) = release.filter(|_| change.order.origin.rollout.is_none()) else { continue };
             match &mut result {
                 Err(refusal) if refusal.failure.code != Code::Config => {
@@ -568,6 +603,13 @@ impl Changes {
 
             let revision = outcome.revision.and_then(|number| machine.revision(&outcome.tree, number));
             let Some(revision) = revision else { continue };
+            if revision.configuration.cause == Cause::Apply
+                && self.runtime.may_build_later(&outcome.tree)
+                && let Some(text) = self.runtime.new_code(&outcome.tree).await
+            {
+                let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
+            }
+
             // An apply has just read the files on disk.
             let compares_files = revision.configuration.cause != Cause::Apply;
             for text in self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await {

@@ -84,8 +84,11 @@ impl Dispatcher {
         let running = Arc::new(RunningPlan::new((*plan).clone()));
         // A new key makes the engine retry what the last apply has parked, since the fix may be outside the
         // tree file.
+        let corrected = self.corrected_services(&plan);
         let is_retried = |worker: &WorkerRef| {
-            !skips_trials && purpose != Purpose::Set && self.has_failed_trial(&worker.path)
+            !skips_trials
+                && purpose != Purpose::Set
+                && (self.has_failed_trial(&worker.path) || corrected.contains(&*worker.path))
         };
         let renewal = self.table.assign_keys(running, |worker| {
             self.waits_for_old_probe(worker) || is_retried(worker) || to_reload.contains(&*worker.path)
@@ -294,6 +297,33 @@ impl Dispatcher {
             .is_some_and(|live| self.table.is_key_of_path(&path.path, live.key))
     }
 
+    /// Returns whether a child or one of its supervisors is parked.
+    pub(super) fn is_parked(&self, path: &str) -> bool {
+        let mut rows =
+            ChildPath::new(path).with_ancestors().filter_map(|it| self.engine.row(self.engine.find(it)?));
+        rows.any(|row| row.state == State::Parked)
+    }
+
+    /// Returns the parked services that `plan` changes in any way. No process has to stop for them, so even
+    /// a key that needs no restart counts.
+    fn corrected_services<'p>(&self, plan: &'p Plan) -> HashSet<&'p str> {
+        let parked: Vec<&WorkerPlan> = plan.workers.iter().filter(|it| self.is_parked(&it.path)).collect();
+        if parked.is_empty() {
+            return HashSet::new();
+        }
+
+        let old =
+            self.configuration.plans.load().iter().find(|old| *old.id() == *plan.tree.id).map(|it| it.tree());
+        let (before, after) = (old.as_ref().map(specs).unwrap_or_default(), specs(&plan.tree));
+        let is_changed = |new: &&WorkerPlan| {
+            let entry = self.table.find(&new.path).and_then(|key| self.table.worker(key));
+            let specs = before.get(&new.path).zip(after.get(&new.path));
+            entry.is_some_and(|old| !diff::worker(&old.plan.to_plan(), new).is_empty())
+                || specs.is_some_and(|(old, new)| !spec_changes(old, new).is_empty())
+        };
+        parked.into_iter().filter(is_changed).map(|worker| worker.path.as_str()).collect()
+    }
+
     fn has_failed_trial(&self, path: &str) -> bool {
         self.engine.find(path).is_some_and(|id| self.engine.has_failed_trial(id))
     }
@@ -336,7 +366,10 @@ impl Dispatcher {
             };
             let plan = instantiate(new, &entry.arguments)
                 .map_err(|why| Refused::Instance { path: path.clone(), why })?;
-            let is_retried = purpose != Purpose::Set && self.engine.has_failed_trial(row.path);
+            let is_corrected =
+                row.state == State::Parked && !diff::worker(&entry.plan.to_plan(), &plan).is_empty();
+            let is_retried =
+                purpose != Purpose::Set && (is_corrected || self.engine.has_failed_trial(row.path));
             let is_same =
                 !is_retried && !to_reload.contains(&path) && diff::is_same(&entry.plan.to_plan(), &plan);
             instances.push(ReplannedInstance { path, key, plan, is_same });

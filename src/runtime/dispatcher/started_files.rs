@@ -5,6 +5,7 @@
 //! service starts, and a difference is stored with the applied configuration.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -37,21 +38,38 @@ struct Start {
     worker: WorkerRef,
 }
 
+/// A named path whose files are not those of the revision.
+struct Difference {
+    root: PathBuf,
+    fingerprint: u64,
+    has_moved: bool,
+}
+
 /// Returns the path of each start, and what differs from its revision. It blocks on the file system.
 fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFiles>)> {
-    let mut by_tree: BTreeMap<String, Vec<ChangedPath>> = BTreeMap::new();
+    let mut by_tree: BTreeMap<String, Vec<Difference>> = BTreeMap::new();
     let mut results = Vec::new();
 
     for Start { path, generation, worker } in starts {
         let tree = ChildPath::new(&path).tree();
         let changed = by_tree.entry(tree.to_owned()).or_insert_with(|| {
-            let named = applied.named_files(tree);
-            named.map(|(file, recorded)| recorded.changed(&file, &[])).unwrap_or_default()
+            let (file, recorded) = applied.named_files(tree).unwrap_or_default();
+            let describe = |it: ChangedPath| Difference {
+                fingerprint: it.fingerprint(),
+                has_moved: recorded.has_moved(&it.root),
+                root: it.root,
+            };
+            recorded.changed(&file, &[]).into_iter().map(describe).collect()
         });
 
-        let named = worker.files.iter().find(|named| changed.iter().any(|it| it.root == named.path));
-        let other =
-            named.map(|it| OtherFiles { generation: generation.0, at: it.path.display().to_string() });
+        let own: Vec<&Difference> =
+            changed.iter().filter(|it| worker.files.iter().any(|named| named.path == it.root)).collect();
+        let other = own.first().map(|first| OtherFiles {
+            generation: generation.0,
+            at: first.root.display().to_string(),
+            changes: own.iter().map(|it| it.fingerprint).collect(),
+            is_other_release: own.iter().any(|it| it.has_moved),
+        });
         results.push((path, other));
     }
     results
@@ -120,14 +138,19 @@ impl Dispatcher {
         self.begin_comparison();
     }
 
-    /// Returns the services that are running from other files than those of their revision. A one-shot is left
-    /// to finish.
+    /// Returns the services that are running from other files than those of their revision, or that have failed
+    /// with another release. A one-shot is left to finish.
     pub(super) fn running_other_files(&self) -> Vec<String> {
         let applied = self.configuration.applied.load();
         let is_running = |other: &OtherFiles| {
             self.live.get(&Gen(other.generation)).is_some_and(|live| !live.worker.child.plan.oneshot)
         };
-        applied.other_files.iter().filter(|(_, it)| is_running(it)).map(|(path, _)| path.clone()).collect()
+        applied
+            .other_files
+            .iter()
+            .filter(|(path, it)| is_running(it) || it.is_other_release && self.is_parked(path))
+            .map(|(path, _)| path.clone())
+            .collect()
     }
 }
 

@@ -4,13 +4,15 @@
 //! name only, because their values may be secrets.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::plan::ChildPath;
+use crate::plan::{ChildPath, Plan};
 use crate::runtime::apply::{Forecast, PathForecast, What};
+use crate::tree::named_files::Recorded;
 use crate::tree::{ChildKeys, TreeKeys, WrittenKey};
-use crate::util::secrets::{HIDDEN, hide_key};
+use crate::util::secrets::{HIDDEN, hide, hide_key};
 use crate::util::sort::{CollectMap, StableSort};
 
 /// A key whose value has changed.
@@ -22,6 +24,13 @@ pub struct ChangedValue {
     pub from: Option<String>,
     /// The new value, or `None` if the key is removed.
     pub to: Option<String>,
+}
+
+impl ChangedValue {
+    /// Returns the path of the named file whose checksums these are, if they are.
+    pub(crate) fn file(&self) -> Option<&str> {
+        self.key.strip_prefix("files.")
+    }
 }
 
 /// The keys of one path, by name.
@@ -53,6 +62,32 @@ pub(in crate::runtime) fn explain(
         if has_locations {
             add_locations(path, &after);
         }
+    }
+}
+
+/// Adds one changed file of each service to a preview, with its checksums, as the key `files.PATH`.
+pub(in crate::runtime) fn name_changed_files(
+    forecast: &mut Forecast,
+    plan: &Plan,
+    old: &Recorded,
+    new: &Recorded,
+) {
+    let first_change = |root: &Path| {
+        let file = new.changed_since(old, root)?.files.into_iter().next()?;
+        let path: PathBuf = root.join(&file.name).components().collect();
+        let [from, to] = [file.before, file.now].map(|checksum| checksum.map(|it| it.to_string()));
+        Some(ChangedValue { key: hide(&plan.secrets, &format!("files.{}", path.display())), from, to })
+    };
+
+    let with_files = plan.workers.iter().filter(|worker| !worker.files.is_empty());
+    let named = with_files.map(|worker| (worker.path.as_str(), &worker.files)).collect_map();
+    let mut by_root = BTreeMap::new();
+    for path in forecast.paths.iter_mut().filter(|it| it.changed.iter().any(|it| it.change.key == "files")) {
+        let Some(files) = named.get(ChildPath::new(&path.path).planned()) else { continue };
+        let first = files
+            .iter()
+            .find_map(|it| by_root.entry(it.path.clone()).or_insert_with(|| first_change(&it.path)).clone());
+        path.values.extend(first);
     }
 }
 

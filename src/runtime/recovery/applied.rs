@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::boot::InvalidTree;
 use crate::import::supervisord::direct::Programs;
 use crate::os::clock;
-use crate::plan::{Plan, WorkerPlan, diff};
+use crate::plan::{ChildPath, Plan, WorkerPlan, diff};
 use crate::runtime::changes::machine::Undo;
 use crate::runtime::changes::store::{self, Snapshot};
 use crate::runtime::plans::set;
@@ -74,6 +74,12 @@ pub(in crate::runtime) struct OtherFiles {
     pub generation: u64,
     /// A named path that differed, for people.
     pub at: String,
+    /// The fingerprint of each named path that differed.
+    #[serde(default)]
+    pub changes: Vec<u64>,
+    /// Whether a link or the commit differed too, which data cannot cause.
+    #[serde(default)]
+    pub is_other_release: bool,
 }
 
 /// The applied configuration of all running trees.
@@ -273,6 +279,11 @@ impl Applied {
     pub(crate) fn named_files(&self, tree: &str) -> Option<(PathBuf, Recorded)> {
         let source = self.sources.iter().find(|source| source.id == tree)?;
         Some((source.file.clone(), self.seen.named(&source.file)))
+    }
+
+    /// Returns whether a service of a tree was last started from a release that was never applied.
+    pub(in crate::runtime) fn runs_other_release(&self, tree: &str) -> bool {
+        self.other_files.iter().any(|(path, it)| it.is_other_release && ChildPath::new(path).tree() == tree)
     }
 
     /// Finds out which files belong to which tree, and returns the snapshot of each.

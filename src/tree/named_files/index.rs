@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::util::values::encoding::{from_path, to_path};
+use crate::util::values::fnv1a;
 
 /// No relative path contains this.
 const SEPARATOR: &str = "//";
@@ -21,6 +22,12 @@ pub(crate) struct Checksum(u32);
 impl Checksum {
     pub(crate) fn new(mode: u32, contents: u64) -> Checksum {
         Checksum((contents ^ (contents >> 32)) as u32 ^ u32::from(mode & 0o100 != 0))
+    }
+}
+
+impl Display for Checksum {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}", self.0)
     }
 }
 
@@ -108,6 +115,12 @@ impl ChangedPath {
             (before != now).then(|| ChangedFile { name: name.clone(), before, now })
         };
         ChangedPath { root, files: names.filter_map(compare).collect() }
+    }
+
+    /// Returns a value that is the same for the same differences.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let describe = |file: &ChangedFile| format!("{} {:?}", file.name.display(), file.now).into_bytes();
+        fnv1a(from_path(&self.root).bytes().chain(self.files.iter().flat_map(describe)))
     }
 
     /// Returns whether the revision's own files are all there, so that the path only has additional ones.

@@ -6,17 +6,18 @@
 //!
 //! Only a reader that asks for it computes digests ([`Hashing`]), and the daemon does so on another thread.
 //!
-//! `runtime/apply/going_back.rs` compares the files before a rollback, and `control/hosts/copy` takes the
+//! `evidence.rs` decides whether the files on disk allow a rollback, and `control/hosts/copy` takes the
 //! files to other hosts.
 
 mod digest;
+mod evidence;
 mod index;
 mod origin;
 #[cfg(test)]
 mod tests;
 mod walk;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -28,7 +29,7 @@ use super::expansion::expand::Reader;
 use super::expansion::variables::Variables;
 use super::syntax::decoded::DecodedTable;
 use crate::plan::WorkerPlan;
-use crate::plan::files::{NamedPath, normalize, written_paths};
+use crate::plan::files::{NamedPath, has_data_name, normalize, written_paths};
 use crate::safe_path::{self, Accept};
 use crate::util::diagnostic::source::{Span, directory, is_toml};
 use crate::util::input::hang;
@@ -39,6 +40,7 @@ pub(crate) use digest::Digest;
 use digest::Hasher;
 #[cfg(feature = "full")]
 pub(crate) use digest::hash_contents;
+pub(crate) use evidence::LaterRelease;
 #[cfg(feature = "full")]
 pub(crate) use index::Checksum;
 pub(crate) use index::{ChangedPath, Checksums};
@@ -76,6 +78,9 @@ pub(crate) struct Recorded {
     /// The state of each named path, by its encoded form.
     paths: BTreeMap<String, State>,
     left_out: BTreeSet<String>,
+    /// The version of the plan as it was submitted, if its `apply_first` steps have changed the files since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submitted_version: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -128,7 +133,10 @@ impl State {
         let roots = [normalize(&root), crate::util::input::resolved(&root)];
         changed.files.retain(|file| {
             let mut above = file.name.ancestors().filter(|name| !name.as_os_str().is_empty());
-            !above.any(|name| roots.iter().any(|root| data.paths.contains(&root.join(name))))
+            // An earlier release may have recorded a file whose name marks it as data now.
+            !above.any(|name| {
+                has_data_name(name) || roots.iter().any(|root| data.paths.contains(&root.join(name)))
+            })
         });
         (!changed.files.is_empty()).then_some(changed)
     }
@@ -184,6 +192,62 @@ impl Recorded {
         changed
     }
 
+    /// Returns how the files at `root` differ from those in an `earlier` record, if both have their names.
+    pub(crate) fn changed_since(&self, earlier: &Recorded, root: &Path) -> Option<ChangedPath> {
+        Some(ChangedPath::between(root.to_owned(), &earlier.files(root)?, &self.files(root)?))
+    }
+
+    /// Returns whether a link above `root`, or its commit, is another one now. It blocks on the file system.
+    pub(crate) fn has_moved(&self, root: &Path) -> bool {
+        self.paths.get(&from_path(root)).is_some_and(|state| state.origin.differs(&Origin::of(root)))
+    }
+
+    /// Returns whether a link or a commit identifies the release.
+    pub(crate) fn has_origin(&self) -> bool {
+        self.paths.values().any(|state| state.origin.is_known())
+    }
+
+    /// Returns whether a path has another link or commit in the `other` record.
+    pub(crate) fn has_other_origin(&self, other: &Recorded) -> bool {
+        self.paths
+            .iter()
+            .any(|(path, own)| other.paths.get(path).is_some_and(|it| it.origin.differs(&own.origin)))
+    }
+
+    /// Returns whether the `other` record has different files in the very same directory.
+    pub(crate) fn differs_in_place(&self, other: &Recorded, root: &Path) -> bool {
+        let [own, other] = [self, other].map(|it| it.paths.get(&from_path(root)));
+        own.zip(other).is_some_and(|(own, other)| {
+            own.digest != other.digest && !own.origin.has_other_links(&other.origin)
+        })
+    }
+
+    /// Reads the paths again, except those in `kept`. It blocks on the file system.
+    pub(crate) fn refresh(&mut self, tree: &Path, kept: &[PathBuf]) {
+        let left_out = Arc::new(LeftOut::new(self.left_out()));
+        let mut hasher = Hasher::new(tree);
+        for (path, state) in &mut self.paths {
+            let root = to_path(path);
+            if !kept.contains(&root)
+                && let Ok(found) = hasher.digest(&root, &left_out)
+            {
+                let (digest, index) = found.unwrap_or_else(no_files);
+                *state = State { digest: Some(digest), origin: Origin::of(&root), index: Some(index) };
+            }
+        }
+        hasher.finish();
+    }
+
+    /// Returns the fingerprints of the files of each readable path that `is_wanted`. It blocks on the file
+    /// system.
+    pub(crate) fn fingerprints(&self, is_wanted: &dyn Fn(&Path) -> bool) -> BTreeMap<PathBuf, HashSet<u64>> {
+        let left_out = Arc::new(LeftOut::new(self.left_out()));
+        let roots = self.paths.keys().map(|path| to_path(path)).filter(|root| is_wanted(root));
+        roots
+            .filter_map(|root| digest::fingerprints(&root, left_out.clone()).ok().map(|all| (root, all)))
+            .collect_map()
+    }
+
     /// Returns a shell command that brings back the links and the commits of these paths, if any have changed.
     /// It blocks on the file system.
     pub(crate) fn command_to_restore(&self, paths: &[ChangedPath]) -> Option<String> {
@@ -220,7 +284,7 @@ pub(super) fn read(reader: &mut Reader, settings: &DecodedTable, path: &str) -> 
             named.insert(full);
         }
     }
-    named.into_iter().map(|path| NamedPath { path, digest: None }).collect()
+    named.into_iter().map(|path| NamedPath { path, digest: None, release: Vec::new() }).collect()
 }
 
 /// Gives the services of the tree file `tree` the digests of their files. Returns these digests.
@@ -245,8 +309,15 @@ pub(super) fn add_digests(reader: &mut Reader, tree: &Path) -> Vec<u64> {
         }
     }
 
-    for named in reader.workers.iter_mut().flat_map(|worker| &mut worker.files) {
-        named.digest = recorded.paths.get(&from_path(&named.path)).and_then(|state| state.digest);
+    for worker in &mut reader.workers {
+        for named in &mut worker.files {
+            let Some(state) = recorded.paths.get(&from_path(&named.path)) else { continue };
+            named.digest = state.digest;
+            if let Some(own) = &worker.working_directory {
+                let beside_tree = std::path::absolute(directory(tree)).unwrap_or_default();
+                named.release = state.origin.targets_above(&beside_tree.join(own));
+            }
+        }
     }
     recorded.paths.values().filter_map(|state| state.digest).collect()
 }
@@ -268,12 +339,9 @@ fn compute_missing(
         let std::collections::btree_map::Entry::Vacant(slot) = recorded.paths.entry(from_path(path)) else {
             continue;
         };
-        let (found, origin) = match vars.files.overlaid_digest(path, &left_out) {
-            Some(digest) => (digest.map(|digest| Some((digest, None))), Origin::default()),
-            None => {
-                let found = hasher.digest(path, &left_out);
-                (found.map(|it| it.map(|(digest, index)| (digest, Some(index)))), Origin::of(path))
-            }
+        let found = match vars.files.overlaid_digest(path, &left_out) {
+            Some(digest) => digest.map(|digest| Some((digest, None))),
+            None => hasher.digest(path, &left_out).map(|it| it.map(|(digest, index)| (digest, Some(index)))),
         };
 
         match &found {
@@ -283,7 +351,7 @@ fn compute_missing(
         }
         let (empty_digest, empty_index) = no_files();
         let (digest, index) = found.ok().map(|it| it.unwrap_or((empty_digest, Some(empty_index)))).unzip();
-        slot.insert(State { digest, origin, index: index.flatten() });
+        slot.insert(State { digest, origin: Origin::of(path), index: index.flatten() });
     }
     hasher.finish();
 }
@@ -318,7 +386,7 @@ fn report(vars: &mut Variables, path: &Path, mention: &Mention, error: &io::Erro
     let message = format!("cannot read {} in `files`: {}", path.display(), describe_io_error(error));
     let hint = match error.kind() {
         io::ErrorKind::NotFound => {
-            "paths are relative to the tree file; a leading - marks a path as optional"
+            "paths are relative to the tree file; a leading - marks a path as optional, such as the output of a build"
         }
         _ => "name only the files and directories that have code, and list data in `directories`",
     };

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::plan::files::normalize;
 use crate::safe_path;
 use crate::util::input::{hang, limits};
 use crate::util::sort::CollectMap;
@@ -34,14 +35,43 @@ impl Origin {
         hang::within(path, hang::CHECK_TIMEOUT, find).unwrap_or_default()
     }
 
+    pub(super) fn is_known(&self) -> bool {
+        *self != Origin::default()
+    }
+
+    /// Returns the absolute target of a link, so that its spelling does not matter.
+    fn target(&self, link: &str) -> Option<PathBuf> {
+        Some(normalize(&to_path(link).parent()?.join(to_path(self.links.get(link)?))))
+    }
+
+    /// Returns the targets of the links that are also on the way to `directory`.
+    pub(super) fn targets_above(&self, directory: &Path) -> Vec<PathBuf> {
+        let shared =
+            self.links.keys().filter(|link| normalize(directory).starts_with(normalize(&to_path(link))));
+        shared.filter_map(|link| self.target(link)).collect()
+    }
+
+    pub(super) fn has_other_links(&self, other: &Origin) -> bool {
+        self.links
+            .keys()
+            .any(|link| other.links.contains_key(link) && self.target(link) != other.target(link))
+    }
+
+    /// Returns whether a link or the commit is known to differ.
+    pub(super) fn differs(&self, other: &Origin) -> bool {
+        let checkouts = self.checkout.as_ref().zip(other.checkout.as_ref());
+        self.has_other_links(other) || checkouts.is_some_and(|(own, theirs)| own != theirs)
+    }
+
     /// Returns the command that gives `path` this origin again, if a link or the commit has changed.
     pub(super) fn command_to_restore(&self, path: &Path) -> Option<String> {
         let now = Origin::of(path);
         let quoted =
             |words: &[&str]| shell_quote(&Vec::from_iter(words.iter().map(|word| (*word).to_owned())));
 
-        let is_switched =
-            |(link, target): &(&String, &String)| now.links.get(*link).is_some_and(|it| it != *target);
+        let is_switched = |(link, _): &(&String, &String)| {
+            now.links.contains_key(*link) && now.target(link) != self.target(link)
+        };
         if let Some((link, target)) = self.links.iter().find(is_switched) {
             let exists = hang::stat(&to_path(link).parent()?.join(to_path(target))).is_ok();
             return exists.then(|| quoted(&["ln", "-sfn", target, link]));

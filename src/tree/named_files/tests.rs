@@ -64,6 +64,8 @@ fn data_caches_version_control_and_configuration_are_left_out() {
     names.iter().for_each(|name| write(dir, name, "data"));
     let archives = [".out.rotated", "out.2.gz", "app/b.log-20260101.gz", "app/b.log.2026-01-01"];
     archives.iter().for_each(|name| write(dir, name, "data"));
+    let side_files = ["app/a.db-wal", "app/b.sqlite3-shm", "app/c.sqlite-journal"];
+    side_files.iter().for_each(|name| write(dir, name, "data"));
     write(dir, "env", "A=2");
     write(dir, "t.d/layer.toml", "intensity = 9");
     for (target, link) in [("../uploads", "app/shared"), ("..", "app/loop"), ("nowhere", "app/.#lock")] {

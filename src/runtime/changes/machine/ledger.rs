@@ -1,6 +1,6 @@
 //! The revisions of one tree.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -80,11 +80,31 @@ pub(crate) struct Configuration {
     /// cannot be compared later.
     #[serde(default)]
     pub changed_variables: Vec<String>,
+    /// The `apply_first` steps that going back has skipped, although their files were replaced in place.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped_steps: Vec<String>,
+    /// For a cold start, the earlier identity that had the same tree files, links and commit. Data among the
+    /// named files gives each boot an identity of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continues: Option<String>,
 }
 
 impl Configuration {
+    /// Returns the identity under which its release first ran.
+    pub(crate) fn release(&self) -> &str {
+        self.continues.as_deref().unwrap_or(&self.identity)
+    }
+
     pub(crate) fn new(identity: String, cause: Cause, summary: String) -> Configuration {
-        Configuration { identity, cause, source: None, summary, changed_variables: Vec::new() }
+        Configuration {
+            identity,
+            cause,
+            source: None,
+            summary,
+            changed_variables: Vec::new(),
+            skipped_steps: Vec::new(),
+            continues: None,
+        }
     }
 }
 
@@ -132,6 +152,15 @@ impl Revision {
     }
 }
 
+/// The last run of an `apply_first` step that writes the code of other services.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Build {
+    /// A digest of its command and its files. It is `None` after a failure, which may leave half an output.
+    pub input: Option<u64>,
+    /// The named paths that it writes, without symbolic links.
+    pub outputs: Vec<String>,
+}
+
 /// The revisions of a tree, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct RevisionLedger {
@@ -139,6 +168,12 @@ pub(crate) struct RevisionLedger {
     /// removed.
     pub in_effect: Option<u64>,
     pub revisions: Vec<Revision>,
+    /// Whether the last apply was refused. Not every refusal has a revision.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_last_apply_refused: bool,
+    /// The builds, by the path of their step.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub builds: BTreeMap<String, Build>,
 }
 
 impl RevisionLedger {
@@ -212,12 +247,18 @@ impl RevisionLedger {
         })
     }
 
+    /// Returns the revision in effect if it works and the last apply has not replaced it, so that a rollback
+    /// has nothing to undo.
+    pub(crate) fn kept_by_refusal(&self) -> Option<&Revision> {
+        self.current().filter(|current| self.is_last_apply_refused && current.has_served())
+    }
+
     /// Returns the revision that `woodward rollback` restores. After a successful rollback it is the same one
     /// again, so that repeating the command is safe.
     pub(crate) fn rollback_target(&self) -> Option<&Revision> {
         let current = self.current()?;
         if !self.goes_back(current) {
-            return self.previous();
+            return self.kept_by_refusal().or_else(|| self.previous());
         }
         if !current.has_served() && !current.is_under_way() {
             return self.last_live();
@@ -231,7 +272,10 @@ impl RevisionLedger {
     /// Returns the last revision that has served, was not rolled back, and differs from the one in effect.
     pub(crate) fn previous(&self) -> Option<&Revision> {
         let current = self.current()?;
-        let differs = |other: &&Revision| !other.is_same(current);
+        let is_same_release = |other: &Revision| {
+            current.has_served() && other.configuration.release() == current.configuration.release()
+        };
+        let differs = |other: &&Revision| !other.is_same(current) && !is_same_release(other);
 
         // A tree can be changed before its first start has finished, or while one of its services is broken.
         let first_start = self.get(current.fallback.unwrap_or(0)).filter(|it| !it.has_served());

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use ledger::{Cause, ChangeFault, Configuration, Origin, Revision, RevisionLedger, Stage};
+pub(crate) use ledger::{Build, Cause, ChangeFault, Configuration, Origin, Revision, RevisionLedger, Stage};
 pub(crate) use undo::Undo;
 
 pub(crate) type ChangeResult = Result<(), ChangeFault>;
@@ -160,6 +160,20 @@ pub(crate) enum Event {
         id: u64,
         trees: Vec<(String, Candidate)>,
     },
+    /// An `apply_first` step has changed the named files of a revision that is being prepared.
+    Rehashed {
+        tree: String,
+        number: u64,
+        identity: String,
+    },
+    /// The build at the path `step` has run.
+    Built {
+        tree: String,
+        step: String,
+        build: Build,
+    },
+    /// An apply of this tree was refused before it had a revision.
+    ApplyRefused(String),
     Prepared {
         id: u64,
     },
@@ -288,6 +302,19 @@ impl Machine {
                 self.changes.push(change);
             }
             Event::Checked { id, trees } => self.checked(id, trees, &mut effects),
+            Event::Rehashed { tree, number, identity } => {
+                if let Some(revision) =
+                    self.revision_mut(&tree, number).filter(|it| it.stage == Stage::Preparing)
+                {
+                    revision.configuration.identity = identity;
+                }
+            }
+            Event::Built { tree, step, build } => {
+                if let Some(ledger) = self.ledgers.get_mut(&tree) {
+                    ledger.builds.insert(step, build);
+                }
+            }
+            Event::ApplyRefused(tree) => self.note_refused_apply(&tree),
             Event::Prepared { id } => self.prepared(id, &mut effects),
             Event::Switched { id, tree } => self.switched(id, &tree),
             Event::Committed { id } => {
@@ -377,6 +404,12 @@ impl Machine {
         self.ledgers.get_mut(tree)?.get_mut(number)
     }
 
+    fn note_refused_apply(&mut self, tree: &str) {
+        if let Some(ledger) = self.ledgers.get_mut(tree) {
+            ledger.is_last_apply_refused = true;
+        }
+    }
+
     fn checked(&mut self, id: u64, trees: Vec<(String, Candidate)>, effects: &mut Vec<Effect>) {
         let Some(change) = self.change_in(id, Phase::Checking).cloned() else { return };
         let shared_refusal = trees.iter().find_map(|(tree, candidate)| {
@@ -407,6 +440,9 @@ impl Machine {
             Candidate::Remove => Role::Removes,
             Candidate::Configure { configuration, differs, retries } => {
                 let ledger = self.ledgers.entry(tree.clone()).or_default();
+                if configuration.cause == Cause::Apply {
+                    ledger.is_last_apply_refused = false;
+                }
                 let same = ledger
                     .current()
                     .filter(|now| !differs && now.configuration.identity == configuration.identity);
@@ -476,6 +512,10 @@ impl Machine {
         let earlier = std::mem::replace(&mut ledger.in_effect, number);
         if let Some(new) = number.and_then(|number| ledger.get_mut(number)) {
             (new.stage, new.fallback) = (Stage::Switching, fallback);
+            // An apply has done this when it was checked, and another one may have been refused since.
+            if new.configuration.cause != Cause::Apply {
+                ledger.is_last_apply_refused = false;
+            }
         }
         match earlier.and_then(|earlier| ledger.get_mut(earlier)) {
             Some(earlier) if earlier.stage == Stage::Live => earlier.stage = Stage::Replaced,
@@ -498,6 +538,9 @@ impl Machine {
             return;
         };
         (revision.stage, revision.fault) = (stage, verdict.clone().err());
+        if stage == Stage::Refused && revision.configuration.cause == Cause::Apply {
+            self.note_refused_apply(tree);
+        }
         for part in self.parts_mut().filter(|part| part.follows(tree, number)) {
             part.verdict.get_or_insert_with(|| verdict.clone());
         }

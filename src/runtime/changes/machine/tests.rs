@@ -429,6 +429,10 @@ fn ledger_after(steps: &str) -> RevisionLedger {
                 machine.step(Event::Recovered { tree: TREE.to_owned(), number: ledger.last_number() });
                 continue;
             }
+            None if step == "refused" => {
+                machine.step(Event::ApplyRefused(TREE.to_owned()));
+                continue;
+            }
             None => configuration(step, Cause::Apply, None),
         };
         deploy(&mut machine, next, verdict);
@@ -440,6 +444,10 @@ fn ledger_after(steps: &str) -> RevisionLedger {
 fn a_rollback_goes_to_the_last_revision_that_served_and_was_not_rolled_back() {
     for (steps, expected) in [
         ("v1, v2", "v1"),
+        ("v1, v2, refused", "v2"),
+        ("v1, v2!, refused", "v1"),
+        ("v1, refused, v2", "v1"),
+        ("v1, v2, refused, to 2, undo v2", "v1"),
         ("v1!, bad!", "v0"),
         ("v1!, recovers, bad!", "v1"),
         ("v1, v2, to 1!", "v2"),

@@ -10,6 +10,7 @@ use crate::record::format::leaf;
 use crate::runtime::plans::set;
 use crate::runtime::recovery::applied::{Applied, Source};
 use crate::tree;
+use crate::tree::named_files::{LaterRelease, Recorded};
 use crate::tree::service::environment_file;
 use crate::tree::syntax::files::{Files, Seen};
 use crate::util::diagnostic::source::is_toml;
@@ -229,10 +230,24 @@ impl Snapshot {
         copy
     }
 
+    pub(in crate::runtime) fn named(&self) -> Recorded {
+        self.seen.named(&self.source.file)
+    }
+
     /// Returns whether both are the same apart from what a rollback does not restore, such as an environment
-    /// file that an init step writes at each start.
-    pub(in crate::runtime) fn differs_only_in_secrets(&self, other: &Snapshot) -> bool {
-        self.without_secrets().identity() == other.without_secrets().identity()
+    /// file that an init step writes at each start, or a cache among the named files.
+    pub(in crate::runtime) fn is_same_release(&self, other: &Snapshot) -> bool {
+        let [own, theirs] = [self, other].map(|snapshot| {
+            let mut copy = snapshot.without_secrets();
+            copy.seen.set_named(&snapshot.source.file, Recorded::default());
+            copy.identity()
+        });
+        own == theirs && !self.named().has_other_origin(&other.named())
+    }
+
+    pub(in crate::runtime) fn as_later_release(&self, earlier: &Snapshot) -> LaterRelease {
+        let changes_only_files = self.files() == earlier.files() && self.vars() == earlier.vars();
+        LaterRelease { recorded: self.named(), changes_only_files }
     }
 
     /// Fills in what was withheld, from the disk and from the `running` variables. Returns the names of those
