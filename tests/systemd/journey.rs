@@ -11,6 +11,14 @@ use crate::support::bed::{program, repository};
 
 const DISK: [&str; 3] = ["/home", "/usr/local", "/var/lib/systemd/linger"];
 
+/// Gives the database's user a new password, restarts its clients with it, and makes PostgreSQL require it.
+const NEW_PASSWORD: &str = r#"password=$(od -An -N16 -tx1 /dev/urandom | tr -d ' ')
+echo "ALTER ROLE CURRENT_USER PASSWORD '$password'" | woodward exec app -- psql
+(umask 077; echo "PGPASSWORD=$password" > shop.env)
+woodward apply shop.toml
+sed -i s/peer/scram-sha-256/ data/db/pg_hba.conf
+woodward signal db HUP"#;
+
 /// Returns the commands in the first shell block of a guide that contains `words`.
 fn block(guide: &str, words: &str) -> Vec<String> {
     let page = fs::read_to_string(repository(&format!("docs/guides/{guide}.md"))).expect("the guide exists");
@@ -124,7 +132,7 @@ fn the_guides_lead_from_the_installation_to_a_new_password() {
     host.run(&[deploying("woodward revisions"), deploying("woodward rollback")].join("\n"));
     host.assert_serves_across_a_reboot("v2");
 
-    let new_password = block("web-stack", "ALTER ROLE").join("\n");
+    let new_password = NEW_PASSWORD.to_owned();
     host.run(&new_password);
     host.assert_serves_across_a_reboot("v2");
     host.run("! psql -w -h $PWD/data -c '' postgres");
@@ -193,4 +201,91 @@ fn the_guide_deploys_code_with_git_pull_and_with_a_switched_link() {
         format!("mkdir -p releases/{page}; echo {} >releases/{page}/serve; {command}", app(page))
     };
     good_bad_and_repaired(&switch, ["v4", "v5"]);
+}
+
+/// Returns the commands that commit a release of the application with a build step.
+fn commit_page(page: &str) -> String {
+    let git = "git -C ../origin -c user.name=ana -c user.email=ana@example.org";
+    format!("echo {page} >../origin/src/page; {git} add .; {git} commit -qm {page}")
+}
+
+/// Returns a host whose repository `origin` has the guide's application with a build step.
+fn host_with_notes(name: &str) -> Host {
+    let host = Host::new(name);
+    host.0.sh("make -C /mnt/checkout install PROGRAM=/mnt/woodward && install -d -o ana /home/ana/shop");
+    // Without `directories`, woodward cannot know that the cache and the uploads are data.
+    host.run(
+        r#"git init -q ../origin; cd ../origin; mkdir app src
+sed -n '/^id *= "notes"/,/^ready/p' /mnt/checkout/docs/guides/web-stack.md | grep -v ^directories >notes.toml
+cp /mnt/checkout/tests/systemd/notes_server.py app/server.py
+printf '%s\n' '#!/bin/sh' 'rm -rf dist; cp -r src dist; date +%N >dist/build-id; ! grep unbuildable src/page' >build
+chmod +x build"#,
+    );
+    host.run(&commit_page("v1"));
+    host
+}
+
+/// Takes the running release `v1` through good and bad deploys. `deploy` and `back` are shell commands.
+fn deploy_notes(host: &Host, file: &str, deploy: &str, back: &str) {
+    host.0.sh("loginctl enable-linger ana");
+    host.run(&block("systemd", "woodward enable")[0].replace("shop.toml", file));
+    host.assert_serves("v1");
+    let release =
+        |page: &str, prefix: &str| host.run(&format!("{}\n{prefix} {{ {deploy}; }}", commit_page(page)));
+    let go_back_to = |page: &str| {
+        host.run(back);
+        host.assert_serves(page);
+        let status = host.run("woodward revisions");
+        assert!(!status.contains("boot"), "{status}");
+        host.run("woodward restart web");
+        host.assert_serves(page);
+    };
+
+    release("v2", "");
+    host.assert_serves("v2");
+
+    release("unbuildable", "!");
+    host.run("woodward rollback");
+    host.assert_serves("v2");
+    go_back_to("v2");
+
+    release("bad", "!");
+    host.run("! woodward rollback");
+    go_back_to("v2");
+
+    release("v3", "");
+    host.assert_serves("v3");
+    release("wrong", "");
+    host.assert_serves("wrong");
+    host.assert_serves_after_a_reboot("wrong");
+    go_back_to("v3");
+    host.assert_serves_after_a_reboot("v3");
+}
+
+#[test]
+fn an_application_with_a_build_step_is_deployed_with_git_pull() {
+    let host = host_with_notes("pull");
+    host.run("git clone -q ../origin .; woodward run -d notes.toml");
+    let commands = block("web-stack", "git pull");
+    deploy_notes(&host, "notes.toml", &commands[0], &commands[1]);
+}
+
+#[test]
+fn an_application_with_a_build_step_is_deployed_with_a_link_and_pruning() {
+    let host = host_with_notes("link");
+    let unpack = "new=$(mktemp -d releases/XXXXXX); git -C ../origin archive HEAD | tar -xC $new; ln -sfn $new current";
+    host.run(&format!("mkdir releases; {unpack}; woodward run -d current/notes.toml"));
+
+    let prune = "ls -d releases/* | grep -vxFf previous | xargs rm -rf";
+    let deploy = format!("readlink current >previous; {prune}; {unpack}; woodward apply current/notes.toml");
+    deploy_notes(
+        &host,
+        "current/notes.toml",
+        &deploy,
+        "ln -sfn $(cat previous) current && woodward rollback",
+    );
+
+    // This release has the same files, and the one that runs is deleted afterwards.
+    host.run("cp -a current/. releases/copy; old=$(readlink current); ln -sfn releases/copy current; woodward apply; rm -r $old");
+    host.assert_serves("v3");
 }
