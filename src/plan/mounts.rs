@@ -36,9 +36,9 @@ impl WorkerPlan {
 }
 
 /// Returns the first bare mount point above one of `paths`.
-pub(crate) fn first_bare<'a>(paths: impl Iterator<Item = &'a Path>) -> Option<MountPoint> {
+pub(crate) fn first_bare<'a>(mut paths: impl Iterator<Item = &'a Path>) -> Option<MountPoint> {
     let bare = LazyCell::new(BareMounts::read);
-    paths.into_iter().find_map(|path| bare.above(path).cloned())
+    paths.find_map(|path| bare.above(path).cloned())
 }
 
 /// Looks for bare mount points on behalf of the services of one tree, in the order of its file.
