@@ -74,6 +74,7 @@ pub(crate) mod real {
         CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, RootCertStore,
         SignatureScheme,
     };
+    use x509_cert::der::asn1::BitStringRef;
     use x509_cert::der::{AnyRef, Decode, Encode, Tag, Tagged};
 
     use super::{Files, Path, TlsError};
@@ -93,6 +94,9 @@ pub(crate) mod real {
     struct Link {
         issuer: Vec<u8>,
         subject: Vec<u8>,
+        public_key: Vec<u8>,
+        signed_part: Vec<u8>,
+        signature: Vec<u8>,
         /// When it expires, in milliseconds since 1970.
         not_after: u64,
     }
@@ -105,22 +109,37 @@ pub(crate) mod real {
             // The first sequence is the signature algorithm (RFC 5280, section 4.1).
             let mut sequences = fields.iter().filter(|field| field.tag() == Tag::Sequence).skip(1);
             let (issuer, validity, subject) = (sequences.next()?, sequences.next()?, sequences.next()?);
+            let key_info: Vec<AnyRef<'_>> = sequences.next()?.decode_as().ok()?;
+            let bits =
+                |field: &AnyRef<'_>| Some(field.decode_as::<BitStringRef<'_>>().ok()?.raw_bytes().to_vec());
 
             let times: Vec<AnyRef<'_>> = validity.decode_as().ok()?;
             let end = x509_cert::time::Time::from_der(&times.get(1)?.to_der().ok()?).ok()?;
             Some(Link {
                 issuer: issuer.value().to_vec(),
                 subject: subject.value().to_vec(),
+                public_key: bits(key_info.get(1)?)?,
+                signed_part: whole.first()?.to_der().ok()?,
+                signature: bits(whole.get(2)?)?,
                 not_after: end.to_unix_duration().as_millis().try_into().ok()?,
             })
         }
+
+        /// The name alone does not show that, because a new CA often has the name of the one that it replaces.
+        fn has_issued(&self, other: &Link) -> bool {
+            let mut algorithms = ring::default_provider().signature_verification_algorithms.all.iter();
+            self.subject == other.issuer
+                && algorithms.any(|it| {
+                    it.verify_signature(&self.public_key, &other.signed_part, &other.signature).is_ok()
+                })
+        }
     }
 
-    /// Returns when the chain of a server's certificate expires. Only its issuers count, each with its newest
+    /// Returns when the chain of a certificate expires. Only its issuers count, each with its newest
     /// certificate, because servers and bundles keep certificates that have been replaced.
     fn chain_expiry<'c>(leaf: &'c Link, sent: &'c [Link], cas: &'c [Link]) -> u64 {
         let issuer = |of: &Link, among: &'c [Link]| {
-            among.iter().filter(|link| link.subject == of.issuer).max_by_key(|link| link.not_after)
+            among.iter().filter(|link| link.has_issued(of)).max_by_key(|link| link.not_after)
         };
 
         let (mut link, mut expiry) = (leaf, leaf.not_after);
@@ -180,10 +199,15 @@ pub(crate) mod real {
             let config = match (&files.certificate, &files.key) {
                 (Some(certificate), Some(key)) => {
                     let shown = certificates(certificate)?;
-                    let first = shown.iter().filter_map(Link::of).map(|link| link.not_after).min();
+                    let links: Vec<Link> = shown.iter().filter_map(Link::of).collect();
+                    let first = links.iter().map(|link| link.not_after).min();
                     let first =
                         first.ok_or_else(|| unusable(certificate, "it is not an X.509 certificate"))?;
                     expiries.push((format!("the certificate {}", certificate.display()), first));
+                    let chain = chain_expiry(&links[0], &links[1..], &cas);
+                    if expiries.iter().all(|(_, expiry)| chain < *expiry) {
+                        expiries.push((format!("the certificate chain of {}", certificate.display()), chain));
+                    }
 
                     let secret = provider.key_provider.load_private_key(private_key(key)?);
                     let pair = CertifiedKey::new(shown, secret.map_err(|error| unusable(key, error))?);

@@ -172,6 +172,26 @@ fn an_intermediate_certificate_of_etcd_is_reported_before_it_expires() {
 }
 
 #[test]
+fn a_new_ca_with_the_same_name_does_not_hide_the_expiry_of_the_old_one() {
+    fn chain(directory: &Path) {
+        let script = "key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+            openssl req -x509 $key -days 2 -keyout old.key -out old.pem -subj /CN=ca
+            openssl req -x509 $key -days 900 -keyout new.key -out new.pem -subj /CN=ca
+            echo subjectAltName=IP:127.0.0.1 >uses
+            openssl req $key -keyout server.key -subj /CN=server |
+                openssl x509 -req -CA old.pem -CAkey old.key -set_serial 1 -days 100 -extfile uses -out server.pem
+            cat old.pem new.pem >ca.pem; cp server.pem client.pem; cp server.key client.key";
+        let made = Command::new("sh").args(["-ec", script]).current_dir(directory).output().expect("sh runs");
+        assert!(made.status.success(), "{made:?}");
+    }
+
+    let etcd =
+        Etcd::prepared(1, "https", &["--cert-file={dir}/server.pem", "--key-file={dir}/server.key"], chain);
+    let bed = node("m0", &etcd, &format!("etcd_ca = {:?}\n", etcd.file("ca.pem")));
+    assert_eq!(message(&bed, "the certificate chain of")["kind"], "failover_unavailable");
+}
+
+#[test]
 fn a_certificate_and_a_quota_are_reported_before_they_run_out() {
     let flags = [
         "--cert-file={dir}/server.pem",
