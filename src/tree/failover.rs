@@ -13,12 +13,31 @@ use super::keys;
 use super::syntax::decode::check_id;
 use super::syntax::decoded::{DecodedTable, TypedValue};
 use super::syntax::value::{Table, TableEntry, Value};
+use crate::plan::WorkerPlan;
 pub use crate::plan::failover::*;
+use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
 use crate::util::values::encoding;
 
 /// The keys that apply only to woodward's own cluster, not to Pacemaker.
 const ETCD_ONLY_KEYS: &[&str] = &["timing", "gate", "isolate", "policy", "failsafe"];
+
+/// Warns about one-shots that expect their stop command to undo them when the group leaves, as it would under
+/// systemd with `RemainAfterExit=`.
+pub(super) fn warn_about_lasting_steps(report: &mut Report, tree: &Table, workers: &[WorkerPlan]) {
+    let Some(entry) = tree.entry("failover") else { return };
+    let is_plain = |worker: &&WorkerPlan| worker.container.is_none() && worker.unit.is_none();
+
+    for worker in workers.iter().filter(is_plain).filter(|it| it.is_step() && it.stop.command.is_some()) {
+        let message = format!(
+            "the `stop.command` of {} does not run when the group leaves a node, because a one-shot has exited by then",
+            worker.path
+        );
+        report.warning(entry.key_span, message).hint(
+            "use a service with `command = \"sleep infinity\"`, which mounts in `before_start` and unmounts in `after_stop`",
+        );
+    }
+}
 
 /// Reads the root's `[failover]` table, if it has one, and reports all problems in it.
 pub(super) fn read(

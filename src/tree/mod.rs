@@ -478,6 +478,7 @@ fn plan_root(
     let failover = failover::read(&mut reader.vars, tree, &settings, &id);
     if failover.is_some() {
         service::contained::reject_docker_in_failover(reader, tree);
+        failover::warn_about_lasting_steps(&mut reader.vars.report, tree, &reader.workers);
         let failsafe = failover::is_failsafe(&settings);
         reader.workers.iter_mut().for_each(|worker| worker.failsafe = failsafe);
     }
