@@ -9,7 +9,7 @@ use std::time::Duration;
 use woodward_engine::Time;
 
 use super::arrival::{await_services, describe_departure, failure_on};
-use super::handover::{expect_handover, follow_handover};
+use super::handover::{Requested, expect_handover, follow_handover};
 use super::{Connection, as_json};
 use crate::control::cluster::condition::{ClusterReport, why_nowhere_to_go};
 use crate::control::cluster::sheet::{Part, Sheet};
@@ -177,18 +177,24 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     // carried out or refused.
     let asked = clock::now();
     let mut was_requested = false;
-    let after = follow_handover(&mut member, std::slice::from_ref(&group), args.wait.timeout, |sheet| {
-        let part = sheet.group(&group)?;
-        progress.update(part);
-        watch.waiting_for(describe_next_step(part));
+    let after = follow_handover(
+        &mut member,
+        std::slice::from_ref(&group),
+        Requested::ForGroup,
+        args.wait.timeout,
+        |sheet| {
+            let part = sheet.group(&group)?;
+            progress.update(part);
+            watch.waiting_for(describe_next_step(part));
 
-        let moved = part.epoch > before.epoch && is_settled(part);
-        was_requested |= part.wish.is_some();
-        let gone = part.wish.is_none() && (was_requested || clock::now() > asked + PROPAGATION_TIME);
-        // A group without a node is still moving: its node is being fenced.
-        let given_up = gone && part.node.is_some() && part.epoch == before.epoch && is_settled(part);
-        (moved || given_up).then(|| part.clone())
-    })?;
+            let moved = part.epoch > before.epoch && is_settled(part);
+            was_requested |= part.wish.is_some();
+            let gone = part.wish.is_none() && (was_requested || clock::now() > asked + PROPAGATION_TIME);
+            // A group without a node is still moving: its node is being fenced.
+            let given_up = gone && part.node.is_some() && part.epoch == before.epoch && is_settled(part);
+            (moved || given_up).then(|| part.clone())
+        },
+    )?;
     progress.close();
 
     let Some(part) = after else { return timed_out(&group, "move", args.wait.timeout) };
@@ -208,6 +214,14 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     if let (Some(on), None, Some("active")) = (&part.node, missed, part.phase.as_deref()) {
         await_services(&member, std::slice::from_ref(&part), &action, asked + args.wait.timeout, &watch)?;
         member.warn_if_worse(verdicts.as_ref());
+        if let Some(preferred) =
+            part.candidates.first().filter(|first| first.node != *on && member.status.engine.is_none())
+        {
+            report::print_stderr(format_args!(
+                "note: no failback to {} follows a manual move",
+                preferred.node
+            ));
+        }
         return print_result(
             &mut member,
             &args.request.output,
@@ -251,7 +265,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let quiet = args.request.output.json;
     let asked = clock::now();
     let mut was_drained = false;
-    let done = follow_handover(&mut member, &moved, args.wait.timeout, |sheet| {
+    let done = follow_handover(&mut member, &moved, Requested::ForNode, args.wait.timeout, |sheet| {
         let mut all = sheet.node(&node)?.drained.is_some();
         let is_overdue = sheet.engine.is_none() && clock::now() > asked + PROPAGATION_TIME;
         if !all && (was_drained || is_overdue) {
@@ -284,7 +298,9 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
 
     let action = format!("drain {node}");
     for (before, part) in moved.iter().filter_map(|name| before.group(name).zip(sheet.group(name))) {
-        check_not_returned(&action, before, part)?;
+        if part.from != part.node || why_nowhere_to_go(&sheet, part).is_none() {
+            check_not_returned(&action, before, part)?;
+        }
     }
 
     let stays = |part: &&Part| part.node.as_deref() == Some(&node);
@@ -334,7 +350,7 @@ fn check_not_returned(action: &str, before: &Part, part: &Part) -> Result<(), Fa
             Err(Failure::new(Code::Failed, format!("cannot {action}: {}", describe_departure(part)))
                 .hint(hint))
         }
-        Some(target) => Err(failure_on(action, &part.group, target, &describe_departure(part))),
+        Some(target) => Err(failure_on(action, part, target, &describe_departure(part))),
         None => Ok(()),
     }
 }

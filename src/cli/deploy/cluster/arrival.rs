@@ -39,7 +39,10 @@ pub(super) fn await_services(
         for part in open {
             match judge(&report, part, is_overdue, watch) {
                 Some(Ok(())) => {}
-                Some(Err(why)) => return Err(failure(action, part, &why)),
+                Some(Err(why)) => {
+                    let now = report.sheet.group(&part.group).unwrap_or(part);
+                    return Err(failure_on(action, now, part.node.as_deref().unwrap_or_default(), &why));
+                }
                 None => pending.push(part),
             }
         }
@@ -100,13 +103,18 @@ pub(super) fn describe_departure(part: &Part) -> String {
     format!("{} is now on {} ({})", part.group, part.node.as_deref().unwrap_or("no node"), part.why)
 }
 
-/// Returns the failure of a command whose group has failed on the node in `part`.
-fn failure(action: &str, part: &Part, why: &str) -> Failure {
-    failure_on(action, &part.group, part.node.as_deref().unwrap_or_default(), why)
-}
+/// Returns the failure of a command whose group has not stayed up on `node`, and is now as in `part`.
+pub(super) fn failure_on(action: &str, part: &Part, node: &str, why: &str) -> Failure {
+    let group = &part.group;
+    let is_avoided = part.candidates.iter().any(|one| one.node == node && one.avoided.is_some());
 
-pub(super) fn failure_on(action: &str, group: &str, node: &str, why: &str) -> Failure {
-    Failure::new(Code::Failed, format!("cannot {action}: {why}")).hint(format!(
-        "find the cause with `woodward why {group}` on {node}, fix it, run `woodward cluster forgive {group}`, and repeat this command"
-    ))
+    Failure::new(Code::Failed, format!("cannot {action}: {why}")).hint(if is_avoided {
+        format!(
+            "find the cause with `woodward why {group}` on {node}, fix it, run `woodward cluster forgive {group}`, and repeat this command"
+        )
+    } else if part.node.as_deref() == Some(node) {
+        format!("find the cause with `woodward why {group}` on {node}")
+    } else {
+        format!("woodward cluster why {group}")
+    })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::act::POLL_INTERVAL;
 use super::{Backend, Connection};
 use crate::control::client::routes;
-use crate::control::cluster::sheet::Sheet;
+use crate::control::cluster::sheet::{Sheet, Wish};
 use crate::os::clock;
 use crate::record::format::{from_rfc3339, printable};
 use crate::record::waits::{OpenWait, WaitKind, WaitReason};
@@ -19,18 +19,36 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A group that another node has not begun to stop after this time is probably delayed there.
 const REMOTE_HINT_DELAY: Duration = Duration::from_secs(5);
 
+/// What a command has stored. A request for a group replaces an earlier one, and takes precedence over a drain.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Requested {
+    ForGroup,
+    ForNode,
+}
+
+/// Returns the `groups` for which no other request than `own` is stored.
+fn own_groups(sheet: &Sheet, groups: &[String], own: Option<&Wish>) -> Vec<String> {
+    let is_own = |group: &&String| sheet.group(group).is_some_and(|part| part.wish.as_ref() == own);
+    groups.iter().filter(is_own).cloned().collect()
+}
+
 /// Makes Ctrl-C cancel a handover of `groups` from the moment that it waits. Call this before the request.
 pub(super) fn expect_handover(member: &Connection, groups: &[String]) {
+    cancel_on_interrupt(member, &own_groups(&member.status, groups, None));
+}
+
+fn cancel_on_interrupt(member: &Connection, groups: &[String]) {
     if let Backend::Woodward { endpoint, .. } = &member.backend {
         own_wait::cancel_on_interrupt(&endpoint.socket, Cancellable::Expected(groups.to_vec()));
     }
 }
 
 /// Polls the cluster status until `done` returns a value, and lets Ctrl-C cancel a waiting handover of
-/// `groups`. Returns `None` if `within` passes first.
+/// `groups` unless another operator has requested it. Returns `None` if `within` passes first.
 pub(super) fn follow_handover<T>(
     member: &mut Connection,
     groups: &[String],
+    requested: Requested,
     within: Duration,
     mut done: impl FnMut(&Sheet) -> Option<T>,
 ) -> Result<Option<T>, Failure> {
@@ -38,6 +56,8 @@ pub(super) fn follow_handover<T>(
     let is_woodward = matches!(member.backend, Backend::Woodward { .. });
     let mut answered_at = began;
     let mut known = None;
+    let mut wish = None;
+    let mut cancellable = own_groups(&member.status, groups, None);
     let mut hint_at = is_woodward.then(|| began + REMOTE_HINT_DELAY);
 
     for () in attempts(POLL_INTERVAL, within) {
@@ -53,7 +73,16 @@ pub(super) fn follow_handover<T>(
                 if hint_at.take_if(|at| *at <= answered_at).is_some() {
                     point_to_owner(sheet, groups);
                 }
-                follow_wait(member, groups, &mut known);
+
+                if requested == Requested::ForGroup && wish.is_none() {
+                    wish = groups.iter().find_map(|group| sheet.group(group)?.wish.clone());
+                }
+                let own = own_groups(sheet, groups, wish.as_ref());
+                if own != cancellable {
+                    cancel_on_interrupt(member, &own);
+                    cancellable = own;
+                }
+                follow_wait(member, &cancellable, &mut known);
             }
             Err(_) if is_woodward && clock::now() < answered_at + RECONNECT_TIMEOUT => {}
             Err(failure) => return Err(failure),

@@ -147,7 +147,8 @@ fn describe_location(part: &Part, now: u64) -> String {
     match (&part.node, part.phase.as_deref()) {
         (Some(node), Some("active") | None) if part.since == 0 => format!("{group}: on {node}"),
         (Some(node), Some("stopped")) => format!("{group}: stopped on {node}"),
-        (Some(node), Some("active") | None) => format!("{group}: on {node} for {ago}: {}", part.why),
+        // The reason for a move that is over would read like a present error.
+        (Some(node), Some("active") | None) => format!("{group}: on {node} for {ago}"),
         (Some(node), Some(phase)) => format!("{group}: {phase} on {node}: {}", part.why),
         (None, _) if part.since == 0 => format!("{group}: on no node: {}", part.why),
         (None, _) => format!("{group}: on no node for {ago}: {}", part.why),
@@ -172,7 +173,7 @@ mod tests {
     fn the_location_of_a_remote_group_is_described() {
         let lines: Vec<String> =
             degraded_cluster().groups.iter().map(|part| describe_location(part, NOW)).collect();
-        assert_eq!(lines[0], "acs: on gas02 for 4m: its node was dead: no heartbeat for 3s");
+        assert_eq!(lines[0], "acs: on gas02 for 4m");
         assert_eq!(lines[1], "grid: starting on gas03: moved by ana: \"disk of gas02\"");
         assert!(
             lines[2].starts_with("integral: on no node for 10m: no node is able to run it: gas01"),

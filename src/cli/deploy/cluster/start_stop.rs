@@ -12,7 +12,7 @@ use super::act::{
     print_result, refuse_while_unfenced, submit, timed_out,
 };
 use super::arrival::await_services;
-use super::handover::{expect_handover, follow_handover};
+use super::handover::{Requested, expect_handover, follow_handover};
 use super::{Backend, Connection};
 use crate::cli::control::act as local;
 use crate::cli::control::selection::Selection;
@@ -77,18 +77,24 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
         return print_result(&mut member, output, &format!("{group}: stop requested; not waiting for it"));
     }
 
-    let part = follow_handover(&mut member, std::slice::from_ref(&group), args.wait.timeout, |sheet| {
-        let part = sheet.group(&group)?;
-        let node = part.node.as_deref().unwrap_or("its node");
-        watch.waiting_for(match part.waits {
-            Some(_) => format!("{node} to be fenced, or for `woodward cluster confirm {node}`"),
-            None => format!("{group} to stop on {node}"),
-        });
+    let part = follow_handover(
+        &mut member,
+        std::slice::from_ref(&group),
+        Requested::ForGroup,
+        args.wait.timeout,
+        |sheet| {
+            let part = sheet.group(&group)?;
+            let node = part.node.as_deref().unwrap_or("its node");
+            watch.waiting_for(match part.waits {
+                Some(_) => format!("{node} to be fenced, or for `woodward cluster confirm {node}`"),
+                None => format!("{group} to stop on {node}"),
+            });
 
-        // The daemon responds only when it has seen the request, so a missing one has been handled.
-        let is_pending = sheet.engine.is_some() || part.wish.as_ref().is_some_and(Wish::is_stop);
-        (is_stopped(part) || !is_pending).then(|| part.clone())
-    })?;
+            // The daemon responds only when it has seen the request, so a missing one has been handled.
+            let is_pending = sheet.engine.is_some() || part.wish.as_ref().is_some_and(Wish::is_stop);
+            (is_stopped(part) || !is_pending).then(|| part.clone())
+        },
+    )?;
 
     let Some(part) = part else { return timed_out(&group, "stop", args.wait.timeout) };
     if let Some((_, failure)) = split_failed_cleanup(&part.why).filter(|_| is_stopped(&part)) {
