@@ -13,7 +13,7 @@ use crate::plan::ChildPath;
 use crate::plan::mounts::{Words, directory_after_stop};
 use crate::record::events::fact::FactLine;
 use crate::runtime::command;
-use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
+use crate::runtime::hosts::groups::pending_hooks::{self, PendingHooks};
 use crate::util::sort::StableSort;
 
 /// Runs all pending hooks of a group, in reverse order of its tree file.
@@ -55,7 +55,20 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                 if ended.status == ExitStatus::Code(0) { Ok(()) } else { Err(ended.describe()) }
             };
 
-            if let Err(why) = attempt.await {
+            let result = attempt.await;
+            let declared = worker.map_or(&[][..], |worker| &worker.after_stop).iter().enumerate();
+            let own = declared
+                .filter(|(_, hook)| !crate::plan::container::is_internal_hook(hook))
+                .nth_back(hooks.commands.len() - 1);
+            let failure = result.as_ref().err().map(|why| format!("after_stop {}: {why}", hook[0]));
+            pending_hooks::record_result(
+                &means.run,
+                &hooks.path,
+                own.map_or(0, |(at, _)| at),
+                failure.as_deref(),
+            );
+
+            if let Err(why) = result {
                 let why = crate::util::secrets::hide(&plan.secrets, &why);
                 let text = format!("the after_stop hook {} failed after the lease expired: {why}", hook[0]);
                 let record = means.dispatcher.record();

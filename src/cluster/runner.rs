@@ -37,7 +37,7 @@ use crate::os::{Os, TreeGroup};
 use crate::plan::failover::Failover;
 use crate::runtime::Handle;
 use crate::runtime::durable::Data;
-use crate::runtime::hosts::groups::{Happening, News, Token, pending_hooks};
+use crate::runtime::hosts::groups::{Happening, News, Token};
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
@@ -77,8 +77,12 @@ pub(super) struct RunnerContext {
     pub(super) run: PathBuf,
     /// Held for reading while late `after_stop` hooks run.
     pub(super) late_hooks_lock: Arc<RwLock<()>>,
+    /// The groups that may have processes, or hooks that have yet to run.
+    pub(super) unfinished: Arc<Mutex<HashSet<Name>>>,
     /// The groups that are about to start again in the epoch in which they were stopped.
     pub(super) restarts: Arc<Mutex<HashSet<(Name, Epoch)>>>,
+    /// The channel for the groups that are no longer `unfinished`.
+    pub(super) finished: UnboundedSender<Name>,
     /// The channel for input events to the cluster task.
     pub(super) events: UnboundedSender<Event>,
 }
@@ -129,6 +133,7 @@ impl GroupRunner {
         context: RunnerContext,
         running: Option<Epoch>,
     ) -> (impl Future<Output = ()> + Send + use<>, UnboundedSender<RunnerMessage>) {
+        context.unfinished.locked().insert(group.clone());
         let (tell, messages) = unbounded_channel();
         let life =
             GroupRunner { group: group.clone(), context, messages, pending_start: None, link_watcher: None };
@@ -140,10 +145,7 @@ impl GroupRunner {
             Some(epoch) => {
                 self.supervise(Activation { epoch, activated: epoch.0, step: Step::Starting }).await
             }
-            None => {
-                self.run_late_hooks().await;
-                self.forget_failed_cleanup();
-            }
+            None => self.run_late_hooks().await,
         }
         loop {
             let start = match self.pending_start.take() {
@@ -167,6 +169,7 @@ impl GroupRunner {
     async fn start(&mut self, (epoch, term): (Epoch, Term)) {
         match self.prepare(epoch, term).await {
             Ok(Some(token)) => {
+                self.context.unfinished.locked().insert(self.group.clone());
                 self.context.dispatcher.activate(&self.group, token);
                 self.supervise(Activation { epoch, activated: epoch.0, step: Step::Starting }).await;
             }
@@ -296,9 +299,7 @@ impl GroupRunner {
         let Some(TreeOutcome { step, how }) = self.wait_for_end(tree).await else { return };
         self.tear_down(epoch).await;
         self.run_late_hooks().await;
-        if step == Step::LeaseEnded {
-            self.forget_failed_cleanup();
-        } else {
+        if step != Step::LeaseEnded {
             self.report_down(epoch, how);
         }
     }
@@ -360,7 +361,7 @@ impl GroupRunner {
                     Happening::Restarted if tree.step == Step::Up => {
                         self.report(Event::Restarted { group: self.group.clone() });
                     }
-                    // A stuck service in a running group is handled by its tree.
+                    // The engine gives a process of a running group more time.
                     Happening::Stuck if tree.step == Step::Stopping => {
                         self.report(Event::Stuck { group: self.group.clone(), epoch: tree.epoch });
                     }
@@ -396,7 +397,7 @@ impl GroupRunner {
         loop {
             tokio::select! {
                 biased;
-                () = &mut hooks => return,
+                () = &mut hooks => break,
                 Some(word) = self.messages.recv() => match word {
                     RunnerMessage::Start { epoch, term } => self.pending_start = Some((epoch, term)),
                     RunnerMessage::Stop { epoch } if self.pending_start.is_some_and(|(next, _)| next == epoch) => {
@@ -408,11 +409,10 @@ impl GroupRunner {
                 },
             }
         }
-    }
 
-    /// Without a lease, the other nodes treat this node as lost, whatever its hooks have done.
-    fn forget_failed_cleanup(&self) {
-        pending_hooks::take_failure(&self.context.run, &self.group);
+        self.context.unfinished.locked().remove(&self.group);
+        // The task can be gone only when the daemon is exiting.
+        let _ = self.context.finished.send(self.group.clone());
     }
 
     fn adopt_epoch(&self, tree: &mut Activation, epoch: Epoch) {

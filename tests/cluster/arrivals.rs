@@ -105,3 +105,21 @@ fn an_apply_does_not_stop_a_service_for_a_program_that_is_missing() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("new of g/other was not found"), "{output:?}");
     assert_eq!(n0.pid("g/other"), pid);
 }
+
+#[test]
+fn a_plain_stop_lasts_through_a_restart_in_place_and_ends_when_the_group_leaves() {
+    let etcd = Etcd::with_members(1);
+    let [n0, n1] =
+        pair(&etcd, &GROUP.replace("limit.min_uptime = \"10s\"", "after_stop = 'test ! -e DIR/busy'"));
+    n0.client_ok(&["stop", "g/a"]);
+
+    let busy = n0.write("busy", "");
+    failure(&n0, &["cluster", "move", "g", "n1"]);
+    assert!(!n0.client(&["is-up", "g/a"]).status.success());
+
+    std::fs::remove_file(busy).expect("it exists");
+    n0.client_ok(&["cluster", "move", "g", "n1"]);
+    n1.client_ok(&["cluster", "move", "g", "n0"]);
+    n0.client_ok(&["is-up", "g/a"]);
+    assert!(!n0.client_ok(&["status"]).contains("stopped by"));
+}

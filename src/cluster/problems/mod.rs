@@ -303,6 +303,7 @@ impl ClusterProblems {
             survey.conditions.insert(key_of(&kind, name), condition);
         }
 
+        self.survey_cleanups(view, group, condition, survey);
         release::survey(view, group, self.sources.iter().find(|source| source.id == **name), survey);
 
         let is_here = owner_of(view, name) == Some(&self.me);
@@ -316,6 +317,30 @@ impl ClusterProblems {
                 let wait = view.register.wait_for(&self.me).unwrap_or_default().as_millis() as u64;
                 survey.faults.push(after(CONTACT.max(2 * wait), texts::no_failsafe(name, why)));
             }
+        }
+    }
+
+    fn survey_cleanups(&self, view: &View, group: &Group, condition: Condition, survey: &mut Survey) {
+        let subject = |node: &Name| format!("cleanup {node} {}", group.name);
+        let without_failure = if view.term.is_some() { Condition::Healthy } else { Condition::Unknown };
+        for node in &group.nodes {
+            survey
+                .conditions
+                .insert(key_of(&ProblemKind::FailoverUnavailable, &subject(node)), without_failure);
+        }
+
+        for (node, failure) in view.register.failed_cleanups(&group.name) {
+            let is_retried = view.register.owner(&group.name).is_some_and(|(_, owner)| {
+                owner.node.as_ref() == Some(&node) && matches!(owner.why, Why::GaveUp(_) | Why::Late)
+            });
+            let is_down = is_retried && condition == Condition::Starting;
+
+            let mut finding = after(CERTAIN, texts::failed_cleanup(&group.name, &node, failure, is_down));
+            if let Some(details) = &mut finding.cluster {
+                details.subject = subject(&node);
+                details.is_delegated = node != self.me && is_alive(view, &node);
+            }
+            survey.faults.push(finding);
         }
     }
 

@@ -10,9 +10,9 @@ use woodward_engine::cluster::{Key, Name, Value};
 
 use super::{CERTAIN, GENERAL, after, texts};
 use crate::alert::monitor::finding::{Survey, key_of};
-use crate::cluster::survival::Evidence;
 use crate::cluster::survival::obstacle::Obstacle;
 use crate::cluster::survival::self_check::Published;
+use crate::cluster::survival::{Evidence, lack_of};
 use crate::record::analysis::condition::{Condition, ProblemKind};
 
 /// The time for a daemon to come back, or for a deploy to copy its last files.
@@ -108,6 +108,13 @@ pub(super) fn survey(evidence: Evidence<'_>) -> Survey {
     for subject in [MEMBERS, SEPARATE, QUOTA, CERTIFICATE] {
         let condition = known(evidence.etcd.inventory.is_some());
         survey.conditions.insert(key_of(&ProblemKind::FailoverUnavailable, subject), condition);
+    }
+    // What a standby lacks is not resolved by a takeover, after which it is no longer the standby.
+    for group in &view.groups {
+        let alive = group.nodes.iter().filter(|node| evidence.is_alive(node));
+        for (subject, _) in alive.filter_map(|node| classify(&lack_of(&view.register, &group.name, node)?)) {
+            survey.conditions.insert(key_of(&ProblemKind::FailoverUnavailable, &subject), Condition::Unknown);
+        }
     }
     survey.conditions.insert(key_of(&ProblemKind::NodeDead, ""), known(true));
     for node in nodes {

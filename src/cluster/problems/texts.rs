@@ -235,6 +235,22 @@ pub(super) fn stuck(group: &str, me: &str) -> Finding {
     text.until(EventKind::GroupActive, format!("{group} is up again"))
 }
 
+/// Describes an `after_stop` hook that has failed. It is critical if it keeps a failed group from moving.
+pub(super) fn failed_cleanup(group: &str, node: &str, failure: &str, is_down: bool) -> Finding {
+    let text = Text {
+        kind: ProblemKind::FailoverUnavailable,
+        severity: if is_down { Critical } else { Warning },
+        group,
+        headline: format!("the cleanup of {group} has failed on {node}"),
+        cause: format!("{failure}. {node} may still hold the group's disk, so no failback is attempted."),
+        advice: format!(
+            "Read `woodward logs {group}` on {node}, and fix the hook or its cause. If the group does not run \
+             there, clean up manually. Then run `woodward cluster forgive {group} {node}`."
+        ),
+    };
+    text.until(EventKind::ProblemClosed, format!("the failed cleanup of {group} on {node} no longer counts"))
+}
+
 pub(super) fn no_failsafe(group: &str, why: &str) -> Finding {
     let text = Text {
         kind: ProblemKind::FailsafeUnavailable,

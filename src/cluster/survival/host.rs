@@ -4,6 +4,7 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::usage::{Host, Usage};
 use crate::plan::container::{Root, is_internal_hook};
@@ -11,9 +12,12 @@ use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Check, Probe, WorkerPlan, accounts, command_line};
 use crate::tree::named_files::had_files;
 use crate::util::input::hang;
+use crate::util::mounts::Mount;
 
 /// The most missing things that are named. They are published in etcd.
 const MAX_NAMED: usize = 3;
+/// How long a file server may take to answer.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Something that a service cannot start without.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -77,6 +81,10 @@ struct Needs<'a> {
     created: Vec<&'a Path>,
     /// Whether a hook or a one-shot has run by now.
     may_have_mounted: bool,
+    /// Whether the group has a command that could unmount a disk.
+    may_unmount: bool,
+    /// The mount points that have been checked.
+    mounts: HashSet<&'a Path>,
     lacks: Lacks,
 }
 
@@ -87,6 +95,10 @@ pub(super) struct Lacks {
     pub(super) needs: Vec<String>,
     /// The first directory that a start would create empty.
     pub(super) data: Option<String>,
+    /// The first of the `needs` that is a file system.
+    pub(super) storage: Option<String>,
+    /// A mount point that does not respond.
+    pub(super) hung: Option<String>,
 }
 
 impl<'a> Needs<'a> {
@@ -96,11 +108,34 @@ impl<'a> Needs<'a> {
         self.lacks.needs.extend(new);
     }
 
+    fn report_storage(&mut self, clause: String) {
+        self.lacks.storage.get_or_insert_with(|| clause.clone());
+        self.report(Some(clause));
+    }
+
+    /// Checks the file system that is mounted above a directory.
+    fn add_mount(&mut self, directory: &Path) {
+        let Some(mount) = self.host.own_mount(directory) else { return };
+        if !self.mounts.insert(&mount.point) {
+            return;
+        }
+
+        let point = mount.point.display();
+        let is_exclusive =
+            self.may_have_mounted && self.may_unmount && self.host.noauto.contains(&mount.point);
+        if is_hung(mount) {
+            self.lacks.hung = Some(point.to_string());
+            self.report_storage(format!("the file system of {point} does not respond"));
+        } else if is_exclusive && self.usage.has_mounted(directory) {
+            self.report(Some(format!("{point} is `noauto`, but is mounted on this standby too")));
+        }
+    }
+
     /// Returns whether a path can be checked, and reports the mount point above it if that should be mounted.
     fn is_visible(&mut self, path: &Path) -> bool {
         let Some(point) = self.host.bare.above(path) else { return true };
         if !(point.is_noauto && self.may_have_mounted) {
-            self.report(Some(format!("{} is not mounted", point.path.display())));
+            self.report_storage(format!("{} is not mounted", point.path.display()));
         }
         false
     }
@@ -155,6 +190,7 @@ impl<'a> Needs<'a> {
         self.created.extend(worker.directories.iter().map(PathBuf::as_path));
         for directory in worker.data_directories() {
             let clause = if self.is_visible(directory) {
+                self.add_mount(directory);
                 self.lacks.data = self.lacks.data.take().or_else(|| self.usage.check_data(directory));
                 self.usage.check_directory(worker, directory, self.host)
             } else {
@@ -218,6 +254,17 @@ impl<'a> Needs<'a> {
     }
 }
 
+/// Returns whether the server of a file system does not answer. Unlike `stat`, `statvfs` is not cached.
+fn is_hung(mount: &Mount) -> bool {
+    let has_server = ["nfs", "cifs", "smb", "fuse", "ceph", "9p", "lustre"]
+        .iter()
+        .any(|it| mount.file_system.starts_with(it));
+    let ask = |point: &Path| nix::sys::statvfs::statvfs(point).map(drop).map_err(std::io::Error::from);
+
+    has_server
+        && hang::within(&mount.point, SERVER_TIMEOUT, ask).is_err_and(|error| hang::is_unanswered(&error))
+}
+
 /// Returns the command that `woodward guard` would run.
 fn guarded_by(command: &[String]) -> Option<&[String]> {
     let [program, verb, arguments @ ..] = command else { return None };
@@ -246,6 +293,11 @@ pub(super) fn lacks(workers: &[WorkerPlan], host: &Host, usage: &Usage) -> Lacks
         checked: HashSet::new(),
         created: Vec::new(),
         may_have_mounted: false,
+        may_unmount: workers
+            .iter()
+            .flat_map(|it| it.after_stop.iter().chain(&it.stop.command))
+            .any(|it| !is_internal_hook(it)),
+        mounts: HashSet::new(),
         lacks: Lacks::default(),
     };
     workers.iter().filter(|worker| !worker.task && worker.unit.is_none()).for_each(|it| needs.add_worker(it));

@@ -25,6 +25,8 @@ use crate::util::sync::Locked;
 use crate::util::task::spawn_blocking;
 
 const HOST_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval while a mount is missing. An operator may mount it and move the group at once.
+const MOUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between two checks while the cluster state keeps changing.
 const MIN_HOST_INTERVAL: Duration = Duration::from_millis(200);
 const ETCD_INTERVAL: Duration = Duration::from_secs(10);
@@ -84,6 +86,8 @@ impl Inspector {
 
             let groups;
             (groups, sockets) = checked.await.unwrap_or_default();
+            let interval =
+                if groups.values().any(|it| it.storage.is_some()) { MOUNT_INTERVAL } else { HOST_INTERVAL };
             {
                 let mut results = self.0.results.locked();
                 if results.plan_number == plan_number && results.groups != groups {
@@ -94,7 +98,7 @@ impl Inspector {
 
             sleep(MIN_HOST_INTERVAL).await;
             // Either outcome makes the next check due.
-            let _ = timeout(HOST_INTERVAL, self.0.outdated.notified()).await;
+            let _ = timeout(interval, self.0.outdated.notified()).await;
         }
     }
 
@@ -193,7 +197,8 @@ fn check_groups(
         let other = owner.filter(|owner| **owner != view.me);
         let theirs = other.and_then(|owner| Published::of(&view.register, owner).usage(name));
         let parsed = theirs.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        let host::Lacks { needs: mut lacks, data } = host::lacks(&plan.workers, &host, &parsed);
+        let host::Lacks { needs: mut lacks, data, storage, hung } =
+            host::lacks(&plan.workers, &host, &parsed);
         lacks.extend(failover.addresses.iter().find_map(|it| match address::check(it) {
             Err(NetError::Taken { on, .. }) if other.is_some() => {
                 Some(format!("{} is already on {on}", it.ip))
@@ -209,6 +214,11 @@ fn check_groups(
             _ => None,
         });
 
+        let is_failing = dispatcher
+            .states()
+            .within(name)
+            .any(|child| child.cause().is_some_and(Cause::is_failure) && child.failing_since.is_some());
+
         groups.insert(
             name.clone(),
             GroupCheck {
@@ -216,6 +226,8 @@ fn check_groups(
                 basis: digest(theirs),
                 usage,
                 unmounted,
+                hung: hung.filter(|_| is_failing),
+                storage,
                 starts_empty,
             },
         );

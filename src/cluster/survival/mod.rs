@@ -155,7 +155,7 @@ pub(super) fn is_active_here(view: &View, group: &Name) -> bool {
 }
 
 /// Returns the obstacle that a node has found on its own host, if any.
-fn lack_of(register: &Register, group: &Name, node: &Name) -> Option<Obstacle> {
+pub(super) fn lack_of(register: &Register, group: &Name, node: &Name) -> Option<Obstacle> {
     let published = Published::of(register, node);
     let what = published.lacks(group).filter(|what| !what.is_empty())?.to_owned();
     let starts_empty = published.starts_empty(group);

@@ -11,9 +11,11 @@ use crate::util::values::fnv1a;
 
 /// The entry that every node with these checks has from its start.
 const MARKER: &str = "check/";
-// The engine reads the next two entries too.
+// The engine reads the next four entries too.
 const LACKS: &str = "check/lacks/";
 const UNMOUNTED: &str = "check/unmounted/";
+const HUNG: &str = "check/hung/";
+const STORAGE: &str = "check/storage/";
 const EMPTY: &str = "check/empty/";
 const BASIS: &str = "check/basis/";
 const USAGE: &str = "check/usage/";
@@ -38,6 +40,10 @@ pub(in crate::cluster) struct GroupCheck {
     pub usage: Option<String>,
     /// The mount point for which a service of the group is waiting on this node.
     pub unmounted: Option<String>,
+    /// A mount point that does not respond, while a service of the group is failing on this node.
+    pub hung: Option<String>,
+    /// The part of `lacks` that rules out a planned move: a file system that is not mounted, or that hangs.
+    pub storage: Option<String>,
 }
 
 pub(super) fn digest(usage: Option<&str>) -> String {
@@ -86,6 +92,8 @@ impl SelfCheck {
             check.lacks.iter().for_each(|what| add(&format!("{LACKS}{group}"), what));
             check.usage.iter().for_each(|usage| add(&format!("{USAGE}{group}"), usage));
             check.unmounted.iter().for_each(|point| add(&format!("{UNMOUNTED}{group}"), point));
+            check.hung.iter().for_each(|point| add(&format!("{HUNG}{group}"), point));
+            check.storage.iter().for_each(|what| add(&format!("{STORAGE}{group}"), what));
             if check.starts_empty {
                 add(&format!("{EMPTY}{group}"), "");
             }

@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
-use std::io::{BufRead, BufReader, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::os::channels::listeners::Listeners;
 use crate::os::{TreeGroup, clock};
 use crate::plan::{Check, ChildPath, WorkerPlan, accounts, external, sockets};
 use crate::runtime::probes::readiness::probed_address;
@@ -20,6 +21,9 @@ use crate::util::mounts::{self, Mount};
 
 /// The most directories and ports that are published for a group.
 const MAX_ENTRIES: usize = 100;
+/// The mount points at which each host has a file system of its own.
+const SYSTEM_MOUNTS: &[&str] =
+    &["/", "/run", "/run/lock", "/tmp", "/dev", "/dev/shm", "/var", "/var/log", "/var/tmp"];
 
 /// What a running group uses on its node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -41,8 +45,9 @@ pub(in crate::cluster) struct Usage {
 pub(super) struct Host {
     pub(super) bare: BareMounts,
     mounts: Vec<Mount>,
-    /// The listening TCP sockets, each with its inode.
-    listeners: Vec<(SocketAddr, u64)>,
+    /// The mount points that fstab leaves to a program or an operator.
+    pub(super) noauto: Vec<PathBuf>,
+    listeners: Listeners,
     network: String,
     /// The trees of this node, each with whether it is a failover group.
     trees: HashMap<String, bool>,
@@ -51,59 +56,26 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn read(trees: HashMap<String, bool>) -> Host {
         let namespace = fs::read_link("/proc/self/ns/net").unwrap_or_default();
-        let tables =
-            [fs::File::open("/proc/net/tcp"), fs::File::open("/proc/net/tcp6")].into_iter().flatten();
-        // The listening sockets come first, and the connections after them may be many.
-        let listeners = tables.flat_map(|table| {
-            BufReader::new(table).lines().skip(1).map_while(|line| parse_listener(&line.ok()?))
-        });
+        let noauto = fstab::mount_points().into_iter().filter(|point| point.is_noauto);
 
         Host {
             bare: BareMounts::read(),
             mounts: mounts::read().unwrap_or_default(),
-            listeners: listeners.collect(),
+            noauto: noauto.map(|point| fstab::resolve(&point.path)).collect(),
+            listeners: Listeners::now(),
             network: format!("{} {}", clock::boot().unwrap_or_default(), namespace.display()),
             trees,
         }
     }
 
     /// Returns the mount of a directory, unless it is one that every host has.
-    fn own_mount(&self, directory: &Path) -> Option<&Mount> {
+    pub(super) fn own_mount(&self, directory: &Path) -> Option<&Mount> {
         let point = mounts::mount_point(&self.mounts, &fstab::resolve(directory));
         let is_common =
-            ["/", "/run", "/run/lock", "/tmp", "/dev", "/dev/shm"].iter().any(|it| point == Path::new(it))
-                || point.starts_with("/run/user");
+            SYSTEM_MOUNTS.iter().any(|it| point == Path::new(it)) || point.starts_with("/run/user");
 
         self.mounts.iter().rfind(|mount| mount.point == point && !is_common)
     }
-
-    /// Returns the inodes of the sockets that keep a service from listening on an address.
-    fn listeners_on(&self, wanted: SocketAddr) -> impl Iterator<Item = u64> {
-        let overlaps = move |address: &SocketAddr| {
-            let (one, other) = (address.ip(), wanted.ip());
-            address.port() == wanted.port()
-                && (one == other || one.is_unspecified() || other.is_unspecified())
-        };
-        self.listeners.iter().filter(move |(address, _)| overlaps(address)).map(|(_, inode)| *inode)
-    }
-}
-
-/// Parses a line of `/proc/net/tcp` or `tcp6`, if its socket is listening.
-fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let &[_, local, _, "0A", _, _, _, _, _, inode, ..] = fields.as_slice() else { return None };
-    let (ip, port) = local.split_once(':')?;
-
-    let mut octets = Vec::new();
-    for at in (0..ip.len()).step_by(8) {
-        octets.extend(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    }
-    let ip = match <[u8; 16]>::try_from(octets.as_slice()) {
-        Ok(long) => IpAddr::from(long).to_canonical(),
-        Err(_) => Ipv4Addr::from(<[u8; 4]>::try_from(octets).ok()?).into(),
-    };
-
-    Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode.parse().ok()?))
 }
 
 fn is_writable(mount: &Mount) -> bool {
@@ -127,21 +99,20 @@ fn address_of(worker: &WorkerPlan) -> Option<SocketAddr> {
 
 /// Remembers which listening sockets belong to a group, because finding that out reads all its descriptors.
 #[derive(Clone, Default)]
-pub(super) struct OwnSockets(HashMap<u64, bool>);
+pub(super) struct OwnSockets {
+    known: Listeners,
+    own: Listeners,
+}
 
 impl OwnSockets {
-    fn contains(&mut self, inode: u64, cgroup: &TreeGroup, host: &Host) -> bool {
-        if !self.0.contains_key(&inode) {
-            let tables =
-                cgroup.processes().into_iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")));
-            let files = tables.flatten().flatten().filter_map(|entry| entry.path().read_link().ok());
-            let open: BTreeSet<PathBuf> = files.collect();
-
-            let is_open = |inode: u64| open.contains(Path::new(&format!("socket:[{inode}]")));
-            self.0 = host.listeners.iter().map(|(_, inode)| (*inode, is_open(*inode))).collect();
+    fn listens_on(&mut self, address: SocketAddr, cgroup: &TreeGroup, host: &Host) -> bool {
+        let sockets = host.listeners.in_the_way_of(address);
+        if !sockets.are_all_in(&self.known) {
+            *self =
+                OwnSockets { known: host.listeners.clone(), own: host.listeners.held_by(cgroup.processes()) };
         }
 
-        self.0.get(&inode) == Some(&true)
+        !sockets.is_empty() && !self.own.in_the_way_of(address).is_empty()
     }
 }
 
@@ -167,7 +138,7 @@ impl Usage {
             }
 
             if let Some(address) = address_of(worker).filter(|_| usage.ports.len() < MAX_ENTRIES)
-                && host.listeners_on(address).any(|inode| sockets.contains(inode, cgroup, host))
+                && sockets.listens_on(address, cgroup, host)
             {
                 usage.ports.insert(worker.path.clone(), address.port());
                 usage.network.clone_from(&host.network);
@@ -180,10 +151,15 @@ impl Usage {
         usage
     }
 
+    /// Returns whether a directory is on a mount of its own on the active node.
+    pub(super) fn has_mounted(&self, directory: &Path) -> bool {
+        self.directories.contains_key(&directory.display().to_string())
+    }
+
     /// Returns a clause if a directory has a mount of its own on the active node, and is missing on this host.
     pub(super) fn check_data(&self, directory: &Path) -> Option<String> {
         let name = directory.display().to_string();
-        let is_missing = self.directories.contains_key(&name)
+        let is_missing = self.has_mounted(directory)
             && hang::stat(directory).is_err_and(|error| error.kind() == ErrorKind::NotFound);
 
         is_missing.then(|| format!("the directory {name} is missing, and is on a mount on the active node"))
@@ -236,7 +212,7 @@ impl Usage {
 
         let (port, address) = (*self.ports.get(&worker.path)?, address_of(worker)?);
         let is_the_service = self.network == host.network && port == address.port();
-        let is_taken = !is_the_service && host.listeners_on(address).next().is_some();
+        let is_taken = !is_the_service && !host.listeners.in_the_way_of(address).is_empty();
 
         is_taken.then(|| format!("the port {} of {} is in use", address.port(), worker.path))
     }

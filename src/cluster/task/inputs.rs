@@ -2,7 +2,7 @@
 
 use woodward_engine::ReqId;
 use woodward_engine::cluster::failsafe::Status;
-use woodward_engine::cluster::{Config, Event, Fencing, Key, Request};
+use woodward_engine::cluster::{Config, Event, Fencing, Key, Name, Request};
 
 use super::{Requester, Task};
 use crate::cluster::handle::RequestMessage;
@@ -21,13 +21,10 @@ impl Task {
     /// Handles the result of a job or a runner.
     pub(super) fn handle_outcome(&mut self, event: Event) {
         if let Event::Down { group, .. } = &event
-            && let Some(why) = pending_hooks::take_failure(&self.runner_context.run, group)
+            && self.read_cleanup(group).is_some()
         {
             let plans = self.dispatcher.plan_headers();
             let plan = plans.iter().find(|plan| *plan.tree.id == **group);
-            let secrets = plan.map_or(&[][..], |plan| &plan.secrets[..]);
-            self.cluster.note_failed_cleanup(group, crate::util::secrets::hide(secrets, &why));
-
             let is_leaving =
                 self.requesters.values().any(|requester| matches!(requester, Requester::Leave(_)));
             let failover = plan.and_then(|plan| plan.failover.as_ref());
@@ -39,6 +36,25 @@ impl Task {
         }
 
         self.handle_event(event);
+    }
+
+    /// Passes on to the engine what a group has left on this host, and returns the hook that has failed.
+    pub(super) fn read_cleanup(&mut self, group: &Name) -> Option<String> {
+        let failure = pending_hooks::failure(&self.runner_context.run, group).map(|why| {
+            let plans = self.dispatcher.plan_headers();
+            let plan = plans.iter().find(|plan| *plan.tree.id == **group);
+            crate::util::secrets::hide(plan.map_or(&[][..], |plan| &plan.secrets[..]), &why)
+        });
+
+        let is_pending = self.runner_context.unfinished.locked().contains(group);
+        self.cluster.set_cleanup(group, is_pending, failure.clone());
+        failure
+    }
+
+    pub(super) fn read_cleanups(&mut self) {
+        for group in &self.view.load_full().groups {
+            self.read_cleanup(&group.name);
+        }
     }
 
     pub(super) fn handle_snapshot(&mut self, Snapshot { revision, entries }: Snapshot) {
@@ -117,6 +133,7 @@ impl Task {
     /// Tells the network and all runners that the lease has ended.
     fn handle_lease_end(&mut self) {
         self.network.expire();
+        self.read_cleanups();
         for life in self.runners.values() {
             // A runner exits only together with this task.
             let _ = life.send(RunnerMessage::LeaseEnded);
@@ -144,6 +161,9 @@ impl Task {
             }
             _ => {
                 let group = news.group.clone();
+                if news.what == Happening::Stuck {
+                    self.cluster.note_unkillable_process(&group, clock::lasting());
+                }
                 self.send_to_runner(&group, RunnerMessage::Tree(news));
             }
         }

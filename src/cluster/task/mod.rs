@@ -60,7 +60,7 @@ use crate::record::events::fact::FactLine;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::{Deployment, Releases};
 use crate::runtime::hosts::directory;
-use crate::runtime::hosts::groups::News;
+use crate::runtime::hosts::groups::{News, pending_hooks};
 use crate::util::task::boxed;
 
 /// How often links are checked, and addresses between lease renewals. A pause has no renewals.
@@ -96,6 +96,8 @@ pub(super) struct Task {
     pub(super) is_cut_off: Arc<AtomicBool>,
     runners: HashMap<Name, UnboundedSender<RunnerMessage>>,
     runner_context: RunnerContext,
+    /// The groups whose last process and last hook have just ended.
+    finished: UnboundedReceiver<Name>,
     /// Each runner holds a read lock while it runs late `after_stop` hooks.
     late_hooks_lock: Arc<RwLock<()>>,
     /// All background work. A panic in a job is propagated to this task.
@@ -154,6 +156,7 @@ impl Task {
         // An earlier release may have accepted other addresses without using them.
         self.update_network();
         self.check_links();
+        self.read_cleanups();
         self.mail.review(self.view.load_full(), Arc::default(), self.inspector.etcd_state(true));
         self.handle_event(Event::Tick);
 
@@ -165,6 +168,7 @@ impl Task {
                 biased;
                 Some(event) = self.lease_events.recv() => self.handle_lease_event(event),
                 Some(event) = self.event_receiver.recv() => self.handle_outcome(event),
+                Some(group) = self.finished.recv() => drop(self.read_cleanup(&group)),
                 Some(snapshot) = self.snapshot_receiver.recv() => self.handle_snapshot(snapshot),
                 event = self.watch.next() => self.handle_watch(event),
                 Some(news) = self.news.recv() => self.handle_tree_news(news),
@@ -186,6 +190,7 @@ impl Task {
                     self.self_check = self.inspector.self_check(&looks.latest_results());
                     self.publish_releases();
                     self.report_lasting_silences();
+                    self.read_cleanups();
                     self.check_links();
                     self.watch.review(&self.cluster);
                     self.failsafe.publish(&self.cluster, &self.record);
@@ -212,6 +217,9 @@ impl Task {
         let is_memorable = self.is_memorable(&event);
         let stops = self.stops.get();
         self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
+        for group in self.cluster.take_forgiven_cleanups() {
+            pending_hooks::forget_failures(&self.runner_context.run, &group);
+        }
         if is_memorable {
             self.memorize(&self.cluster.view().register);
         }

@@ -77,11 +77,14 @@ impl Task {
 
         let (event_sender, event_receiver) = unbounded_channel();
         let (snapshot_sender, snapshot_receiver) = unbounded_channel();
+        let (finished_sender, finished) = unbounded_channel();
         let keeper = os.keeper();
         let lease_events = lease.events();
         let late_hooks_lock = Arc::new(RwLock::new(()));
         let runner_context = RunnerContext {
             late_hooks_lock: late_hooks_lock.clone(),
+            unfinished: Arc::default(),
+            finished: finished_sender,
             restarts: Arc::default(),
             node: node.clone(),
             os: os.clone(),
@@ -152,6 +155,7 @@ impl Task {
             deaths: Deaths::default(),
             is_cut_off,
             runners,
+            finished,
             runner_context,
             jobs,
             event_sender,

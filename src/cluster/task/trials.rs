@@ -52,6 +52,10 @@ impl Task {
 
     pub(super) fn follow_start(&mut self, fact: &Fact) {
         match fact {
+            // A group that is assigned again without having left keeps the stops of its operators.
+            Fact::Given { group, from, to, why, .. } if from != to || *why == Why::First => {
+                self.dispatcher.expect_arrival(group)
+            }
             Fact::Starting { group, epoch } => self.cluster.begin_trial(group, *epoch),
             Fact::Active { group, epoch, .. } => self.judge_start(group, *epoch),
             Fact::Stopping { group, .. } | Fact::Down { group, .. } => self.trials.forget(group),

@@ -1,22 +1,204 @@
-//! Handles a group whose `after_stop` hook has failed. It may still hold a disk that no other node must mount.
+//! Keeps track of `after_stop` hooks that have failed. `containment` decides what becomes of their groups.
 //!
-//! After a planned move, the group starts here again. If it has to leave and uses fencing, this node ends its
-//! term instead of handing the group over, so that the next node fences it like a lost one. While there is no
-//! next node, this one remains the owner and retries. Without fencing, nothing protects the group from a lost
-//! node either, and it is handed over. A group that was stopped can start only on this node, until an
-//! operator forgives the failure.
+//! The embedder knows the failures of its host until the hook succeeds or the host reboots. This node copies
+//! each failure to the cluster state, in the same transaction as any release of the group. An operator forgives
+//! it by deleting that record, and so does a node that has fenced this one.
 //!
-//! The failure counts until the group is up again or has been on another node, because the next start may
-//! fail on what was left.
+//! Earlier releases know only the failure in the reason of a stopped group, so that is written too.
 
-use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
-use super::place::Obstacle;
-use super::register::{Owner, Why};
-use super::{Condition, Effect, Fencing, Key, Name, Transaction, Value, Write};
+use super::owners::TransactionDraft;
+use super::place::{Obstacle, Presence};
+use super::register::{Avoid, Owner, Why};
+use super::watch::WatchState;
+use super::{Fencing, Key, Name, Register, Value, Write};
 use crate::interface::released::{join_failed_cleanup, split_failed_cleanup};
 
+/// The released [`Key`] cannot gain a variant, so the record is a [`Key::Avoid`] for a name that no node can
+/// have. Earlier releases ignore it in placement, and their `forgive` deletes it.
+const RECORD_SUFFIX: &str = " cleanup";
+
+pub(super) fn record_key(group: &Name, node: &str) -> Key {
+    Key::Avoid(group.clone(), format!("{node}{RECORD_SUFFIX}").into())
+}
+
+/// Returns the node whose failed cleanup a key records.
+pub(super) fn node_of_record(key: &Key) -> Option<&str> {
+    let Key::Avoid(_, name) = key else { return None };
+    name.strip_suffix(RECORD_SUFFIX)
+}
+
+/// What one group may have left on this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Cleanup {
+    /// Whether processes or hooks of the last run remain, as they do for a while after a lost lease.
+    pub is_pending: bool,
+    failure: Option<Failure>,
+    /// Whether the embedder has yet to learn that the failure no longer counts.
+    is_forgiven: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Failure {
+    why: String,
+    /// The record to store. Its time tells it from an earlier record whose deletion is in flight.
+    record: Option<Avoid>,
+    is_stored: bool,
+    /// Whether an earlier daemon has left it. That daemon has stored it if it has released the group.
+    is_inherited: bool,
+    /// Whether the group has come up since the embedder last reported the failure.
+    is_unconfirmed: bool,
+}
+
+impl Cleanup {
+    pub fn failure(&self) -> Option<&String> {
+        self.failure.as_ref().map(|failure| &failure.why)
+    }
+
+    pub fn is_done(&self) -> bool {
+        !self.is_pending && self.failure.is_none()
+    }
+
+    pub fn note_group_up(&mut self) {
+        self.failure.iter_mut().for_each(|failure| failure.is_unconfirmed = true);
+    }
+
+    /// The embedder reports a failure before each stop, so a whole run without a report has cleaned up.
+    pub fn note_group_down(&mut self) {
+        self.failure.take_if(|failure| failure.is_unconfirmed);
+    }
+
+    /// A record that the store has lost was not forgiven.
+    pub fn note_lost_writes(&mut self) {
+        self.failure = self.failure.take().map(|Failure { why, .. }| Failure { why, ..Failure::default() });
+    }
+}
+
+impl Register {
+    /// Returns the nodes on which the cleanup of a group has failed, each with the failure.
+    #[doc(hidden)]
+    pub fn failed_cleanups(&self, group: &Name) -> Vec<(Name, &str)> {
+        let entries = self.entries.range(Key::Avoid(group.clone(), Name::default())..);
+        let of_group = entries.take_while(|(key, _)| matches!(key, Key::Avoid(of, _) if of == group));
+        let failures = of_group.filter_map(|(key, (_, value))| match value {
+            Value::Avoid(record) => Some((Name::from(node_of_record(key)?), record.why.as_str())),
+            _ => None,
+        });
+
+        failures.filter(|(node, _)| !self.is_off(node)).collect()
+    }
+}
+
 impl Cluster {
+    /// Notes that a cleanup has failed. Call it before [`super::Event::Down`].
+    #[doc(hidden)]
+    pub fn note_failed_cleanup(&mut self, group: &Name, why: String) {
+        self.set_cleanup(group, false, Some(why));
+    }
+
+    /// Sets whether processes or hooks of a group remain on this host, and which hook has failed. Call it at
+    /// least before the first event, [`super::Event::Down`] and [`super::Event::Fired`].
+    #[doc(hidden)]
+    pub fn set_cleanup(&mut self, group: &Name, is_pending: bool, failure: Option<String>) {
+        let Some(i) = self.group_index(group) else { return };
+        let cleanup = &mut self.local_groups[i].cleanup;
+
+        if cleanup.failure() != failure.as_ref() {
+            let is_inherited = self.watch == WatchState::Initial;
+            cleanup.failure = failure.map(|why| Failure { why, is_inherited, ..Failure::default() });
+            self.dirty = true;
+        }
+        cleanup.failure.iter_mut().for_each(|failure| failure.is_unconfirmed = false);
+        self.dirty |= std::mem::replace(&mut cleanup.is_pending, is_pending) != is_pending;
+    }
+
+    /// Returns the groups whose failed cleanup the embedder must forget.
+    #[doc(hidden)]
+    pub fn take_forgiven_cleanups(&mut self) -> Vec<Name> {
+        let groups = self.config.groups.iter().zip(&mut self.local_groups);
+        groups
+            .filter_map(|(group, local)| {
+                std::mem::take(&mut local.cleanup.is_forgiven).then(|| group.name.clone())
+            })
+            .collect()
+    }
+
+    /// Ends the failures that an operator has forgiven, or for which this node was fenced.
+    pub(super) fn follow_cleanup_records(&mut self) {
+        if !self.may_decide() {
+            return;
+        }
+
+        let me = &self.config.me;
+        for (group, local) in self.config.groups.iter().zip(&mut self.local_groups) {
+            let Some(failure) = &mut local.cleanup.failure else { continue };
+            let own =
+                failure.record.get_or_insert_with(|| Avoid { why: failure.why.clone(), since: self.wall });
+            let stored = self.register.get(&record_key(&group.name, me));
+            failure.is_stored |= matches!(stored, Some(Value::Avoid(record)) if record == own);
+
+            let owner = self.register.owner(&group.name).map(|(_, owner)| owner);
+            let departure = owner.filter(|owner| owner.node.as_ref() != Some(me));
+            let was_fenced = departure.is_some_and(|owner| {
+                owner.from.as_ref() == Some(me) && matches!(owner.why, Why::Dead { fenced: Some(true), .. })
+            });
+            let was_stored = failure.is_stored || failure.is_inherited && departure.is_some();
+
+            if was_fenced || was_stored && stored.is_none() {
+                (local.cleanup.failure, local.cleanup.is_forgiven) = (None, true);
+            }
+        }
+    }
+
+    /// Adds the writes that make this node's records match its failures.
+    pub(super) fn store_cleanups(&self, draft: &mut TransactionDraft) {
+        for (group, local) in self.config.groups.iter().zip(&self.local_groups) {
+            let key = record_key(&group.name, &self.config.me);
+            let revision = self.register.revision_of(&key);
+
+            match &local.cleanup.failure {
+                _ if draft.is_full() => return,
+                Some(Failure { record: Some(record), is_stored: false, .. }) => {
+                    draft.require(key.clone(), revision);
+                    draft.put(key, Value::Avoid(record.clone()));
+                }
+                None if revision > 0 => self.forgive_cleanup(&group.name, Some(&self.config.me), draft),
+                _ => {}
+            }
+        }
+    }
+
+    /// Adds the writes that forget the failed cleanup of a group on `node`, or on any node.
+    pub(super) fn forgive_cleanup(&self, group: &Name, node: Option<&Name>, draft: &mut TransactionDraft) {
+        for of in self.nodes().filter(|of| node.is_none_or(|node| node == *of)) {
+            let key = record_key(group, of);
+            if let Some((revision, _)) = self.register.entries.get(&key) {
+                draft.require(key.clone(), *revision);
+                draft.writes.push(Write::Delete(key));
+            }
+        }
+
+        if let Some((owner, (stop, _))) = self.unclean_stop(group)
+            && node.is_none_or(|node| owner.from.as_ref() == Some(node))
+        {
+            let key = Key::Owner(group.clone());
+            let clean =
+                Owner { why: Why::Stopped(stop.to_owned()), by: self.config.me.clone(), ..owner.clone() };
+            draft.require(key.clone(), self.register.revision_of(&key));
+            draft.put(key, Value::Owner(clean));
+        }
+    }
+
+    /// Returns the reason of an operator's stop, with a cleanup that has failed in it.
+    pub(super) fn stop_with_cleanup(&self, i: usize, why: Why) -> Why {
+        match (why, self.local_groups[i].cleanup.failure()) {
+            (Why::Stopped(how), Some(failure)) if self.owned_epoch(i).is_some() => {
+                Why::Stopped(join_failed_cleanup(&how, failure))
+            }
+            (why, _) => why,
+        }
+    }
+
     /// Returns the owner record of a stopped group whose cleanup has failed, with the two parts of its reason.
     fn unclean_stop(&self, group: &Name) -> Option<(&Owner, (&str, &str))> {
         let (_, owner) = self.register.owner(group)?;
@@ -32,6 +214,10 @@ impl Cluster {
         let Some((Owner { from: Some(node), .. }, (_, failure))) = self.unclean_stop(&group.name) else {
             return Ok(None);
         };
+        let is_dead = matches!(self.presence(node), Presence::Silent | Presence::Fenced);
+        if self.register.is_off(node) || is_dead && group.fencing == Fencing::None {
+            return Ok(None);
+        }
 
         let obstacles = self.placement().obstacles(group, node);
         match obstacles.iter().find(|obstacle| !matches!(obstacle, Obstacle::Avoided(_))) {
@@ -41,109 +227,6 @@ impl Cluster {
                  {node}, and then run `woodward cluster forgive {}`",
                 group.name
             )),
-        }
-    }
-
-    /// Extends a transaction so that it forgets a failed cleanup of a stopped group on `node`, or on any node.
-    pub(super) fn forgive_cleanup(&self, group: &Name, node: Option<&Name>, transaction: &mut Transaction) {
-        if let Some((owner, (stop, _))) = self.unclean_stop(group)
-            && node.is_none_or(|node| owner.from.as_ref() == Some(node))
-        {
-            let key = Key::Owner(group.clone());
-            let clean = Owner { why: Why::Stopped(stop.to_owned()), ..owner.clone() };
-            transaction.conditions.push(Condition::At(key.clone(), self.register.revision_of(&key)));
-            transaction.writes.push(Write::Put(key, Value::Owner(clean)));
-        }
-    }
-
-    /// Notes that a cleanup has failed. Call it before [`super::Event::Down`].
-    #[doc(hidden)]
-    pub fn note_failed_cleanup(&mut self, group: &Name, why: String) {
-        if let Some(i) = self.group_index(group) {
-            self.local_groups[i].failed_cleanup = Some(why);
-        }
-    }
-
-    /// Returns the handover of a group that is down, which depends on whether it has cleaned up.
-    pub(super) fn handover_after_cleanup(&mut self, i: usize, then: Handover) -> Handover {
-        let Some(failure) = self.local_groups[i].failed_cleanup.clone() else { return then };
-
-        match then.why {
-            Why::Moved(_) | Why::Drained(_) | Why::Failback | Why::Follows(_) => {
-                let drain = self.register.revision_of(&Key::Drained(self.config.me.clone()));
-                self.local_groups[i].failed_drain = (drain > 0).then_some(drain);
-                Handover { stays: true, ..Handover::because(Why::Rollback(failure)) }
-            }
-            Why::GaveUp(why) => Handover { why: Why::GaveUp(format!("{why}, and then {failure}")), ..then },
-            _ => then,
-        }
-    }
-
-    /// Returns the reason of an operator's stop, with a cleanup that has failed in it.
-    pub(super) fn stop_with_cleanup(&self, i: usize, why: Why) -> Why {
-        match (why, &self.local_groups[i].failed_cleanup) {
-            (Why::Stopped(how), Some(failure)) if self.owned_epoch(i).is_some() => {
-                Why::Stopped(join_failed_cleanup(&how, failure))
-            }
-            (why, _) => why,
-        }
-    }
-
-    /// Returns whether a group that is down may run on another node only after this one has been fenced.
-    pub(super) fn needs_fencing(&self, i: usize) -> bool {
-        let (group, local) = (&self.config.groups[i], &self.local_groups[i]);
-        let GroupState::Released { epoch, then } = &local.here else { return false };
-        let stays = then.stays && self.leaving.is_none();
-        let is_stopped = matches!(then.why, Why::Stopped(_)) || self.requested_stop(&group.name).is_some();
-
-        local.failed_cleanup.is_some()
-            && group.fencing != Fencing::None
-            && !stays
-            && !is_stopped
-            && self.owned_epoch(i) == Some(*epoch)
-    }
-
-    /// Ends the term if a group needs this node to be fenced. In a shutdown, the other groups stop first.
-    pub(super) fn submit_to_fencing(&mut self, effects: &mut Vec<Effect>) {
-        for i in 0..self.local_groups.len() {
-            if !self.needs_fencing(i) || !self.may_decide() {
-                self.local_groups[i].retries_at = None;
-                continue;
-            }
-
-            let mut groups = self.config.groups.iter().zip(&self.local_groups);
-            let is_due = match self.leaving {
-                Some(_) => groups.all(|(group, local)| local.held(&group.name).is_none()),
-                None if self.register.maintenance().is_some() => false,
-                None if self.alternative_node(i, &self.placement()).is_some() => true,
-                None => {
-                    self.retry_here(i);
-                    false
-                }
-            };
-            if is_due {
-                let failure = self.local_groups[i].failed_cleanup.as_deref().unwrap_or_default();
-                self.end_term(
-                    format!("a cleanup has failed, so this node must be fenced: {failure}"),
-                    effects,
-                );
-                return self.delay_rejoin();
-            }
-        }
-    }
-
-    /// Has a group that no other node can take start here again after `wait`. Ending the term would only stop
-    /// this node's other groups, and a node that came later would not fence this one for a group without an owner.
-    fn retry_here(&mut self, i: usize) {
-        let at = *self.local_groups[i].retries_at.get_or_insert(self.now + self.config.timing.wait);
-        if at > self.now {
-            return self.wake_at(at);
-        }
-
-        if let GroupState::Released { epoch, then } = self.local_groups[i].here.clone() {
-            let then = Handover { stays: true, ..Handover::because(then.why) };
-            self.local_groups[i].set_state(GroupState::Released { epoch, then });
-            self.local_groups[i].retries_at = None;
         }
     }
 }

@@ -6,6 +6,7 @@
 //! * That node has the same release of the group, and of the groups that would follow it.
 //! * That node's heartbeats have arrived without a gap for `steady`, and none is overdue.
 //! * The group is up, and none of its services was restarted for `quiet`.
+//! * No cleanup of the group has failed on any node.
 //! * The last observed failback of the group was more than `flap` ago.
 //! * The group's probe, if it has one, succeeds on that node. The owner requests it by writing
 //!   `group/G/probe`, and the preferred node writes the result to the same key.
@@ -100,6 +101,9 @@ impl Cluster {
         let GroupState::Active { quiet, .. } = self.local_groups[i].here else {
             return FailbackCheck::Blocked(String::new(), None);
         };
+        if let Some((node, _)) = self.register.failed_cleanups(&self.config.groups[i].name).first() {
+            return FailbackCheck::Blocked(format!("its cleanup has failed on {node}"), None);
+        }
         if let Some(group) = self.group_with_other_release(i, to) {
             return FailbackCheck::Blocked(format!("{to} has a different release of {group}"), None);
         }

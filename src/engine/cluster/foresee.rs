@@ -138,6 +138,9 @@ impl View {
         }
         let mut reasons: Vec<String> =
             placement.obstacles(rules, node).iter().map(|obstacle| obstacle.to_string()).collect();
+        if placement.node_of(group).is_some_and(|owner| placement.presence(owner) == Presence::Alive) {
+            reasons.extend(self.register.missing_mount(group, node).map(str::to_owned));
+        }
         if let Some((_, owner)) = self.register.owner(group)
             && owner.node.is_none()
             && let Why::Stopped(why) = &owner.why

@@ -11,6 +11,7 @@
 //! This node accepts an assignment only while its lease is valid, and only if the epoch is later than both
 //! the start of its term and every epoch that the group had here.
 
+use super::cleanup::Cleanup;
 use super::machine::Cluster;
 use super::outage::stopped_by_an_operator;
 use super::prepare::Preparation;
@@ -51,12 +52,13 @@ pub(super) struct LocalGroup {
     pub preparation: Option<Preparation>,
     /// The trial after a move or a drain.
     pub trial: Option<Trial>,
-    /// Why an `after_stop` hook has failed here, until the group is up again or has been on another node.
-    pub failed_cleanup: Option<String>,
+    pub cleanup: Cleanup,
     /// When a group that has not cleaned up starts here again, because no other node can take it.
     pub retries_at: Option<Time>,
-    /// The revision of a drain that a failed cleanup has undone.
-    pub failed_drain: Option<u64>,
+    /// When a killed process was first and last reported not to have exited.
+    pub unkillable: Option<(Time, Time)>,
+    /// The epoch in which the group was last reported as stuck.
+    pub stuck: Option<Epoch>,
     /// The epoch of a probe that the owner has requested from this node, and its result once it has finished.
     pub probing: Option<(Epoch, Option<Result<(), String>>)>,
     /// The duration of the group's last start on this node, in milliseconds.
@@ -197,11 +199,7 @@ impl Cluster {
                 continue;
             }
 
-            let owner = self.register.owner(&self.config.groups[i].name);
-            let was_here = owner.is_some_and(|(_, owner)| owner.from.as_ref() == Some(&self.config.me));
-
             let part = &mut self.local_groups[i];
-            part.failed_cleanup.take_if(|_| !was_here);
             part.set_state(GroupState::Starting { epoch, since: self.now });
             (part.waits, part.leaves_mount_at) = (None, None);
             (part.ask, part.asked, part.leaves_link_at) = (None, None, None);
@@ -235,7 +233,7 @@ impl Cluster {
 
     /// Returns whether this node has a group that must be kept apart from group `i`. This can happen when two
     /// nodes make assignments at the same time.
-    fn violates_apart(&self, i: usize) -> bool {
+    pub(super) fn violates_apart(&self, i: usize) -> bool {
         let group = &self.config.groups[i];
         let here = self
             .config
@@ -270,7 +268,7 @@ impl Cluster {
         }
         let took = now.since(since).as_millis() as u64;
         self.local_groups[i].start_took = Some(took);
-        self.local_groups[i].failed_cleanup = None;
+        self.local_groups[i].cleanup.note_group_up();
         self.local_groups[i].set_state(GroupState::Active { epoch, quiet: now });
         effects.push(Effect::Fact(Fact::Active { group: group.clone(), epoch, took }));
         self.dirty = true;
@@ -311,9 +309,9 @@ impl Cluster {
             (_, Down::Stopped) => (None, Handover::because(stopped_by_an_operator())),
         };
         let took = took.map(|since| self.now.since(since).as_millis() as u64);
-        let then = self.handover_after_cleanup(i, then);
 
         let part = &mut self.local_groups[i];
+        part.cleanup.note_group_down();
         part.stop_took = took.or(part.stop_took);
         part.set_state(GroupState::Released { epoch, then });
         if is_stopped {
@@ -343,12 +341,18 @@ impl Cluster {
     /// it and take over. Otherwise no node may start the group while any of its processes remains here.
     pub(super) fn handle_group_stuck(&mut self, group: &Name, epoch: Epoch, effects: &mut Vec<Effect>) {
         let Some(i) = self.group_index(group).filter(|&i| self.local_groups[i].epoch() == Some(epoch)) else {
+            // The process may be left from before this node rejoined.
+            if self.local_group(group).is_some_and(|local| local.cleanup.is_pending) {
+                self.note_unkillable_process(group, self.now);
+            }
             return;
         };
         if matches!(self.local_groups[i].here, GroupState::Released { .. }) {
             return;
         }
-        effects.push(Effect::Fact(Fact::Stuck { group: group.clone(), epoch }));
+        if self.local_groups[i].stuck.replace(epoch) != Some(epoch) {
+            effects.push(Effect::Fact(Fact::Stuck { group: group.clone(), epoch }));
+        }
         if self.config.groups[i].fencing != Fencing::None {
             self.end_term(format!("a process of {group} was killed but has not exited"), effects);
             self.delay_rejoin();

@@ -84,9 +84,13 @@ impl Cluster {
         })
     }
 
-    /// Returns another node that could take the group.
+    /// Returns another node that could take the group, and is not known to lack a mount.
     pub(super) fn alternative_node(&self, i: usize, placement: &Placement) -> Option<Name> {
-        let wanted = PlacementOptions { except: Some(&self.config.me), ..PlacementOptions::default() };
+        let wanted = PlacementOptions {
+            except: Some(&self.config.me),
+            is_planned: true,
+            ..PlacementOptions::default()
+        };
         match placement.place(&self.config.groups[i], wanted) {
             PlacementResult::On(node) => Some(node),
             _ => None,
@@ -98,6 +102,7 @@ impl Cluster {
         let request = self.register.wish(&group.name)?;
         let placement = self.placement();
         let to = match &request.to {
+            Some(to) if placement.refusal(group, to).is_some() => return None,
             Some(to) if *to != self.config.me && placement.obstacles(group, to).is_empty() => to.clone(),
             Some(_) => return None,
             None => self.alternative_node(i, &placement)?,
@@ -130,10 +135,10 @@ impl Cluster {
             let rules = &self.config.groups[i];
             let why = match &request.to {
                 Some(to) if *to == self.config.me => Some(format!("it is on {to} already")),
-                Some(to) => placement.obstacle(rules, to).map(|obstacle| format!("{to}: {obstacle}")),
+                Some(to) => placement.refusal(rules, to).map(|obstacle| format!("{to}: {obstacle}")),
                 None => {
                     let mut others = rules.nodes.iter().filter(|node| **node != self.config.me);
-                    let none = others.all(|node| placement.obstacle(rules, node).is_some());
+                    let none = others.all(|node| placement.refusal(rules, node).is_some());
                     none.then(|| "no other node can run it".into())
                 }
             };
@@ -159,6 +164,7 @@ impl Cluster {
             let follows = since > epoch
                 && *node != self.config.me
                 && placement.obstacles(group, node).is_empty()
+                && self.register.missing_mount(&group.name, node).is_none()
                 && !self.changes_release(&group.name, node);
             follows.then(|| Handover {
                 to: Some(node.clone()),

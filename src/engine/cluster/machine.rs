@@ -23,6 +23,7 @@
 //! | why a group leaves this node | `handover` |
 //! | the `before_move` command | `prepare` |
 //! | a failed `after_stop` hook | `cleanup` |
+//! | keeping a group that may still hold a disk | `containment` |
 //! | returning a group after a failed move | `trial` |
 //! | finishing a stop when hosts shut down with the store | `shutdown` |
 //! | returning to a preferred node | `failback` |
@@ -208,10 +209,11 @@ impl Cluster {
             self.dirty = false;
             self.reevaluate_at = None;
             self.forget_stored_stops();
+            self.follow_cleanup_records();
             self.update_standbys();
             self.start_assigned_groups(effects);
             self.stop_departing_groups(effects);
-            self.submit_to_fencing(effects);
+            self.contain_groups(effects);
             self.follow_shutdown(effects);
             self.run_probes(effects);
             self.fence_dead_nodes(effects);

@@ -39,6 +39,7 @@
 
 mod cleanup;
 pub mod config;
+mod containment;
 pub mod effect;
 pub mod event;
 pub mod fact;

@@ -1,17 +1,33 @@
-//! Moves a group that waits for a mount to a node that has the mount.
+//! Moves a group that waits for a mount, or whose file system hangs, to a node that has the mount.
 //!
 //! The daemon publishes the wait among this node's checks. A node is better only if its own checks have found
 //! nothing, so the group cannot go back and forth.
 
-use super::groups::{GroupState, Handover};
+use super::groups::Handover;
 use super::machine::Cluster;
+use super::{Name, Register};
 use std::time::Duration;
 
 /// The start of the name of the entry that names the awaited mount point of a group.
 const ENTRY: &str = "check/unmounted/";
+/// The same for a directory that does not respond, of a service that is failing.
+const HUNG: &str = "check/hung/";
+/// The same for the clause about a file system that a node would need for a group, and lacks.
+const MISSING: &str = "check/storage/";
 /// How long another node must have been better. When a file server returns, the nodes notice that at different
 /// times.
 const SETTLING_TIME: Duration = Duration::from_secs(15);
+
+pub(super) fn entry<'v>(versions: &'v [(Name, Name)], prefix: &str, group: &str) -> Option<&'v str> {
+    versions.iter().find(|(name, _)| name.strip_prefix(prefix) == Some(group)).map(|(_, text)| &**text)
+}
+
+impl Register {
+    /// Returns a clause if a group would only wait for a mount on `node`.
+    pub(super) fn missing_mount(&self, group: &str, node: &Name) -> Option<&str> {
+        entry(&self.member(node)?.versions, MISSING, group)
+    }
+}
 
 impl Cluster {
     /// Returns a handover if the group has been waiting here for long enough, while another node could run it.
@@ -32,9 +48,10 @@ impl Cluster {
 
     fn handover_for_mount(&self, i: usize) -> Option<Handover> {
         let group = &self.config.groups[i].name;
-        let GroupState::Starting { .. } = self.local_groups[i].here else { return None };
-        let (_, point) =
-            self.config.versions.iter().find(|(name, _)| name.strip_prefix(ENTRY) == Some(&**group))?;
+        let why = match [ENTRY, HUNG].map(|prefix| entry(&self.config.versions, prefix, group)) {
+            [Some(point), _] => format!("{point} is not mounted"),
+            [None, directory] => format!("the file system of {} does not respond", directory?),
+        };
 
         let placement = self.placement();
         let way_back = self.way_back(i, &placement).filter(|_| self.is_on_trial(i)).cloned();
@@ -44,7 +61,7 @@ impl Cluster {
             && !self.changes_release(group, &to);
 
         // The node is not avoided afterwards, because its checks show when it has the mount.
-        let then = self.handover_after_failure(i, format!("{point} is not mounted"));
+        let then = self.handover_after_failure(i, why);
         is_better.then_some(Handover { to: Some(to), failed: None, ..then })
     }
 }

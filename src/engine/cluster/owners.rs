@@ -15,7 +15,7 @@
 
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
-use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
+use super::place::{Obstacle, Placement, PlacementOptions, PlacementResult, Presence};
 use super::register::{Avoid, Member, Owner, Phase, Why};
 use super::transactions::Purpose;
 use super::{Condition, Effect, Epoch, Fencing, Key, Name, Term, Transaction, Value, Write};
@@ -91,6 +91,7 @@ impl Cluster {
         let mut draft = TransactionDraft::default();
         let mut wake = Vec::new();
         let mut placement = self.placement();
+        self.store_cleanups(&mut draft);
         self.reassign_own_groups(&mut placement, &mut draft, &mut wake);
         let mut claimed = None;
         if self.register.maintenance().is_none() {
@@ -129,6 +130,12 @@ impl Cluster {
         draft: &mut TransactionDraft,
     ) {
         let group = &self.config.groups[i].name;
+        let before = self.register.owner(group);
+        let from = before.and_then(|(_, owner)| owner.node.clone().or_else(|| owner.from.clone()));
+        if matches!(why, Why::Dead { fenced: Some(true), .. }) {
+            self.forgive_cleanup(group, from.as_ref(), draft);
+        }
+
         let (to, why) = self.requested_stop(group).map_or((to, why), |stopped| (None, stopped));
         let why = self.stop_with_cleanup(i, why);
         if self.register.wish(group).is_some() {
@@ -137,7 +144,6 @@ impl Cluster {
             draft.require(key.clone(), self.register.revision_of(&key));
         }
 
-        let before = self.register.owner(group);
         let key = Key::Owner(group.clone());
         draft.require(key.clone(), self.register.revision_of(&key));
         if let Some(to) = to.filter(|to| **to != self.config.me) {
@@ -146,7 +152,6 @@ impl Cluster {
             draft.require(epoch, revision);
         }
 
-        let from = before.and_then(|(_, owner)| owner.node.clone().or_else(|| owner.from.clone()));
         draft.put(
             key,
             Value::Owner(Owner {
@@ -184,7 +189,7 @@ impl Cluster {
             let stops = self.requested_stop(&self.config.groups[i].name).is_some();
             match &self.local_groups[i].here {
                 GroupState::Released { .. } if self.is_retained(&self.config.groups[i].name) => {}
-                GroupState::Released { .. } if self.needs_fencing(i) => {}
+                GroupState::Released { .. } if self.is_contained(i) => {}
                 GroupState::Released { epoch, then } if self.owned_epoch(i) == Some(*epoch) => {
                     let by_person = matches!(then.why, Why::Moved(_) | Why::Stopped(_) | Why::Left);
                     let goes_back =
@@ -194,7 +199,9 @@ impl Cluster {
                     }
                 }
                 GroupState::Absent if self.is_stale_assignment(i) && (stops || !maintenance) => {
-                    if !self.may_claim(&self.config.groups[i].name, wake) {
+                    if !self.may_claim(&self.config.groups[i].name, wake)
+                        || !self.local_groups[i].cleanup.is_done()
+                    {
                         continue;
                     }
                     let why = if self.leaving.is_some() { Why::Left } else { Why::Rejoined };
@@ -247,7 +254,9 @@ impl Cluster {
 
         let requested = self.register.wish(&group.name).and_then(|request| request.to.as_ref());
         let except = Some(me).filter(|me| then.to.as_ref() != Some(*me));
-        let elsewhere = PlacementOptions { prefer: then.to.as_ref().or(requested), except, patient: false };
+        let is_planned = then.why.is_planned();
+        let elsewhere =
+            PlacementOptions { prefer: then.to.as_ref().or(requested), except, patient: false, is_planned };
         match placement.place(group, elsewhere) {
             // The target may have died or have got another release while the group was stopping.
             PlacementResult::On(node)
@@ -259,6 +268,18 @@ impl Cluster {
                 self.assign_to_best_node(i, why, stays, placement, draft);
             }
             PlacementResult::On(node) => self.assign(i, Some(&node), then.why.clone(), placement, draft),
+            // A drain never leaves a group without a node, even if its target was drained during the stop.
+            PlacementResult::NoEligibleNode(_)
+                if is_planned && matches!(placement.obstacles(group, me)[..], [Obstacle::Drained(_)]) =>
+            {
+                self.assign(
+                    i,
+                    Some(me),
+                    Why::Rollback("no other node could take it".into()),
+                    placement,
+                    draft,
+                )
+            }
             // Run the group here again rather than nowhere, unless it failed here or this node is leaving.
             _ => self.assign_to_best_node(i, then.why.clone(), PlacementOptions::default(), placement, draft),
         }

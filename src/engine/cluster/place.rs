@@ -100,6 +100,8 @@ pub(super) struct PlacementOptions<'a> {
     pub except: Option<&'a Name>,
     /// Wait for a better-ranked node that is not alive yet, because it may still join.
     pub patient: bool,
+    /// Pass over the nodes that lack a mount, because the group can stay where it is.
+    pub is_planned: bool,
 }
 
 /// Orders the nodes for a group: not requested, lacking, outdated, separated groups, and position. The lowest
@@ -204,6 +206,12 @@ impl<'a> Placement<'a> {
         self.obstacles(group, node).into_iter().find(|o| *o != Obstacle::Away(Presence::Doubtful))
     }
 
+    /// Returns why a planned move to a node is refused.
+    pub fn refusal(&self, group: &Group, node: &Name) -> Option<String> {
+        let obstacle = self.obstacle(group, node).map(|obstacle| obstacle.to_string());
+        obstacle.or_else(|| self.register.missing_mount(&group.name, node).map(str::to_owned))
+    }
+
     /// Returns how many of the group's colocated groups would be on other nodes if the group ran on `node`.
     fn separated_group_count(&self, group: &Group, node: &Name) -> usize {
         let mates = self.groups.iter().filter(|other| are_colocated(group, other));
@@ -222,6 +230,10 @@ impl<'a> Placement<'a> {
         let mut reasons = Vec::new();
 
         for (index, node) in group.nodes.iter().enumerate() {
+            if wanted.is_planned && self.register.missing_mount(&group.name, node).is_some() {
+                continue;
+            }
+
             let mut obstacles = self.obstacles(group, node);
             if wanted.except == Some(node) {
                 obstacles.push(Obstacle::Leaves);

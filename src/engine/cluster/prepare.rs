@@ -74,7 +74,7 @@ impl Cluster {
         then: &Handover,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let can_wait = matches!(then.why, Why::Moved(_) | Why::Drained(_) | Why::Failback | Why::Follows(_));
+        let can_wait = then.why.is_planned();
         // A group that is not up has no data to preserve, and may never come up.
         let is_up = matches!(self.local_groups[i].here, GroupState::Active { .. });
         let can_be_busy = self.local_groups[i].can_be_busy;

@@ -9,6 +9,7 @@
 //! | `group/G/owner` | the owner, since when and why; its revision is G's epoch | the node that assigns G |
 //! | `group/G/state` | G's phase, for display and failback; safety never depends on it | the owner |
 //! | `group/G/avoid/N` | why G must not run on N for a while | N, which deletes it when it expires |
+//! | `group/G/avoid/N cleanup` | which `after_stop` hook of G has failed on N | N; also deleted by `forgive` or after fencing |
 //! | `group/G/move` | a request to move or stop G | an operator; deleted by the owner |
 //! | `group/G/probe` | a probe request and its result | the owner, then the probed node |
 //! | `maintenance` | who enabled maintenance mode and why; the length of a pause | an operator |
@@ -145,6 +146,13 @@ pub enum Why {
     Stopped(String),
     /// No node is eligible, because each one is avoided or unavailable. Contains the reason for each node.
     Broken(String),
+}
+
+impl Why {
+    /// Returns whether the group could as well have stayed on its previous node.
+    pub(super) fn is_planned(&self) -> bool {
+        matches!(self, Why::Moved(_) | Why::Drained(_) | Why::Failback | Why::Follows(_))
+    }
 }
 
 /// The status of a group, as published by its owner.

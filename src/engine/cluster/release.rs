@@ -116,8 +116,7 @@ impl Register {
 
     /// Returns what `node` lacks for a group, or `None` if it has not checked that.
     pub(super) fn lacks(&self, group: &str, node: &Name) -> Option<&str> {
-        let mut entries = self.member(node)?.versions.iter();
-        entries.find(|(name, _)| name.strip_prefix(LACKS) == Some(group)).map(|(_, what)| &**what)
+        super::mounts::entry(&self.member(node)?.versions, LACKS, group)
     }
 
     pub(super) fn has_known_obstacle(&self, group: &str, node: &Name) -> bool {

@@ -4,7 +4,9 @@
 //! answered once the watch has delivered the write, so that a client that queries this node afterwards sees
 //! the result. The affected nodes act when their own watch delivers it.
 
+use super::cleanup::node_of_record;
 use super::machine::Cluster;
+use super::owners::TransactionDraft;
 use super::place::{Obstacle, Presence};
 use super::register::{Off, Order, Owner, Pause, Why, Wish};
 use super::transactions::{PendingTransaction, Purpose};
@@ -87,9 +89,11 @@ impl Cluster {
             Request::Maintain { on: false, .. } => Ok(self.delete_transaction(vec![Key::Maintenance])),
             Request::Forgive { group, node } => {
                 self.require_group(&group)?;
-                let mut transaction = self.delete_transaction(self.avoid_keys(&group, node.as_ref()));
-                self.forgive_cleanup(&group, node.as_ref(), &mut transaction);
-                Ok(transaction)
+                let Transaction { conditions, writes } =
+                    self.delete_transaction(self.avoid_keys(&group, node.as_ref()));
+                let mut draft = TransactionDraft { conditions, writes };
+                self.forgive_cleanup(&group, node.as_ref(), &mut draft);
+                Ok(Transaction { conditions: draft.conditions, writes: draft.writes })
             }
             Request::Stop { group, order } => {
                 self.require_group(&group)?;
@@ -122,10 +126,10 @@ impl Cluster {
 
         let rules = &self.config.groups[i];
         let placement = self.placement();
-        let able = |node: &Name| *node != *owner && placement.obstacle(rules, node).is_none();
+        let able = |node: &Name| *node != *owner && placement.refusal(rules, node).is_none();
         match &to {
             Some(to) => {
-                if let Some(obstacle) = placement.obstacle(rules, to) {
+                if let Some(obstacle) = placement.refusal(rules, to) {
                     return Err(format!("{to} cannot run {group}: {obstacle}"));
                 }
             }
@@ -257,7 +261,7 @@ impl Cluster {
         };
         let goes = |key: &&Key| match key {
             Key::Epoch(of) | Key::Beat(of) | Key::Drained(of) | Key::Off(of) => of == node,
-            Key::Avoid(group, of) => of == node || is_gone(group),
+            Key::Avoid(group, of) => of == node || node_of_record(key) == Some(node) || is_gone(group),
             Key::Owner(group) | Key::State(group) | Key::Move(group) | Key::Probe(group) => is_gone(group),
             Key::Maintenance => false,
         };
@@ -334,7 +338,9 @@ impl Cluster {
 
     fn avoid_keys(&self, group: &Name, node: Option<&Name>) -> Vec<Key> {
         let keys = self.register.entries.keys().filter(|key| match key {
-            Key::Avoid(g, n) => g == group && node.is_none_or(|node| node == n),
+            Key::Avoid(g, n) => {
+                g == group && node_of_record(key).is_none() && node.is_none_or(|node| node == n)
+            }
             _ => false,
         });
         keys.cloned().collect()

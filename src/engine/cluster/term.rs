@@ -525,7 +525,10 @@ impl Cluster {
         }
 
         let Some(standing) = self.active_term() else { return };
-        let runs = self.local_groups.iter().any(|part| part.epoch().is_some());
+        let mut groups = self.local_groups.iter().enumerate();
+        let runs = groups.any(|(i, part)| {
+            part.epoch().is_some() || !part.cleanup.is_done() && self.owned_epoch(i).is_some()
+        });
         if runs || self.has_groups_to_reassign() || self.register.revision < standing.revision {
             return;
         }

@@ -72,8 +72,8 @@ impl Cluster {
     pub(super) fn has_returned_to_drained_node(&self, i: usize) -> bool {
         let drained_at = self.register.revision_of(&Key::Drained(self.config.me.clone()));
         self.register.owner(&self.config.groups[i].name).is_some_and(|(epoch, owner)| {
-            matches!(owner.why, Why::Rollback(_))
-                && (owner.by != self.config.me || self.local_groups[i].failed_drain == Some(drained_at))
+            let has_returned = matches!(owner.why, Why::Rollback(_)) && owner.by != self.config.me;
+            (has_returned || self.local_groups[i].cleanup.failure().is_some())
                 && (1..epoch.0).contains(&drained_at)
         })
     }

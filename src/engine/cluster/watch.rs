@@ -249,6 +249,7 @@ impl Cluster {
             at_work.fold(self.others_active_until, Time::max).max(self.promises_end(|_, _| true));
 
         self.register = super::Register::default();
+        self.local_groups.iter_mut().for_each(|local| local.cleanup.note_lost_writes());
         self.peers.clear();
         self.scope = None;
         self.behind_since = None;

@@ -15,6 +15,8 @@ mod foresight;
 mod handover;
 #[path = "cluster/rules/links.rs"]
 mod links;
+#[path = "cluster/rules/mounts.rs"]
+mod mounts;
 #[path = "cluster/rules/pause.rs"]
 mod pause;
 #[path = "cluster/rules/placement.rs"]

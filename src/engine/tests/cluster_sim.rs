@@ -6,6 +6,7 @@
 //! * Requests and responses are late, lost, duplicated or reordered.
 //! * Watches lag, break and stall, and the store has outages.
 //! * Trees give up, start slowly or get stuck.
+//! * Disks cannot be unmounted (`disks.rs`, with the invariant I9).
 //! * Operators send arbitrary requests.
 //! * In failsafe mode, messages are late, lost and replayed, the nodes' lists differ, and some nodes run an
 //!   earlier release (`failsafe.rs`).
@@ -170,4 +171,9 @@ fn flapping_links_cause_only_bounded_moves() {
 #[test]
 fn the_longer_leases_of_shutdowns_are_safe() {
     check("shutdowns", FaultMix::Shutdowns);
+}
+
+#[test]
+fn a_disk_is_never_mounted_twice_and_its_group_recovers() {
+    check("disks", FaultMix::Disks);
 }

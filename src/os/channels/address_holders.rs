@@ -72,20 +72,12 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
     Some(())
 }
 
-/// Returns each listening TCP socket with its address. Sockets are named as in the links of `/proc/PID/fd`.
-pub(super) fn tcp_listeners() -> Vec<(SocketAddr, String)> {
-    let parse = |line: String| {
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let (ip, port) = fields.get(1)?.split_once(':')?;
-        Some((
-            SocketAddr::new(parse_ip(ip)?, u16::from_str_radix(port, 16).ok()?),
-            socket_link(fields.get(9)?)?,
-        ))
-    };
-    let tables = ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(format!("/proc/net/{name}")).ok());
+/// Returns each listening TCP socket in `tables`, which is `/proc/net` or `/proc/PID/net`, with its address.
+pub(in crate::os) fn tcp_listeners(tables: &str) -> Vec<(SocketAddr, String)> {
+    let tables = ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(format!("{tables}/{name}")).ok());
     tables
         .flat_map(|table| leading_lines_in_state(BufReader::new(table), Some(TCP_LISTEN)))
-        .filter_map(parse)
+        .filter_map(|line| parse_socket(&line))
         .collect()
 }
 
@@ -101,7 +93,7 @@ fn conflicting_inet_sockets(
     for table in protocols.iter().filter_map(|name| File::open(format!("/proc/net/{name}")).ok()) {
         for line in leading_lines_in_state(BufReader::new(table), state) {
             in_time()?;
-            found.extend(conflicting_socket(&line, wanted));
+            found.extend(parse_socket(&line).filter(|(own, _)| conflict(*own, wanted)).map(|(_, link)| link));
         }
     }
     Some(found)
@@ -115,13 +107,17 @@ fn leading_lines_in_state(table: impl BufRead, state: Option<&str>) -> impl Iter
     table.lines().map_while(Result::ok).skip(1).take_while(is_of)
 }
 
-fn conflicting_socket(line: &str, wanted: SocketAddr) -> Option<String> {
+/// Returns the local address of a socket, and its name in the links of `/proc/PID/fd`.
+fn parse_socket(line: &str) -> Option<(SocketAddr, String)> {
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
     let (ip, port) = fields.get(1)?.split_once(':')?;
-    let ip = parse_ip(ip)?;
-    let same_ip = ip == wanted.ip() || ip.is_unspecified() || wanted.ip().is_unspecified();
-    let same_port = u16::from_str_radix(port, 16).ok()? == wanted.port();
-    (same_ip && same_port).then(|| socket_link(fields.get(9)?)).flatten()
+    Some((SocketAddr::new(parse_ip(ip)?, u16::from_str_radix(port, 16).ok()?), socket_link(fields.get(9)?)?))
+}
+
+/// Returns whether two sockets cannot both be bound.
+pub(super) fn conflict(one: SocketAddr, other: SocketAddr) -> bool {
+    one.port() == other.port()
+        && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
 }
 
 fn conflicting_unix_sockets(file: &Path, in_time: &dyn Fn() -> Option<()>) -> Option<HashSet<String>> {

@@ -1,30 +1,52 @@
 //! A snapshot of the listening TCP sockets of this host, which tells whose socket a probe reaches.
 
 use std::fs;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
 
 use super::address_holders::tcp_listeners;
 
 /// Listening sockets, each with its address and its name in the links of `/proc/PID/fd`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Listeners(Vec<(SocketAddr, String)>);
 
 impl Listeners {
     /// Returns the sockets that are listening now.
     pub(crate) fn now() -> Listeners {
-        Listeners(tcp_listeners())
+        Listeners(tcp_listeners("/proc/net"))
     }
 
     /// Returns the sockets that accept connections to `address`. There are none if it belongs to another
     /// host.
     pub(crate) fn at(&self, address: SocketAddr) -> Listeners {
-        // Only an address of this host can be bound.
-        let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
+        let is_local = || address.ip().is_unspecified() || is_own_address(address.ip());
         let accepts = |(own, _): &&(SocketAddr, String)| {
             let is_wildcard = own.ip().is_unspecified() && (own.is_ipv6() || address.is_ipv4());
             own.port() == address.port() && (own.ip() == address.ip() || is_wildcard && is_local())
         };
         Listeners(self.0.iter().filter(accepts).cloned().collect())
+    }
+
+    /// Returns the sockets that keep a service from listening on `address`.
+    #[cfg(feature = "full")]
+    pub(crate) fn in_the_way_of(&self, address: SocketAddr) -> Listeners {
+        Listeners(
+            self.0
+                .iter()
+                .filter(|(own, _)| super::address_holders::conflict(*own, address))
+                .cloned()
+                .collect(),
+        )
+    }
+
+    /// Returns the sockets that one of these processes has open.
+    #[cfg(feature = "full")]
+    pub(crate) fn held_by(&self, pids: impl IntoIterator<Item = i32>) -> Listeners {
+        let open: std::collections::HashSet<PathBuf> =
+            pids.into_iter().filter_map(open_files).flatten().collect();
+        Listeners(
+            self.0.iter().filter(|(_, socket)| open.contains(&PathBuf::from(socket))).cloned().collect(),
+        )
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -39,11 +61,9 @@ impl Listeners {
     /// Returns whether a process has one of the sockets open, or `None` if its descriptors may not be
     /// inspected.
     pub(crate) fn are_held_by(&self, pid: i32) -> Option<bool> {
-        let mut links = fs::read_dir(format!("/proc/{pid}/fd"))
-            .ok()?
-            .flatten()
-            .filter_map(|fd| fs::read_link(fd.path()).ok());
-        Some(links.any(|link| self.0.iter().any(|(_, socket)| link.as_os_str() == socket.as_str())))
+        Some(
+            open_files(pid)?.any(|link| self.0.iter().any(|(_, socket)| link.as_os_str() == socket.as_str())),
+        )
     }
 
     /// Returns the PID and the name of the first visible process that has one of the sockets open.
@@ -56,4 +76,27 @@ impl Listeners {
             String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/comm")).ok()?).trim_end().to_owned(),
         ))
     }
+}
+
+fn open_files(pid: i32) -> Option<impl Iterator<Item = PathBuf>> {
+    Some(
+        fs::read_dir(format!("/proc/{pid}/fd"))
+            .ok()?
+            .flatten()
+            .filter_map(|fd| fs::read_link(fd.path()).ok()),
+    )
+}
+
+/// Returns whether an IP address belongs to this host. Connecting a UDP socket sends nothing, but it needs a
+/// route from the source address. Binding alone would succeed for any address with `ip_nonlocal_bind`.
+pub(crate) fn is_own_address(address: IpAddr) -> bool {
+    const DISCARD_PORT: u16 = 9;
+
+    let source = if address.is_ipv4() { address } else { Ipv6Addr::UNSPECIFIED.into() };
+    let chosen = UdpSocket::bind((source, 0)).and_then(|socket| {
+        socket.connect((address, DISCARD_PORT))?;
+        socket.local_addr()
+    });
+
+    !address.is_unspecified() && chosen.is_ok_and(|source| source.ip() == address)
 }

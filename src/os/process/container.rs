@@ -156,25 +156,9 @@ impl ContainerProcess {
     /// Returns whether a socket in the container's network namespace listens on a TCP port, other than on a
     /// loopback address.
     pub(crate) fn is_listening(&self, port: u16) -> bool {
-        use std::io::BufRead;
-        const LISTEN: &str = "0A";
-        let port = format!("{port:04X}");
-        let loopback = [0x7f00_0001_u32, 1].map(|word| format!("{:08X}", word.to_be()));
-        ["tcp", "tcp6"]
-            .iter()
-            .filter_map(|table| fs::File::open(format!("/proc/{}/net/{table}", self.pid)).ok())
-            .any(|table| {
-                let rows = std::io::BufReader::new(table).lines().map_while(Result::ok).skip(1);
-                // Listening sockets come first, so the connections of a busy server need not be read.
-                let mut listening = rows.map_while(|row| {
-                    let fields: Vec<&str> = row.split_whitespace().take(4).collect();
-                    (fields.get(3) == Some(&LISTEN)).then(|| fields[1].to_owned())
-                });
-                listening.any(|local| {
-                    let (address, own) = local.split_once(':').unwrap_or_default();
-                    own == port && !loopback.iter().any(|word| address.ends_with(word.as_str()))
-                })
-            })
+        let listeners =
+            crate::os::channels::address_holders::tcp_listeners(&format!("/proc/{}/net", self.pid));
+        listeners.iter().any(|(address, _)| address.port() == port && !address.ip().is_loopback())
     }
 }
 

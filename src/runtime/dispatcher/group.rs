@@ -6,13 +6,13 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use woodward_engine::effect::{ErrorKind, TreeEnd};
 use woodward_engine::view::State;
-use woodward_engine::{Fact, Gen, PathId, Reply, Verb, What};
+use woodward_engine::{Fact, Gen, Input, PathId, Reply, Verb, What};
 
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
-use crate::record::format::leaf;
+use crate::record::format::{is_within, leaf};
 use crate::runtime::Who;
 use crate::runtime::hosts::groups::Happening;
 
@@ -97,8 +97,27 @@ impl Dispatcher {
                 Happening::Ended { how: TreeEnd::Stopped, by: None, words },
             );
         };
+        if self.groups.take_arrival(group) {
+            self.forget_last_stay(group);
+        }
         self.active.0.insert(group.clone(), ActiveGroup::new(epoch));
         self.request(group, Verb::AddTree(Box::new(tree)));
+    }
+
+    /// Forgets the tree of a group that has been away, with everything that was set on its paths. Until now it
+    /// was kept to explain why the group had left.
+    fn forget_last_stay(&mut self, group: &str) {
+        let Some(root) = self.engine.find(group) else { return };
+        self.record_pending_facts();
+
+        let paths = self.engine.rows().into_iter().map(|row| self.engine.path(row.path));
+        paths.filter(|path| is_within(path, group)).for_each(|path| self.annotations.forget(&path));
+        self.feed_engine(Input::ForgetTree(group.into()));
+        self.trees.not_ready.retain(|tree| *tree != root);
+
+        // The next turn of the engine reuses the IDs of the paths.
+        self.save_everything();
+        self.publish();
     }
 
     pub(super) fn deactivate(&mut self, group: &str, epoch: u64, kill: bool) {

@@ -157,6 +157,11 @@ impl Dispatcher {
         let details = live.and_then(|live| live.details.as_ref());
         let stream = live.and_then(|live| live.worker.child.stream.as_ref());
         let path = self.engine.path(fact.path);
+        // The engine repeats this fact with each kill, and only the cluster needs to know that it still applies.
+        if fact.what == What::Stuck && self.annotations.cause(&path) == Some(&Cause::Unkillable) {
+            return self.report_group_fact(fact, &path);
+        }
+
         let row = self.engine.row(fact.path);
         // A dynamic child has no row when its last facts are recorded.
         let key = row.as_ref().map_or(live.map(|live| live.key), |row| row.key);

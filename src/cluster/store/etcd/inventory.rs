@@ -2,7 +2,6 @@
 //! the certificates. The result serves only the verdict on a failover, and no decision depends on it.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 
 use serde_json::Value as Json;
@@ -16,6 +15,7 @@ use super::member::Member;
 use super::{DEFAULT_PORT, Etcd, Shared};
 use crate::cluster::store::{Seat, Store};
 use crate::net::http::{Place, is_loopback};
+use crate::os::channels::listeners::is_own_address;
 use crate::util::sort::StableSort;
 use crate::util::task::boxed;
 
@@ -240,16 +240,4 @@ impl Shared {
 
         Ok(())
     }
-}
-
-/// Returns whether an IP address belongs to this host. Connecting a UDP socket sends nothing, but it needs a
-/// route from the source address. Binding alone would succeed for any address with `ip_nonlocal_bind`.
-fn is_own_address(address: IpAddr) -> bool {
-    let source = if address.is_ipv4() { address } else { Ipv6Addr::UNSPECIFIED.into() };
-    let chosen = UdpSocket::bind((source, 0)).and_then(|socket| {
-        socket.connect((address, DEFAULT_PORT))?;
-        socket.local_addr()
-    });
-
-    address != Ipv4Addr::UNSPECIFIED && chosen.is_ok_and(|source| source.ip() == address)
 }

@@ -109,7 +109,8 @@ fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
             // A group stays where an operator has moved it.
             let owner = world.store.register.owner(&group.name);
             let moved = owner.is_some_and(|(_, owner)| matches!(owner.why, Why::Moved(_)));
-            if !moved && !at.is_empty() && !at.contains(&home) {
+            let is_clean = world.store.register.failed_cleanups(&group.name).is_empty();
+            if !moved && is_clean && !at.is_empty() && !at.contains(&home) {
                 wrong = Some(format!(
                     "I6: {} stays on n{}, and {} is better",
                     group.name,

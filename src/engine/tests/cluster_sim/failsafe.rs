@@ -108,6 +108,7 @@ fn scenario(seed: u64, lists: &[&str], faults: &[(u64, u64, FaultKind)]) -> Plan
         end: heal + 70_000,
         failsafe: Setup { groups: (0..lists.len()).collect(), replays: 10, ..Setup::default() },
         stop_time: None,
+        has_disks: false,
     }
 }
 

@@ -72,6 +72,7 @@ impl World {
                 let life = self.hosts[n].daemon_incarnation;
                 self.schedule_within(20 * MS, SimEvent::Input(n, life, Event::Lost));
             }
+            FaultKind::BusyDisks(n) => count(&mut self.hosts[n].busy_disks),
             FaultKind::Stall(n) => count(&mut self.hosts[n].stalled),
             FaultKind::GiveUp(g) | FaultKind::Stopped(g) if begins => {
                 for n in 0..self.hosts.len() {

@@ -13,6 +13,7 @@ impl World {
             self.hosts[n].power = false;
             self.hosts[n].highest_term = Term::default();
             self.hosts[n].deferred.clear();
+            self.hosts[n].mounts.clear();
         }
     }
 
@@ -91,6 +92,7 @@ impl World {
         host.daemon = Some(cluster);
         host.started = now;
         host.left = false;
+        host.is_leaving = false;
         host.pong = self.now;
         let life = host.daemon_incarnation;
         self.configure_failsafe(n);
@@ -114,6 +116,7 @@ impl World {
             self.note(|| format!("n{} < {}", n + 1, short_event(&event)));
         }
         self.hide_lists(n, &mut event);
+        self.report_cleanups(n, &event);
 
         let mut effects = Vec::new();
         let host = &mut self.hosts[n];
@@ -125,6 +128,7 @@ impl World {
         for (address, message) in cluster.take_failsafe_messages() {
             self.send_datagram(n, &address, message);
         }
+        self.forget_forgiven_cleanups(n);
         for mut effect in effects {
             self.reveal_lists(n, &mut effect);
             self.carry_out(n, effect);

@@ -30,6 +30,8 @@ pub struct Plan {
     pub failsafe: failsafe::Setup,
     /// The stop time that leases cover at a shutdown, if they do.
     pub stop_time: Option<Duration>,
+    /// Whether each group mounts a disk.
+    pub has_disks: bool,
 }
 
 /// A fault or an operator's request, with its time.
@@ -95,6 +97,8 @@ pub enum FaultKind {
     Late(usize, u64),
     /// The group's processes do not exit when it is stopped.
     Stuck(usize),
+    /// Every unmount on the node fails.
+    BusyDisks(usize),
     /// A child of the group is restarted.
     Restarted(usize),
     /// The node's wall clock jumps by this many milliseconds.
@@ -118,6 +122,8 @@ pub enum FaultMix {
     Failsafe,
     /// Faults of all kinds, and shutdowns that take the store away.
     Shutdowns,
+    /// Faults of all kinds except restores, and disks that cannot be unmounted.
+    Disks,
 }
 
 impl Plan {
@@ -125,6 +131,10 @@ impl Plan {
     pub fn new(seed: u64, mix: FaultMix) -> Plan {
         if mix == FaultMix::Failsafe {
             return failsafe::random_plan(seed);
+        }
+        if mix == FaultMix::Disks {
+            let base = if seed.is_multiple_of(2) { FaultMix::All } else { FaultMix::Calm };
+            return Plan::new(seed, base).with_disks();
         }
         if mix == FaultMix::Shutdowns {
             let base = if seed.is_multiple_of(2) { FaultMix::Awake } else { FaultMix::Failsafe };
@@ -164,7 +174,33 @@ impl Plan {
             end: heal + 70_000,
             failsafe: failsafe::Setup::default(),
             stop_time: None,
+            has_disks: false,
         }
+    }
+
+    /// Keeps the disks of some nodes busy, while those nodes are drained and then restart or lose their lease.
+    fn with_disks(mut self) -> Plan {
+        let r = &mut Random::new(self.seed);
+        // A backup may name an earlier owner, and no node then knows which one has to be fenced.
+        self.faults.retain(|fault| fault.what != FaultKind::Restored);
+
+        for _ in 0..2 {
+            let n = r.below(self.nodes.len());
+            let at = 3000 + r.below(self.heal as usize - 12_000) as u64;
+            let lasts = r.below((self.heal - at) as usize) as u64;
+            self.faults.push(Fault { at, lasts, what: FaultKind::BusyDisks(n) });
+
+            let drain = Request::Drain { node: self.nodes[n].clone(), order: Order::default() };
+            let first = [FaultKind::Ask(n, drain), FaultKind::GiveUp(r.below(self.groups.len()))];
+            let second =
+                [FaultKind::Death(n), FaultKind::KeeperDeath(n), FaultKind::Away(n), FaultKind::StoreAway];
+            for what in [r.pick(&first), r.pick(&second)] {
+                self.faults.push(Fault { at: at + r.below(4000) as u64, lasts: r.below(4000) as u64, what });
+            }
+        }
+
+        self.faults.sort_by_key(|fault| fault.at);
+        Plan { has_disks: true, ..self }
     }
 
     /// Makes most nodes shut down at about the time at which the store, or one node's link to it, fails.
@@ -260,7 +296,7 @@ fn random_fault(
         };
 
         let fits = match mix {
-            FaultMix::All | FaultMix::Failsafe | FaultMix::Shutdowns => true,
+            FaultMix::All | FaultMix::Failsafe | FaultMix::Shutdowns | FaultMix::Disks => true,
             FaultMix::Awake => {
                 !matches!(what, FaultKind::Freeze(_) | FaultKind::Nap(_) | FaultKind::KeeperNap(_))
             }

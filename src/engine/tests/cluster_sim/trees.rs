@@ -21,6 +21,7 @@ impl World {
         let waking = self.is_kill_pending(n);
         let register = &self.store.register;
         self.checker.check_start(register, n, group, epoch, waking);
+        self.mount(n, group);
         let g = self.group_index(group);
         let took = self.plan.durations[g].0 * self.start_slowdown[g] * MS;
         if self.failing_starts.contains(&(g, n)) {
@@ -66,6 +67,7 @@ impl World {
             }
             Progress::Down(how) if run.phase != Phase::Stopping => {
                 self.hosts[n].keeper.runs.remove(&group);
+                self.unmount(n, &group);
                 self.schedule_within(2 * MS, SimEvent::Input(n, life, Event::Down { group, epoch, how }));
             }
             Progress::Stopped if run.phase == Phase::Stopping && stuck => {
@@ -78,6 +80,7 @@ impl World {
             }
             Progress::Stopped if run.phase == Phase::Stopping => {
                 self.hosts[n].keeper.runs.remove(&group);
+                self.unmount(n, &group);
                 self.schedule_within(
                     2 * MS,
                     SimEvent::Input(n, life, Event::Down { group, epoch, how: Down::Asked }),

@@ -1,6 +1,7 @@
 //! The discrete-event simulation: hosts with keepers and daemons, trees, a network and the store, on one
 //! virtual clock.
 
+mod disks;
 mod faults;
 mod host;
 mod net;
@@ -63,6 +64,8 @@ enum SimEvent {
     ToKeeper(usize, u64, KeeperRequest),
     /// A tree comes up or goes down.
     Tree(usize, u64, usize, Epoch, Progress),
+    /// The `after_stop` hook of a group that was killed finishes.
+    LateHook(usize, u64, Name),
     /// A daemon starts.
     StartDaemon(usize, u64),
     /// The daemon checks that its keeper still responds.
@@ -130,6 +133,10 @@ pub struct Host {
     deferred: Vec<SimEvent>,
     /// The simulation time at which the host last woke, in microseconds.
     pub woke: u64,
+    mounts: disks::Mounts,
+    busy_disks: u32,
+    /// Whether the daemon was told to shut down.
+    is_leaving: bool,
 }
 
 /// The nodes, the network and the store, on one virtual clock.
@@ -152,6 +159,8 @@ pub struct World {
     failsafe_faults: Vec<FaultKind>,
     /// The latest questions, from which a mutation forges promises.
     questions: Vec<Message>,
+    /// The groups that an operator has forgiven.
+    forgiven: Vec<Name>,
     pub checker: Checker,
     last_request_id: u64,
 }
@@ -191,6 +200,9 @@ impl World {
             pong: 0,
             deferred: Vec::new(),
             woke: 0,
+            mounts: disks::Mounts::new(),
+            busy_disks: 0,
+            is_leaving: false,
         });
 
         let mut world = World {
@@ -207,6 +219,7 @@ impl World {
             failing_starts: Vec::new(),
             failsafe_faults: Vec::new(),
             questions: Vec::new(),
+            forgiven: Vec::new(),
             checker: Checker::new(&plan),
             last_request_id: 0,
             plan,
@@ -340,6 +353,10 @@ impl World {
             {
                 self.start_daemon(n)
             }
+            SimEvent::LateHook(n, life, group) if self.hosts[n].daemon_incarnation == life => {
+                self.unmount(n, &group);
+                self.deliver(n, Event::Tick);
+            }
             SimEvent::Ping(n, life) if self.hosts[n].daemon_incarnation == life => self.ping(n),
             SimEvent::Pong(n, life) if self.hosts[n].daemon_incarnation == life => {
                 self.hosts[n].pong = self.now
@@ -354,6 +371,7 @@ impl World {
         let (n, naps) = match &next {
             SimEvent::DaemonTimer(n, _)
             | SimEvent::Input(n, ..)
+            | SimEvent::LateHook(n, ..)
             | SimEvent::Outcome(n, ..)
             | SimEvent::Datagram(n, _)
             | SimEvent::ReadStore(n, _) => (*n, self.hosts[*n].daemon_stalls),

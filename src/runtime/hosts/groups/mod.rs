@@ -89,6 +89,8 @@ struct Shared {
     tokens: Mutex<HashMap<Arc<str>, Token>>,
     /// The groups whose lease has expired since they were last activated.
     expired: Mutex<HashSet<Arc<str>>>,
+    /// The groups that have left this node since they were last activated.
+    arrivals: Mutex<HashSet<Arc<str>>>,
     /// The directory of the run state, where [`pending_hooks`] are recorded.
     run: OnceLock<PathBuf>,
     review: OnceLock<Box<dyn changes::Review>>,
@@ -148,6 +150,11 @@ impl Groups {
         self.expired().contains(ChildPath::new(path).tree())
     }
 
+    /// Returns whether a group arrives, as opposed to starting again in place.
+    pub(in crate::runtime) fn take_arrival(&self, group: &str) -> bool {
+        self.0.arrivals.locked().remove(group)
+    }
+
     fn expired(&self) -> MutexGuard<'_, HashSet<Arc<str>>> {
         self.0.expired.locked()
     }
@@ -199,6 +206,12 @@ impl fmt::Debug for Groups {
 }
 
 impl Handle {
+    /// Makes the next activation of a group begin as if it had never run on this node.
+    #[cfg(feature = "full")]
+    pub(crate) fn expect_arrival(&self, group: &Arc<str>) {
+        self.groups.0.arrivals.locked().insert(group.clone());
+    }
+
     /// Starts a group's tree with this fencing token. Its progress is reported as [`News`].
     pub fn activate(&self, group: &Arc<str>, token: Token) {
         let epoch = token.epoch;

@@ -4,7 +4,7 @@
 //! that remains when no process of the group is left means that the lease expired first, or that the keeper
 //! died. The cluster then runs the hooks.
 //!
-//! A hook that has failed leaves a second file, until its service starts again or its group is down.
+//! A hook that has failed leaves a second file, until it succeeds, the host reboots or the cluster forgives it.
 
 use std::fs;
 use std::io;
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::util::atomic_file;
 use crate::util::values::fnv1a;
@@ -43,26 +44,41 @@ impl PendingHooks {
     }
 }
 
-/// Records why an `after_stop` hook of the service at `path` has failed, or clears that record.
-pub(in crate::runtime) fn record_failure(run: &Path, path: &str, why: Option<&str>) {
-    let contents = why.map(|why| format!("{path}: {why}").into_bytes());
-    if let Err(error) = write(&file(run, path).with_extension(FAILURE_EXTENSION), contents) {
+/// Records why the `after_stop` hook with this index has failed, or clears that record.
+pub(crate) fn record_result(run: &Path, path: &str, hook: usize, failure: Option<&str>) {
+    // The run state may be on a disk, where it outlasts the mounts that a hook has left.
+    let contents =
+        failure.map(|why| format!("{path}: {why}\0{}", clock::boot().unwrap_or_default()).into_bytes());
+    // Earlier releases have one file for all hooks of a service.
+    let extension =
+        if hook == 0 { FAILURE_EXTENSION.to_owned() } else { format!("{hook}.{FAILURE_EXTENSION}") };
+
+    if let Err(error) = write(&file(run, path).with_extension(extension), contents) {
         tracing::warn!(%path, %error, "cannot record the result of an after_stop hook");
     }
 }
 
-/// Clears the recorded failures of a group, and returns one of them.
 #[cfg(feature = "full")]
-pub(crate) fn take_failure(run: &Path, group: &str) -> Option<String> {
+fn failure_files(run: &Path, group: &str) -> impl Iterator<Item = PathBuf> {
     let files = fs::read_dir(directory(run, group)).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut failure = None;
-    for file in files.filter(|file| file.extension().is_some_and(|it| it == FAILURE_EXTENSION)) {
-        failure = failure.or(fs::read_to_string(&file).ok());
-        // A record that stays is only reported again.
-        let _ = fs::remove_file(file);
-    }
+    files.filter(|file| file.extension().is_some_and(|it| it == FAILURE_EXTENSION))
+}
 
-    failure
+/// Returns one of the failures of a group since the host has booted.
+#[cfg(feature = "full")]
+pub(crate) fn failure(run: &Path, group: &str) -> Option<String> {
+    let of_this_boot = |contents: String| match contents.rsplit_once('\0') {
+        Some((why, boot)) => (boot == clock::boot().unwrap_or_default()).then(|| why.to_owned()),
+        None => Some(contents),
+    };
+
+    failure_files(run, group).filter_map(|file| of_this_boot(fs::read_to_string(file).ok()?)).min()
+}
+
+#[cfg(feature = "full")]
+pub(crate) fn forget_failures(run: &Path, group: &str) {
+    // A record that stays is only reported again.
+    failure_files(run, group).for_each(|file| drop(fs::remove_file(file)));
 }
 
 /// Replaces a record, or removes it if there are no `contents`.

@@ -212,6 +212,8 @@ struct Rare {
     oom_kills: Option<u64>,
     /// Whether the wrapper of a container has reported an OOM kill.
     has_container_oom_kill: bool,
+    /// Whether a `before_start` hook of a failover group has succeeded, and may have mounted a disk.
+    is_prepared: bool,
     queue_time: timeouts::QueueTime,
     probe_start: Option<ProbeStart>,
 }

@@ -66,6 +66,12 @@ impl WorkerState {
     }
 
     fn step_before_start(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
+        if !self.child.plan.before_start.is_empty()
+            && self.context.groups.hooks_directory(&self.child.path).is_some()
+        {
+            self.lock().rare().is_prepared = n > 0;
+        }
+
         let (aim, helper) = self.goal_and_helper();
         if aim != Goal::Run {
             return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
@@ -95,7 +101,6 @@ impl WorkerState {
             (Helper::Idle, _) if n > 0 && self.must_wait_for_mount(n) => Some(Step::BeforeStartHook(0)),
             (Helper::Idle, None) if !self.has_start_capacity() => None,
             (Helper::Idle, None) => {
-                self.record_cleanup_failure(None);
                 self.launch_main(self.sockets().transpose()?);
                 Some(Step::Launching)
             }
@@ -438,11 +443,14 @@ impl WorkerState {
                     "after_stop {}: skipped, because time ran out and too many other processes were being started",
                     command[0]
                 );
-                self.report_failed_cleanup(text);
+                self.report_failed_cleanup(n, text);
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), Some(command)) if is_late => {
-                self.report_failed_cleanup(format!("after_stop {}: killed because it timed out", command[0]));
+                self.report_failed_cleanup(
+                    n,
+                    format!("after_stop {}: killed because it timed out", command[0]),
+                );
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), _) => None,
@@ -458,8 +466,9 @@ impl WorkerState {
                 self.start_step_helper(Hook::AfterStop(n), command, additions)
             }
             (Helper::Finished(end), hook) => {
-                if let Err(why) = hook_result("after_stop", hook, end) {
-                    self.report_failed_cleanup(why.text);
+                match hook_result("after_stop", hook, end) {
+                    Ok(()) => self.record_cleanup(n, None),
+                    Err(why) => self.report_failed_cleanup(n, why.text),
                 }
                 Some(Step::AfterStopHook(n + 1))
             }
@@ -473,24 +482,25 @@ impl WorkerState {
         next
     }
 
-    fn report_failed_cleanup(&self, why: String) {
-        // A hook that undoes `before_start` is likely to fail if the start did not get past that step. A
+    fn report_failed_cleanup(&self, hook: usize, why: String) {
+        // A hook that undoes `before_start` is likely to fail if none of those hooks has succeeded. A
         // one-shot that has finished by itself keeps nothing that the next node needs.
         let progress = self.lock();
-        let counts = !matches!(progress.main, MainProcess::NotLaunched)
+        let is_prepared = progress.rare.as_ref().is_some_and(|rare| rare.is_prepared);
+        let counts = (is_prepared || !matches!(progress.main, MainProcess::NotLaunched))
             && (progress.goal > Goal::Run || !self.child.plan.oneshot);
         drop(progress);
 
         if counts {
-            self.record_cleanup_failure(Some(&why));
+            self.record_cleanup(hook, Some(&why));
         }
         self.report(WorkerEvent::Note("hook_failed", why));
     }
 
     /// Records or clears the failure of an `after_stop` hook, if the service is in a failover group.
-    fn record_cleanup_failure(&self, why: Option<&str>) {
+    fn record_cleanup(&self, hook: usize, why: Option<&str>) {
         if let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
-            pending_hooks::record_failure(run, &self.child.path, why);
+            pending_hooks::record_result(run, &self.child.path, hook, why);
         }
     }
 

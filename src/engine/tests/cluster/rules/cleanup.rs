@@ -68,12 +68,83 @@ fn a_group_that_cannot_start_again_after_a_failed_move_is_not_handed_over_withou
 }
 
 #[test]
-fn a_group_without_fencing_fails_over_and_names_the_hook() {
-    let mut world = world(Fencing::None);
-    give_up(&mut world);
+fn a_group_without_fencing_leaves_only_when_it_is_forgiven_or_its_node_is_dead() {
+    for is_forgiven in [false, true] {
+        let mut world = world(Fencing::None);
+        give_up(&mut world);
+        world.run(4000);
+        assert_eq!(
+            world.owner("db"),
+            (Some("h1"), Some(Why::GaveUp(format!("it crashes, and then {FAILURE}"))))
+        );
+        assert_eq!(world.register.failed_cleanups(&name("db")), [(name("h1"), FAILURE)]);
 
+        world.node("h1").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+        give_up(&mut world);
+        if is_forgiven {
+            world
+                .request("h2", Request::Forgive { group: name("db"), node: Some(name("h1")) })
+                .expect("it is stored");
+            assert_eq!(world.node("h1").cluster.take_forgiven_cleanups(), [name("db")]);
+        } else {
+            world.kill("h1");
+        }
+        world.run(5000);
+        assert_eq!(world.runs_on("db"), Some("h2"));
+    }
+}
+
+#[test]
+fn a_failure_outlasts_a_restart_of_woodward_but_not_a_reboot() {
+    for has_rebooted in [false, true] {
+        let mut world = world(Fencing::Required);
+        world.request("h2", Request::Drain { node: name("h1"), order: by_ana() }).expect("it is stored");
+        world.run(1000);
+
+        let groups = world.node("h1").config.groups.clone();
+        world.boot("h1", &groups);
+        world.node("h1").cluster.set_cleanup(&name("db"), false, (!has_rebooted).then(|| FAILURE.into()));
+        world.run(20_000);
+        assert_eq!(world.runs_on("db"), Some(if has_rebooted { "h2" } else { "h1" }));
+        assert_eq!(world.register.failed_cleanups(&name("db")).is_empty(), has_rebooted);
+    }
+}
+
+#[test]
+fn no_failback_is_attempted_until_the_hook_has_succeeded() {
+    let groups = [with_auto_failback(group("db", "h1 h2"), false)];
+    let mut world = World::new("h2", &groups);
+    world.run(5000);
+    world.node("h2").cluster.note_failed_cleanup(&name("db"), FAILURE.into());
+    world.boot("h1", &groups);
+    world.run(200_000);
+    assert_eq!(world.assignments("db"), 1);
+
+    world.node("h2").cluster.set_cleanup(&name("db"), false, None);
     world.run(1000);
-    assert_eq!(world.owner("db"), (Some("h2"), Some(Why::GaveUp(format!("it crashes, and then {FAILURE}")))));
+    assert_eq!(world.runs_on("db"), Some("h1"));
+}
+
+#[test]
+fn a_running_group_with_an_unkillable_process_moves_if_its_node_can_be_fenced() {
+    for (fencing, nodes, seconds, moves) in [
+        (Fencing::Required, "h1 h2", 12, true),
+        (Fencing::Required, "h1 h2", 5, false),
+        (Fencing::Required, "h1", 12, false),
+        (Fencing::None, "h1 h2", 12, false),
+    ] {
+        let mut world = World::new(nodes, &[Group { fencing, ..group("db", "h1 h2") }]);
+        world.run(5000);
+        for _ in 0..seconds {
+            let now = world.now;
+            world.node("h1").cluster.note_unkillable_process(&name("db"), now);
+            world.run(1000);
+        }
+
+        world.run(10_000);
+        let expected = if moves { (Some("h2"), 2) } else { (Some("h1"), 1) };
+        assert_eq!((world.runs_on("db"), world.assignments("db")), expected);
+    }
 }
 
 #[test]

@@ -199,3 +199,18 @@ fn a_group_that_gave_up_stays_down_during_maintenance() {
     world.run(1000);
     assert_eq!(world.runs_on("db"), Some("h2"));
 }
+
+#[test]
+fn two_drains_at_once_leave_the_group_running() {
+    for gap in [0, 20, 60, 200] {
+        let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
+        world.run(5000);
+        for node in ["h1", "h2"] {
+            world.request(node, Request::Drain { node: name(node), order: by_ana() }).expect("it is stored");
+            world.run(gap);
+        }
+
+        world.run(20_000);
+        assert!(world.runs_on("db").is_some() && world.assignments("db") == 2, "{:?}", world.owner("db"));
+    }
+}

@@ -1,0 +1,104 @@
+//! A disk for each group, which a start mounts and an `after_stop` hook unmounts unless it is busy.
+//!
+//! I9: a disk is never mounted on two live nodes, except after `forgive`, or when a group without required
+//! fencing has lost contact with its node.
+
+use super::{MS, SimEvent, World};
+use std::collections::BTreeMap;
+use woodward_engine::cluster::{Event, Fencing, Name, Request, Sight};
+
+/// The disks that one host has mounted, by group.
+pub type Mounts = BTreeMap<Name, Mount>;
+
+#[derive(Default)]
+pub struct Mount {
+    /// Whether the hook has yet to run.
+    is_pending: bool,
+    has_failed: bool,
+    /// Whether one of the invariant's exceptions applies.
+    is_excused: bool,
+    /// The incarnation of the daemon that is running the hook late.
+    late_hook: Option<u64>,
+}
+
+impl World {
+    pub(super) fn mount(&mut self, n: usize, group: &Name) {
+        if !self.plan.has_disks {
+            return;
+        }
+
+        let has_it = |other: &usize| self.hosts[*other].mounts.get(group).is_some_and(|it| !it.is_excused);
+        if let Some(other) = (0..self.hosts.len()).filter(|other| *other != n).find(has_it) {
+            self.checker
+                .report_violation(|| format!("I9: {group} is mounted on n{} and n{}", other + 1, n + 1));
+        }
+
+        let mount = self.hosts[n].mounts.entry(group.clone()).or_default();
+        *mount = Mount { is_pending: true, has_failed: mount.has_failed, ..Mount::default() };
+    }
+
+    /// Runs the hook of a group that has no process left.
+    pub(super) fn unmount(&mut self, n: usize, group: &Name) {
+        let host = &mut self.hosts[n];
+        match host.mounts.get_mut(group) {
+            _ if host.keeper.runs.contains_key(group) => {}
+            Some(mount) if host.busy_disks > 0 => (mount.is_pending, mount.has_failed) = (false, true),
+            _ => drop(host.mounts.remove(group)),
+        }
+    }
+
+    /// Does what a daemon does before a turn: it starts late hooks, and reports the state of the cleanups.
+    pub(super) fn report_cleanups(&mut self, n: usize, event: &Event) {
+        if !self.plan.has_disks {
+            return;
+        }
+        self.hosts[n].is_leaving |= matches!(event, Event::Request { request: Request::Leave, .. });
+        if let Event::Request { request: Request::Forgive { group, .. }, .. } = event {
+            self.forgiven.push(group.clone());
+        }
+
+        for g in 0..self.plan.groups.len() {
+            let group = self.plan.groups[g].name.clone();
+            self.excuse_mounts(n, g, matches!(event, Event::Request { .. }));
+
+            let host = &mut self.hosts[n];
+            let life = host.daemon_incarnation;
+            let mut unmounted = Mount::default();
+            let mount = host.mounts.get_mut(&group).unwrap_or(&mut unmounted);
+            let failure = mount.has_failed.then(|| "umount: the disk is busy".to_owned());
+            host.daemon.as_mut().expect("it gets an event").set_cleanup(&group, mount.is_pending, failure);
+
+            let is_late = mount.is_pending && !host.keeper.runs.contains_key(&group);
+            if is_late && mount.late_hook.replace(life) != Some(life) {
+                self.schedule_within(2000 * MS, SimEvent::LateHook(n, life, group));
+            }
+        }
+    }
+
+    pub(super) fn forget_forgiven_cleanups(&mut self, n: usize) {
+        let host = &mut self.hosts[n];
+        for group in host.daemon.as_mut().expect("it has had a turn").take_forgiven_cleanups() {
+            host.mounts.entry(group).and_modify(|mount| mount.has_failed = false);
+        }
+    }
+
+    /// Notes the exceptions to the invariant. Node `n` judges a request by its own view of the others.
+    fn excuse_mounts(&mut self, n: usize, g: usize, is_request: bool) {
+        let group = &self.plan.groups[g];
+        let seen = if is_request {
+            self.hosts[n].daemon.as_ref().expect("it is asked").view().seen
+        } else {
+            Vec::new()
+        };
+
+        for (host, node) in self.hosts.iter_mut().zip(&self.plan.nodes) {
+            let Some(mount) = host.mounts.get_mut(&group.name) else { continue };
+            let is_lost = host.is_leaving
+                || self.store.register.member(node).is_none_or(|member| member.fenced.is_some())
+                || seen.iter().any(|(of, sight)| of == node && !matches!(sight, Sight::Fresh { .. }));
+
+            mount.is_excused |=
+                self.forgiven.contains(&group.name) || is_lost && group.fencing != Fencing::Required;
+        }
+    }
+}
