@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use super::namespace::{in_a_network, output, wait_for_heartbeats, wait_until_on};
 use super::survival::{wait_for_text, wait_for_verdict};
 use crate::privileged::mount_points::Share;
-use crate::supervision::problems::start;
+use crate::supervision::problems::{list, message, start};
 use crate::support::bed::{Bed, kill, program, repository, write_program};
 use crate::support::etcd::Etcd;
 
@@ -35,12 +35,20 @@ fn pair(etcd: &Etcd, share: &Share, hooks: &str) -> [Bed; 2] {
 }
 
 #[test]
-fn a_standby_without_the_mount_is_an_obstacle_that_does_not_prevent_a_move() {
+fn a_move_is_refused_without_the_mount_and_only_warns_without_the_data() {
     let etcd = Etcd::with_members(1);
     let share = Share::new("nofail");
     share.sh("mount ROOT/share");
     let [owner, _standby] = pair(&etcd, &share, "before_start = 'test -e ROOT/share'");
     wait_for_verdict(&owner, "no", "share is not mounted");
+
+    let pid = owner.pid("g/db");
+    for command in [&["cluster", "move", "g", "n1"][..], &["cluster", "drain", "n0"]] {
+        let output = owner.client(command);
+        assert!(String::from_utf8_lossy(&output.stderr).contains("share is not mounted"), "{output:?}");
+        assert_eq!((output.status.code(), owner.pid("g/db")), (Some(1), pid));
+    }
+    owner.client_ok(&["cluster", "undrain", "n0"]);
 
     // Without a line in fstab, the standby may be meant to use its own disk.
     share.sh(": >fstab");
@@ -69,7 +77,10 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
     wait_for_verdict(&owner, "yes", "n1 would take over");
     wait_for_heartbeats(&owner, "n0");
 
-    share.sh("touch busy");
+    share.sh("mount ROOT/share");
+    wait_for_verdict(&owner, "no", "is mounted on this standby too");
+
+    share.sh("umount -l share && touch busy");
     for command in [&["cluster", "move", "g", "n1"][..], &["cluster", "drain", "n0"]] {
         let output = owner.client(command);
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -91,6 +102,42 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
     owner.client_ok(&["cluster", "start", "g"]);
     wait_until_on(&standby, "n1");
     share.sh("mountpoint -q share");
+}
+
+#[test]
+fn a_failed_cleanup_outlasts_a_restart_and_is_a_problem_until_it_is_forgiven() {
+    let etcd = Etcd::with_members(1);
+    let share = Share::new("nofail");
+    share.sh("mount ROOT/share && touch busy");
+    let tree =
+        share.fill(&format!("{GROUP}after_stop = [['true'], ['test', '!', '-e', 'ROOT/busy'], ['true']]"));
+    let node = |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &tree);
+    let mut owner = node("n0");
+    wait_until_on(&owner, "n0");
+    let standby = node("n1");
+    wait_for_verdict(&owner, "yes", "n1 would take over");
+
+    assert!(!owner.client(&["cluster", "drain", "n0"]).status.success());
+    assert_eq!(message(&owner, "the cleanup of g has failed on n0")["kind"], "failover_unavailable");
+
+    owner.kill_keeper();
+    owner.run(&["tree.toml"]);
+    wait_for_text(&owner, &["cluster", "why", "g"], "g is on n0: its node rejoined");
+    wait_until_on(&owner, "n0");
+    standby.wait("the problem", |bed| list(bed).to_string().contains("after_stop test: exit 1"));
+
+    share.sh("rm busy");
+    standby.client_ok(&["cluster", "forgive", "g", "n0"]);
+    wait_until_on(&standby, "n1");
+    owner.wait("the problem to end", |bed| !list(bed).to_string().contains("has failed on n0"));
+}
+
+#[test]
+fn check_warns_that_a_one_shot_is_not_stopped_when_its_group_leaves() {
+    let bed = Bed::new();
+    let file = bed.write("g.toml", &format!("{GROUP}kind = 'oneshot'\nstop.command = 'umount /srv'"));
+    let output = bed.command().arg("check").arg(file).output().expect("it runs");
+    assert!(format!("{output:?}").contains("the `stop.command` of g/db does not run"), "{output:?}");
 }
 
 #[test]
@@ -123,13 +170,19 @@ fn guide_node(etcd: &Etcd, share: &Share, section: &str, name: &str) -> Bed {
         .replace("/srv/data", "ROOT/share")
         .replace("fence_ipmilan", "ROOT/agent")
         .replace("/etc/woodward/ipmi.secret", "ROOT/options")
-        .replace("woodward guard", &format!("{} guard", program().display()))
+        .replace("woodward guard", "ROOT/woodward guard")
         .replace("[failover]", failover);
     start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &share.fill(&tree))
 }
 
 /// Starts the pair of a section of the guide, and has Redis acknowledge one write. The standby lacks the mount.
 fn guide_pair(etcd: &Etcd, share: &Share, section: &str, meanwhile: impl FnOnce()) -> [Bed; 2] {
+    let agent = "#!/bin/sh\ngrep -q action=off && touch ROOT/off && exit\n[ ! -e ROOT/off ] || exit 2\n";
+    write_program(&share.join("agent"), &share.fill(agent));
+    // The service's user may be unable to reach the build directory.
+    fs::copy(program(), share.join("woodward")).expect("there is room");
+    share.sh("touch options && chmod 600 options && chmod 755 . disk");
+
     let owner = guide_node(etcd, share, section, "gas01");
     wait_until_on(&owner, "gas01");
     assert_eq!(count(&owner), "1");
@@ -168,10 +221,6 @@ fn the_guides_redis_on_a_shared_file_system_never_starts_empty() {
 fn the_guides_redis_on_a_busy_disk_stays_in_a_move_and_is_fenced_in_a_failover() {
     in_a_network(|etcd| {
         let share = Share::new("noauto");
-        let agent = "#!/bin/sh\ngrep -q action=off && touch ROOT/off && exit\n[ ! -e ROOT/off ] || exit 2\n";
-        write_program(&share.join("agent"), &share.fill(agent));
-        share.sh("touch options && chmod 600 options");
-
         let mut open = None;
         let section = "A disk that only the active node mounts";
         let [first, second] =
