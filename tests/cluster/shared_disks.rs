@@ -111,16 +111,19 @@ fn a_failed_cleanup_outlasts_a_restart_and_is_a_problem_until_it_is_forgiven() {
     share.sh("mount ROOT/share && touch busy");
     let tree =
         share.fill(&format!("{GROUP}after_stop = [['true'], ['test', '!', '-e', 'ROOT/busy'], ['true']]"));
+    // The agent fails, so the standby cannot take over however long the restart takes.
+    let tree = tree.replace("gate =", "fencing = { command = ['false'] }\ngate =");
     let node = |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &tree);
     let mut owner = node("n0");
     wait_until_on(&owner, "n0");
     let standby = node("n1");
-    wait_for_verdict(&owner, "yes", "n1 would take over");
+    wait_for_verdict(&owner, "no", "n1 cannot fence n0");
 
     assert!(!owner.client(&["cluster", "drain", "n0"]).status.success());
     assert_eq!(message(&owner, "the cleanup of g has failed on n0")["kind"], "failover_unavailable");
 
-    owner.kill_keeper();
+    owner.client_ok(&["shutdown"]);
+    owner.wait_for_exit();
     owner.run(&["tree.toml"]);
     wait_for_text(&owner, &["cluster", "why", "g"], "g is on n0: its node rejoined");
     wait_until_on(&owner, "n0");

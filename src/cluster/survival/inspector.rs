@@ -18,7 +18,7 @@ use crate::cluster::store::etcd::inventory::Inventory;
 use crate::os::failover::net::{NetError, address};
 use crate::os::{Os, clock};
 use crate::record::format::rfc3339;
-use crate::record::state::Cause;
+use crate::record::state::{Cause, Moment};
 use crate::runtime::Handle;
 use crate::util::sort::CollectMap;
 use crate::util::sync::Locked;
@@ -217,7 +217,7 @@ fn check_groups(
         let is_failing = dispatcher
             .states()
             .within(name)
-            .any(|child| child.cause().is_some_and(Cause::is_failure) && child.failing_since.is_some());
+            .any(|child| child.cause().is_some_and(Cause::is_failure) && !child.works(Moment::now()));
 
         groups.insert(
             name.clone(),

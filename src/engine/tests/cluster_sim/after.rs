@@ -32,12 +32,13 @@ pub fn check_recovery(world: &mut World) {
 
     at += 3000;
     world.run(at);
-    for group in world.plan.groups.clone() {
-        let owner = world.store.register.owner(&group.name);
-        if owner.is_some_and(|(_, owner)| matches!(owner.why, Why::Stopped(_))) {
-            let n = world.plan.nodes.iter().position(|node| *node == group.nodes[0]).expect("known");
-            world.send_request(n, Request::Start { group: group.name });
-        }
+    request_for_stopped_groups(world, |group| Request::Start { group });
+    if world.plan.has_disks {
+        // A start is refused if the node of a failed cleanup cannot run the group, and then advises this.
+        world.run(at + 1000);
+        request_for_stopped_groups(world, |group| Request::Forgive { group, node: None });
+        world.run(at + 2000);
+        request_for_stopped_groups(world, |group| Request::Start { group });
     }
 
     at = world.plan.end;
@@ -64,6 +65,16 @@ pub fn check_recovery(world: &mut World) {
     check_node_failure(world, &mut at);
     if world.checker.violation.is_none() {
         check_drain(world, at, order);
+    }
+}
+
+fn request_for_stopped_groups(world: &mut World, request: fn(Name) -> Request) {
+    for group in world.plan.groups.clone() {
+        let owner = world.store.register.owner(&group.name);
+        if owner.is_some_and(|(_, owner)| matches!(owner.why, Why::Stopped(_))) {
+            let n = world.plan.nodes.iter().position(|node| *node == group.nodes[0]).expect("known");
+            world.send_request(n, request(group.name));
+        }
     }
 }
 
