@@ -130,7 +130,7 @@ impl Usage {
     ) -> Usage {
         let mut usage = Usage::default();
         for worker in workers {
-            for directory in worker.data_directories() {
+            for directory in worker.directories.iter().chain(&worker.working_directory) {
                 let mount = host.own_mount(directory).filter(|_| hang::stat(directory).is_ok());
                 let Some(mount) = mount.filter(|_| usage.directories.len() < MAX_ENTRIES) else { continue };
                 usage.directories.insert(directory.display().to_string(), is_writable(mount));
