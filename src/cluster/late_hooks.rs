@@ -10,6 +10,7 @@ use super::runner::RunnerContext;
 use crate::os::failover::net::Presence;
 use crate::os::{ExitStatus, TreeGroup, clock};
 use crate::plan::ChildPath;
+use crate::plan::container::is_internal_hook;
 use crate::plan::mounts::{Words, directory_after_stop};
 use crate::record::events::fact::FactLine;
 use crate::runtime::command;
@@ -57,9 +58,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
 
             let result = attempt.await;
             let declared = worker.map_or(&[][..], |worker| &worker.after_stop).iter().enumerate();
-            let own = declared
-                .filter(|(_, hook)| !crate::plan::container::is_internal_hook(hook))
-                .nth_back(hooks.commands.len() - 1);
+            let own = declared.filter(|(_, hook)| !is_internal_hook(hook)).nth_back(hooks.commands.len() - 1);
             let failure = result.as_ref().err().map(|why| format!("after_stop {}: {why}", hook[0]));
             pending_hooks::record_result(
                 &means.run,

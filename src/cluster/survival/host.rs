@@ -188,7 +188,7 @@ impl<'a> Needs<'a> {
 
     fn add_directories(&mut self, worker: &'a WorkerPlan) {
         self.created.extend(worker.directories.iter().map(PathBuf::as_path));
-        for directory in worker.directories.iter().chain(&worker.working_directory) {
+        for directory in worker.awaited_directories() {
             let clause = if self.is_visible(directory) {
                 self.add_mount(directory);
                 self.lacks.data = self.lacks.data.take().or_else(|| self.usage.check_data(directory));

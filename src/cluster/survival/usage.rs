@@ -130,7 +130,7 @@ impl Usage {
     ) -> Usage {
         let mut usage = Usage::default();
         for worker in workers {
-            for directory in worker.directories.iter().chain(&worker.working_directory) {
+            for directory in worker.awaited_directories() {
                 let mount = host.own_mount(directory).filter(|_| hang::stat(directory).is_ok());
                 let Some(mount) = mount.filter(|_| usage.directories.len() < MAX_ENTRIES) else { continue };
                 usage.directories.insert(directory.display().to_string(), is_writable(mount));
