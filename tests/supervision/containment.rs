@@ -186,6 +186,7 @@ fn workers_behind_a_migration_wait_for_their_stopped_queue() {
     kill_the_daemon(&bed);
     wait_for_workers(&bed, "waiting");
     assert_eq!(bed.row("t/worker1")["root_cause"]["path"], "t/queue");
+    bed.wait("the explanation", |bed| bed.client_ok(&["status", "--all"]).contains("tried once a minute"));
 
     bed.client_ok(&["start", "queue"]);
     wait_for_workers(&bed, "up");

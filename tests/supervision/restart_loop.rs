@@ -216,7 +216,7 @@ exit 1"#;
         assert_eq!(list(&bed)["problems"][0]["affected"][0], "t/client");
 
         remove(&bed, "stalled");
-        message(&bed, "t/server is up again");
+        message(&bed, "t/server has recovered");
         bed.stop();
     }
 }

@@ -285,16 +285,18 @@ impl<'a> Forest<'a> {
         }
         let condition = self.condition_of(last);
         let path = &self.nodes[direct].row.path;
+        let waits =
+            if self.nodes[at].row.next.is_some() { "is only tried once a minute" } else { "cannot start" };
         match condition {
-            Failed => RowCondition::new(Failed, format!("It cannot start because {path} has failed.")),
+            Failed => RowCondition::new(Failed, format!("It {waits} because {path} has failed.")),
             Stopped if self.is_stranded(at) => {
                 let exit = self.nodes[at].row.exit.as_deref().unwrap_or_default();
                 RowCondition::new(
                     Failed,
-                    sentence(&format!("It has crashed, and cannot start because {path} is stopped"), exit),
+                    sentence(&format!("It has crashed, and {waits} because {path} is stopped"), exit),
                 )
             }
-            Stopped => RowCondition::new(Stopped, format!("It cannot start because {path} is stopped.")),
+            Stopped => RowCondition::new(Stopped, format!("It {waits} because {path} is stopped.")),
             _ => RowCondition::new(Starting, format!("It is waiting for {path}.")),
         }
     }

@@ -469,7 +469,10 @@ impl Watch {
 
         let is_first = self.episode.is_none() && self.missed == 0;
         self.extend_episode(moment.now);
-        if is_first { vec![WatchAction::Missed(why)] } else { Vec::new() }
+
+        let mut todo = if is_first { vec![WatchAction::Missed(why)] } else { Vec::new() };
+        todo.extend(self.report_after(REPORT_AFTER, moment.now));
+        todo
     }
 
     /// Plans the recheck of a service that still fails at `now`.
@@ -927,6 +930,7 @@ mod tests {
             assert_eq!(watch.next_due(), Time(second * 1000));
 
             let expected = match second {
+                3660 => "failing",
                 7200 => "missed",
                 10_800 => "missed sick",
                 _ => "",
