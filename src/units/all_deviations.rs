@@ -64,13 +64,8 @@ const PLANNED: &[Planned] = &[
     Planned {
         name: "setup-failure-succeeds",
         weight: Weight::Notable,
-        means: "if a service's user, directory or credential is missing, systemctl start exits with 0; check with woodward is-up",
-        paths: |plan| {
-            with_worker(plan, |it| {
-                let has_account = it.identity.user.is_some() || it.identity.group.is_some();
-                has_account || it.working_directory.is_some() || !it.credentials.is_empty()
-            })
-        },
+        means: "under `one_for_all`, systemctl start exits with 0 if a service's user or directory is missing; check with woodward is-up",
+        paths: |plan| supervisors(plan, &|supervisor, _| supervisor.strategy == Strategy::OneForAll),
     },
     Planned {
         name: "fewer-alerts",

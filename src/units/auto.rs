@@ -27,6 +27,7 @@ use crate::util::sort::{CollectMap, StableSort};
 /// replaced.
 const KEYS_SET_BY_PARENT: &[&str] = &[
     "ExecCondition",
+    "ExecStartPre",
     "Restart",
     "RestartSec",
     "RestartSteps",

@@ -149,9 +149,7 @@ fn a_first_start_fails_until_its_cause_is_removed() {
             host.0.wait("systemctl is-failed t");
         }
         host.units(1, "apply t.toml");
-        host.0.wait(
-            "! { systemctl list-jobs --no-legend; systemctl list-units --no-legend --state=activating,deactivating; } | grep -q service",
-        );
+        host.0.wait(super::units::bed::AT_REST);
 
         host.exits(0, "rm /run/bad-1");
         host.units(0, "apply t.toml");

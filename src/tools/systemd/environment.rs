@@ -109,7 +109,9 @@ fn has_usable_copy(args: &Args) -> bool {
 
 /// Returns the arguments of a unit's `woodward units environment`, if its tree runs.
 fn arguments_of(unit: &Loaded, directory: &Path) -> Option<Args> {
-    let (_, command) = unit.commands("Service", "ExecStartPre").into_iter().next()?;
+    let mut commands = unit.commands("Service", "ExecStartPre").into_iter().map(|(_, command)| command);
+    let command =
+        commands.find(|command| command.argv.get(2).is_some_and(|word| word.text == "environment"))?;
     let words: Vec<String> = command.argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
 
     let copy = words.get(3)?.strip_prefix("%t/woodward-units/")?;

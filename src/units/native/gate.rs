@@ -8,6 +8,11 @@
 //! * The restart that would exceed the limit does not happen.
 //! * During a backoff the unit is *activating*, and its status shows the delay.
 //!
+//! systemd calls a start a success if it cannot execute `ExecCondition=`, for example for lack of the service's
+//! user. So the unit of a service ignores the status of that command, and its first `ExecStartPre=` *verifies* the
+//! admission. The admission itself cannot be in `ExecStartPre=`, because systemd would run the service's hooks
+//! when a stop ends its wait.
+//!
 //! The restart budget is stored in the anchor's runtime directory, so each run of a supervisor starts with an
 //! empty one. When a supervisor gives up, its anchor is killed by a signal and its `ExecStopPost=` stops the
 //! remaining children. Its parent then restarts it and counts the restart, or it stays failed.
@@ -37,6 +42,10 @@ const MANUAL: &str = "--manual";
 /// The flag of a service whose manual start is on trial only until it is ready, as in OTP.
 const UNTIL_READY: &str = "--trial-until-ready";
 
+/// The flag of an admission whose exit status systemd ignores, and that of the command which verifies it.
+const VERIFIED: &str = "--verified-later";
+pub(crate) const VERIFY: &str = "--verify";
+
 /// The arguments of the admission command that follow the unit's name.
 pub(crate) struct Admission {
     pub terms: Terms,
@@ -45,6 +54,7 @@ pub(crate) struct Admission {
     /// its `SuccessExitStatus=`.
     pub skip: u8,
     pub restarts_in_background: bool,
+    pub is_verified_later: bool,
     pub is_lazy: bool,
     pub is_manual: bool,
     pub has_trial_until_ready: bool,
@@ -55,8 +65,9 @@ impl Admission {
         let mut terms = Vec::new();
         let mut waits = Vec::new();
         let mut skip = SKIP;
-        let (flags, words): (Vec<&str>, Vec<&str>) =
-            words.partition(|word| [followers::FLAG, BACKGROUND, LAZY, MANUAL, UNTIL_READY].contains(word));
+        let (flags, words): (Vec<&str>, Vec<&str>) = words.partition(|word| {
+            [followers::FLAG, BACKGROUND, LAZY, MANUAL, UNTIL_READY, VERIFIED].contains(word)
+        });
 
         for word in words {
             let status = word.strip_prefix("--skip-status=").or_else(|| word.strip_prefix("skip="));
@@ -72,6 +83,7 @@ impl Admission {
             waits,
             skip,
             restarts_in_background: flags.contains(&BACKGROUND),
+            is_verified_later: flags.contains(&VERIFIED),
             is_lazy: flags.contains(&LAZY),
             is_manual: flags.contains(&MANUAL),
             has_trial_until_ready: flags.contains(&UNTIL_READY),
@@ -99,7 +111,16 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
         words.extend((!supervisor.contains_failures || is_instance).then(|| UNTIL_READY.to_owned()));
     }
 
-    let command = verb("admit", above, &words.join(" "), options);
+    let mut command = verb("admit", above, &words.join(" "), options);
+    // Under `one_for_all`, each failed start restarts the earlier siblings. That can take so long that the start
+    // limit is never reached.
+    if layout.strategy(at).is_none() && supervisor.strategy != Strategy::OneForAll {
+        command = format!("-{command} {VERIFIED}");
+        let verify = verb("admit", above, &format!("%n {VERIFY}"), options);
+        let rule = "the start fails unless the ExecCondition= command has run and allowed it";
+        unit.set_first(Section::Service, "ExecStartPre", verify, "intensity", rule);
+    }
+
     let rule = "enforces the supervisor's restart limit (intensity within period), and waits for the backoff and for siblings that have failed to start";
     unit.set(Section::Service, "ExecCondition", command, "intensity", rule);
     // The admission command uses sd_notify to extend the start timeout and set the status.
@@ -146,7 +167,7 @@ pub fn of_anchor(place: &Node<'_>, supervisor: &Supervisor, options: &Options, u
     if place.parent.is_none() {
         let command = verb("claim", place, &format!("%n {}", escape::word(&place.path)), options);
         let rule = "the tree does not start while woodward or another unit already runs it";
-        unit.set(Section::Service, "ExecCondition", command, "id", rule);
+        unit.set(Section::Service, "ExecStartPre", command, "id", rule);
     }
     if place.parent.is_none() || supervisor.exhausted == Exhausted::Park {
         let rule = "a supervisor that gave up stays down until an operator starts it";

@@ -9,9 +9,11 @@ use crate::units::{Unit, escape};
 
 /// The end of the name of the file that marks a unit as down for good, in its supervisor's state directory.
 pub(crate) const PARKED: &str = ".parked";
+/// The end of the name of the file that marks the run of a job as refused, beside the state directories.
+pub(crate) const MISSED: &str = ".missed";
 
 const IF_RUNNING: &str = r#"[ -z "$MAINPID" ] || exec "$@""#;
-/// Without an `EXIT_CODE`, a success is a stop during the backoff. `$0` is the file that marks a refused restart.
+/// Without an `EXIT_CODE`, a success is a stop during the backoff. `$0` is the file that marks a refused start.
 const IF_ADMITTED: &str =
     r#"case $SERVICE_RESULT:$EXIT_CODE in exec-condition:*|success:) ;; *) [ -e "$0" ] || exec "$@";; esac"#;
 
@@ -22,6 +24,9 @@ pub(super) fn add(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
     for line in &mut unit.lines {
         let (script, argument) = match (line.key, line.why.key) {
             ("ExecStop", "stop.command") => (IF_RUNNING, "sh".to_owned()),
+            ("ExecStopPost", "after_stop") if layout.nodes[at].is_job() => {
+                (IF_ADMITTED, format!("%t/woodward-units/%n{MISSED}"))
+            }
             ("ExecStopPost", "after_stop") => {
                 (IF_ADMITTED, format!("{}/%n{PARKED}", layout.nodes[parent].state_dir()))
             }

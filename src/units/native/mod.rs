@@ -50,6 +50,7 @@ mod worker;
 pub(crate) use exits::ESSENTIAL;
 pub use first_start::UP;
 pub(super) use supervisor::PLACEHOLDER;
+pub(crate) use worker::{START_BURST, START_INTERVAL};
 
 use super::{Error, Options, Rendering, Unit, sockets, template};
 use crate::plan::Plan;

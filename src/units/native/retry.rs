@@ -1,10 +1,10 @@
 //! Renders the template that retries a service whose processes systemd cannot set up, for example because its
-//! user or working directory is missing, or the address of its socket is in use.
+//! user or working directory is missing, its mount has failed, or the address of its socket is in use.
 //! `tools/systemd/admission/launch.rs` explains how it works.
 
 use super::layout::Layout;
 use super::{common, gate};
-use crate::units::{Options, Scope, Section, Unit};
+use crate::units::{Line, Options, Scope, Section, Unit};
 
 /// The end of the template's name.
 pub(crate) const SUFFIX: &str = ".retry@.service";
@@ -21,6 +21,7 @@ const FALLIBLE_KEYS: &[&str] = &[
     "PrivateTmp",
     "ProtectSystem",
     "ReadOnlyPaths",
+    "RequiresMountsFor",
     "SupplementaryGroups",
     "User",
     "WorkingDirectory",
@@ -35,7 +36,7 @@ pub(super) fn add(layout: &Layout<'_>, options: &Options, units: &mut Vec<Unit>)
 
     let mut is_needed = false;
     for unit in units.iter_mut() {
-        if let Some(key) = trigger_key(unit) {
+        for &key in trigger_keys(unit) {
             let rule = if key == "OnSuccess" {
                 rule
             } else {
@@ -56,7 +57,7 @@ pub(super) fn add(layout: &Layout<'_>, options: &Options, units: &mut Vec<Unit>)
     let lines = [
         (Section::Unit, "PartOf", "%i.service", "stopping the service cancels the retries"),
         (Section::Unit, "DefaultDependencies", "no", "the unit is also triggered during a shutdown"),
-        (Section::Unit, "StartLimitIntervalSec", "0", "the unit runs whenever its service becomes inactive"),
+        (Section::Unit, "StartLimitIntervalSec", "0", "the unit runs whenever its service fails"),
         (
             Section::Service,
             "ExecStart",
@@ -85,19 +86,17 @@ fn manager_slice(options: &Options) -> &'static str {
     if options.scope == Scope::User { "-.slice" } else { "system.slice" }
 }
 
-/// Returns the dependency that notices such a failure of a unit, if it can have one.
-fn trigger_key(unit: &Unit) -> Option<&'static str> {
-    if unit.name.ends_with(".socket") {
-        return Some("OnFailure");
+/// Returns the dependencies that notice such a failure of a unit, if it can have one.
+fn trigger_keys(unit: &Unit) -> &'static [&'static str] {
+    let can_fail = |line: &Line| {
+        line.value.starts_with("append:")
+            || line.key == "ExecStart" && line.why.key == "output.file"
+            || FALLIBLE_KEYS.iter().any(|key| line.key.starts_with(key))
+    };
+    if !unit.name.ends_with(".socket") && !unit.lines.iter().any(can_fail) {
+        return &[];
     }
 
-    let mut lines = unit.lines.iter().filter(|line| line.section == Section::Service);
-    if unit.values(Section::Service, "ExecCondition").next().is_none() {
-        return lines.any(|line| line.why.key == "output.file").then_some("OnFailure");
-    }
-
-    let can_fail = lines.any(|line| {
-        line.value.starts_with("append:") || FALLIBLE_KEYS.iter().any(|key| line.key.starts_with(key))
-    });
-    can_fail.then_some("OnSuccess")
+    let can_be_skipped = unit.values(Section::Service, "ExecCondition").any(|line| !line.starts_with('-'));
+    if can_be_skipped { &["OnSuccess", "OnFailure"] } else { &["OnFailure"] }
 }

@@ -83,7 +83,8 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                 let literal = if line.starts_with("ExecStopPost=-:") { ":" } else { "" };
                 format!("ExecStopPost=-{literal}{}", words.trim_start_matches("-- "))
             }
-            "needs" | "retry" | "unlink" | "follow" => line.to_owned(),
+            "needs" => line.replacen("ExecStartPre=", "ExecCondition=", 1),
+            "retry" | "unlink" | "follow" => line.to_owned(),
             "up" => format!("ExecStartPost=/bin/true {UP}"),
             "ended" => {
                 helper(&above, "abort", above_path, helper_service(""));
@@ -119,7 +120,8 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
 fn rewrite_plain_line(line: &str) -> String {
     match line.split_once('=') {
         // These lines follow from other settings, and add nothing to import.
-        Some(("PrivateMounts", "yes")) => String::new(),
+        Some(("PrivateMounts", "yes") | ("StartLimitBurst", _)) => String::new(),
+        Some(("StartLimitIntervalSec", _)) => "StartLimitIntervalSec=0".to_owned(),
         Some(("OnSuccess" | "OnFailure", unit)) if unit.ends_with(".retry@%N.service") => String::new(),
         Some(("EnvironmentFile", file)) if file.starts_with("-%t/woodward-units/") => String::new(),
         _ => line.to_owned(),

@@ -4,7 +4,7 @@
 //! and its restart propagates to everything below it. It has `Wants=` on its children, so that all of them
 //! start with it, including those that had exited.
 
-use woodward_engine::spec::{Restart, Supervisor};
+use woodward_engine::spec::Supervisor;
 
 use super::layout::{Layout, NodeIndex};
 use super::{common, gate, worker};
@@ -98,7 +98,14 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
         }
     }
 
-    worker::add_restart_lines(place.child.map_or(Restart::Permanent, |child| child.restart), &mut unit);
+    if let Some(child) = place.child {
+        worker::add_restart_lines(child.restart, &mut unit);
+    } else {
+        let rule = "the tree restarts if its placeholder is killed, at most once a second";
+        unit.set(Section::Service, "Restart", "always", "", rule);
+        unit.set(Section::Service, "RestartSec", "1s", "", rule);
+        unit.set(Section::Unit, "StartLimitIntervalSec", "0", "", rule);
+    }
     gate::of_anchor(place, supervisor, options, &mut unit);
     if place.parent.is_none() {
         let target = match options.scope {

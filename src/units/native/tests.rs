@@ -85,13 +85,14 @@ fn a_temporary_child_does_not_restart_its_siblings() {
 }
 
 #[test]
-fn systemd_start_limits_are_disabled_in_every_service() {
+fn every_service_has_a_start_limit_or_a_restart_delay() {
     let units = abc("rest_for_one", "");
     let services: Vec<_> = units.iter().filter(|unit| unit.name.ends_with(".service")).collect();
     assert!(services.len() >= 3, "each of the three children has a service");
     for unit in services {
-        let limit: Vec<&str> = unit.values(Section::Unit, "StartLimitIntervalSec").collect();
-        assert_eq!(limit, ["0"], "{}", unit.name);
+        let limit = unit.values(Section::Unit, "StartLimitIntervalSec");
+        let brakes: Vec<&str> = limit.chain(unit.values(Section::Service, "RestartSec")).collect();
+        assert_eq!(brakes, if unit.name == "t.service" { ["0", "1s"] } else { ["3s", "0"] }, "{}", unit.name);
     }
 }
 
@@ -101,8 +102,8 @@ fn the_admission_command_carries_the_restart_settings() {
         let units = units(&child("a", keys), 252);
         let unit = units.iter().find(|unit| unit.name == "t-a.service").unwrap();
         let found: Vec<&str> = unit.values(Section::Service, "ExecCondition").collect();
-        let asked = "+/usr/bin/woodward units admit %t/woodward-units/t %n";
-        assert_eq!(found, [format!("{asked}{words} --trial-until-ready")], "{keys}");
+        let asked = "-+/usr/bin/woodward units admit %t/woodward-units/t %n";
+        assert_eq!(found, [format!("{asked}{words} --trial-until-ready --verified-later")], "{keys}");
     };
     check("", " --intensity=1 --period=5s");
     check("restart = \"temporary\"", "");

@@ -52,19 +52,19 @@ pub fn render(
 
     let mut require_active = |other: NodeIndex, tree_key| {
         let command = active_check(&layout.nodes[parent], spec, &layout.nodes[other].unit, options);
-        let rule = "the job does not run while this unit is down";
-        service.set(Section::Service, "ExecCondition", command, tree_key, rule);
+        let rule = "the run fails at once while this unit is down";
+        service.set_first(Section::Service, "ExecStartPre", command, tree_key, rule);
     };
-    require_active(parent, "");
     let is_needed = |other: &NodeIndex| {
         let other = &layout.nodes[*other];
         !other.lazy && other.child.is_some_and(|other| child.after.contains(&other.id))
     };
     if supervisor.order == Order::Dependencies {
-        for needed in layout.predecessors(at).into_iter().filter(is_needed) {
+        for needed in layout.predecessors(at).into_iter().rev().filter(is_needed) {
             require_active(needed, "after");
         }
     }
+    require_active(parent, "");
 
     service.set(
         Section::Unit,
@@ -97,7 +97,7 @@ pub fn render(
     rendering.units.extend([service, timer].into_iter().chain(log_files));
 }
 
-/// Returns the command that skips a run while `other` is down. The status of `systemctl is-active` could be
+/// Returns the command that fails a run while `other` is down. The status of `systemctl is-active` could be
 /// in the job's `SuccessExitStatus=`, which would let it run.
 fn active_check(supervisor: &Node<'_>, job: &Worker, other: &str, options: &Options) -> String {
     let words: Vec<String> = gate::skip_option(job).into_iter().chain([escape::word(other)]).collect();

@@ -25,7 +25,7 @@ pub(crate) enum Rule {
     /// with a dependency in its `restart_with`.
     UnlessDown,
     /// The unit is a direct or indirect dependency to which the child's failures are charged. After such a
-    /// failure, the child waits while the unit is down and expected back.
+    /// failure, the child waits for up to a minute while the unit is down and expected back.
     Blame,
 }
 

@@ -9,14 +9,21 @@
 //!   therefore listed both as a success and as forcing a restart. So is the status 128 plus its number, with
 //!   which Java programs and shells report that signal.
 
+use std::time::Duration;
+
 use woodward_engine::spec::{Child, Restart, Shutdown, Status, Worker};
 
-use crate::units::{Section, Unit};
+use crate::units::{Section, Unit, escape};
 use crate::util::values::quantities;
 
 /// The signals that systemd treats as a clean exit: SIGHUP, SIGINT, SIGPIPE and SIGTERM.
 pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
 const SIGKILL: i32 = 9;
+
+/// systemd's start limit, which ends the restarts if the admission command cannot run. The interval is short,
+/// because systemd also refuses an operator's start until it has passed.
+pub(crate) const START_BURST: usize = 8;
+pub(crate) const START_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The key in `[X-Woodward]` that tells the importer which status the tree file has not listed.
 pub(super) const STOP_STATUS: &str = "StopStatus";
@@ -110,22 +117,17 @@ pub fn add_restart_lines(restart: Restart, unit: &mut Unit) {
         Restart::Temporary => ("no", "a temporary child is never restarted"),
     };
     unit.set(Section::Service, "Restart", value, "restart", rule);
-    if restart != Restart::Temporary {
-        unit.set(
-            Section::Service,
-            "RestartSec",
-            "0",
-            "",
-            "systemd begins the restart at once; any backoff is applied by the ExecCondition= command",
-        );
+    if restart == Restart::Temporary {
+        unit.set(Section::Unit, "StartLimitIntervalSec", "0", "intensity", "every start is a requested one");
+        return;
     }
-    unit.set(
-        Section::Unit,
-        "StartLimitIntervalSec",
-        "0",
-        "intensity",
-        "restarts count toward the supervisor's restart limit, not a limit for each unit",
-    );
+
+    let rule = "systemd begins the restart at once; any backoff is applied by the ExecCondition= command";
+    unit.set(Section::Service, "RestartSec", "0", "", rule);
+
+    let rule = "ends the restarts if the ExecCondition= command cannot run; that command resets the count";
+    unit.set(Section::Unit, "StartLimitIntervalSec", escape::time(START_INTERVAL), "", rule);
+    unit.set(Section::Unit, "StartLimitBurst", START_BURST.to_string(), "", rule);
 }
 
 /// Formats an exit status in systemd's syntax: a number or a signal name.

@@ -440,6 +440,8 @@ impl Service {
         let burst = either(&["StartLimitBurst"]);
         let seconds = interval.and_then(|a| values::span(&a.value)).unwrap_or(Duration::from_secs(10));
         let starts = burst.and_then(|a| a.value.parse().ok()).unwrap_or(5);
+        // The admission command of a generated unit keeps resetting the count.
+        let is_reset = loaded.last("X-Woodward", "Path").is_some();
 
         Service {
             kind,
@@ -447,7 +449,7 @@ impl Service {
             delay: span("Service", "RestartSec").unwrap_or(Duration::from_millis(100)),
             direct: release.0 >= 254 && text("RestartMode", "normal") != "normal",
             remains: values::boolean(&text("RemainAfterExit", "no")) == Some(true),
-            limit: (starts > 0 && !seconds.is_zero()).then_some((starts, seconds)),
+            limit: (starts > 0 && !seconds.is_zero() && !is_reset).then_some((starts, seconds)),
             limit_said: interval.is_some() || burst.is_some(),
         }
     }

@@ -599,7 +599,7 @@ fn deviation_waits_for_parked() {
     let mut bed = start_with_deviation(Deviation::WaitsForParked, "t/f", &tree);
     let states =
         bed.sh("(systemctl start t.target; systemctl restart t-a) 2>/dev/null; systemctl is-active t-a t-f t-b | xargs");
-    assert_eq!(states, "active failed inactive");
+    assert_eq!(states, "active failed activating");
     bed.sh("touch /run/fixed; systemctl start t-f");
     bed.wait("systemctl -q is-active t-b");
 }

@@ -36,7 +36,7 @@ fn a_service_comes_back_when_its_directory_or_user_does() {
 #[test]
 fn a_missing_directory_parks_its_service_or_makes_the_tree_give_up() {
     let keys = "working_directory = \"/run/release\"\nbackoff = false";
-    let parked = service("a", &format!("{keys}\nlimit = {{ intensity = 2, period = \"1h\" }}"));
+    let parked = service("a", &format!("{keys}\nlimit = {{ intensity = 1, period = \"1h\" }}"));
     let tree = format!(
         "intensity = 1\nperiod = \"1h\"\n{parked}{}",
         service("b", &format!("{keys}\nautostart = false"))
@@ -44,15 +44,15 @@ fn a_missing_directory_parks_its_service_or_makes_the_tree_give_up() {
     let mut bed = Bed::with_tree(CHANNEL, &tree, "");
 
     bed.sh("systemctl start t");
-    bed.wait("systemctl -q is-failed t.retry@t-a && grep -qx 'parked t/a' /run/alerts");
-    assert_eq!(bed.sh("journalctl --sync; journalctl -o cat | grep -c '^cannot start t-a.service'"), "3");
+    bed.wait("systemctl -q is-failed t-a && grep -qx 'parked t/a' /run/alerts");
+    assert_eq!(bed.sh("journalctl --sync; journalctl -o cat | grep -c '^cannot start t-a.service'"), "2");
 
-    bed.sh("mkdir /run/release; systemctl start t-a");
+    bed.wait("mkdir -p /run/release; systemctl start t-a");
     assert_eq!(bed.sh("systemctl is-active t-a t.retry@t-a"), "active\ninactive");
 
-    // A manual start counts toward no supervisor. Its exit status is the deviation `setup-failure-succeeds`.
-    assert_eq!(bed.sh("rmdir /run/release; systemctl start t-b; echo $?"), "0");
-    bed.wait("systemctl -q is-failed t.retry@t-b");
+    // A manual start counts toward no supervisor.
+    assert_eq!(bed.sh("rmdir /run/release; systemctl start t-b 2>/dev/null; echo $?"), "1");
+    bed.wait("systemctl -q is-failed t-b && grep -qx 'parked t/b' /run/alerts");
     assert_eq!(bed.sh("systemctl is-active t"), "active");
 
     bed.sh("sed -i /autostart/d /proof/t.toml; systemctl stop t; woodward units install /proof/t.toml; systemctl start t");
@@ -86,13 +86,13 @@ fn a_parked_service_sends_one_alert_and_another_when_it_recovers() {
 #[test]
 fn a_job_does_not_run_while_its_dependency_is_down_whatever_its_success_statuses() {
     let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"touch /run/ran\"\nafter = [\"db\"]\n\
-               schedule = \"2099-01-01 00:00\"\nsuccess_exit_status = [1, 3]";
+               schedule = \"2099-01-01 00:00\"\nsuccess_exit_status = [1, 3]\nafter_stop = 'touch /run/ran'";
     let mut bed = Bed::with_tree("", &format!("order = \"dependencies\"\n{}{job}", service("db", "")), "");
     let run_job = "systemctl start t-job 2>/dev/null; echo $?; test -e /run/ran && echo ran";
 
     assert_eq!(bed.sh(&format!("systemctl start t.target; systemctl stop t-db; {run_job}")), "1");
     bed.wait("woodward status | grep -q 'missed a run: t-db.service was down'");
-    bed.wait("[ $(systemctl is-active t-job) = inactive ]");
+    bed.wait("[ $(systemctl is-active t-job) = failed ]");
 
     assert_eq!(bed.sh(&format!("systemctl start t-db; {run_job}")), "0\nran");
     bed.wait("woodward status t/job | grep -q 'last run succeeded'");
@@ -139,7 +139,7 @@ fn a_failed_oneshot_holds_back_the_units_listed_after_it() {
 
     bed.sh("systemctl start t");
     bed.wait("journalctl -o cat | grep -q '^t-b.service does not start until t-step.service is up'");
-    bed.wait("[ \"$(systemctl is-active t-a t-b | xargs)\" = 'inactive inactive' ]");
+    bed.wait("[ \"$(systemctl is-active t-a t-b | xargs)\" = 'activating activating' ]");
     assert_eq!(bed.sh("pgrep -cfx '.*sleep 1000'"), "0");
 
     bed.sh("touch /run/fixed; systemctl start t-step");
@@ -159,4 +159,71 @@ fn a_service_in_backoff_neither_fails_nor_runs_its_hooks_when_the_tree_gives_up(
     bed.wait("systemctl -q is-failed t");
     assert_eq!(bed.sh("systemctl is-active t-slow; cat /run/hooks"), "inactive\nran");
     assert_eq!(bed.sh("systemctl is-active network-online.target"), "active", "the tree has started it");
+}
+
+#[test]
+fn systemds_start_limit_ends_only_the_restarts_that_reach_no_admission() {
+    let crashes = "[[child]]\nid = 'loop'\nbackoff = false\n\
+                   command = ['sh', '-c', 'echo >>/run/starts; [ $(wc -l </run/starts) = 20 ] && exec sleep infinity']";
+    let mut bed = Bed::with_tree("", &format!("intensity = 20\n{}{crashes}", service("a", "")), "");
+    bed.sh("systemctl start t.target");
+    bed.wait("[ $(wc -l </run/starts) = 20 ]");
+
+    for fault in ["EnvironmentFile=/run/missing", "User=missing"] {
+        bed.write(
+            &[("fault.conf".to_owned(), format!("[Service]\n{fault}\n"))],
+            "/run/systemd/system/t-a.service.d",
+        );
+        let restart =
+            "systemctl daemon-reload; systemctl reset-failed t-a; systemctl restart t-a 2>/dev/null; echo $?";
+        assert_eq!(bed.sh(restart), "1", "{fault}");
+        bed.wait("systemctl -q is-failed t-a && woodward status t/a | grep -q 'systemd cannot'");
+    }
+
+    // These failures must not use up the last restart of the sibling.
+    bed.sh("sed -i 1d /run/starts; systemctl kill -s KILL t-loop");
+    bed.wait("[ $(wc -l </run/starts) = 20 ]");
+}
+
+#[test]
+fn a_job_without_its_user_fails() {
+    let job = "[[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'true'\nschedule = '2099-01-01 00:00'\nuser = 'missing'";
+    let mut bed = Bed::with_tree(CHANNEL, job, "");
+
+    let run =
+        "systemctl start t.target; systemctl start t-job 2>/dev/null; echo $?; systemctl is-active t-job";
+    assert_eq!(bed.sh(run), "1\nfailed");
+    bed.wait("grep -q t/job /run/alerts");
+}
+
+#[test]
+fn a_service_whose_mount_has_failed_is_a_problem_and_starts_with_the_mount() {
+    let mut bed = Bed::with_options(&[], &["-g", "/lib/systemd/system-generators/systemd-fstab-generator"]);
+    let tree = [
+        "id = 't'\nintensity = 0\n",
+        &service("db", "directories = ['/srv/my-share/db']"),
+        &service("stopped", "working_directory = '/srv/my-share'"),
+        &service("other", ""),
+    ];
+    bed.write(&[("t.toml".to_owned(), tree.concat())], "/run");
+    let requires =
+        ("needs.conf".to_owned(), "[Unit]\nRequisite=rescue.target\nAfter=rescue.target\n".to_owned());
+    bed.write(&[requires], "/run/systemd/system/t-other.service.d");
+
+    bed.sh(&format!(
+        r#"{CHANNEL}
+        printf '#!/bin/sh\ntest -e /run/server && exec mount -t tmpfs share "$2"\n' >/usr/sbin/mount.share
+        chmod +x /usr/sbin/mount.share; echo 'files:/export /srv/my-share share nofail 0 0' >/etc/fstab
+        woodward units install /run/t.toml; systemctl start t.target"#
+    ));
+    bed.wait("grep -qx 'parked t/db' /run/alerts && grep -qx 'parked t/stopped' /run/alerts");
+    let status = bed.sh("woodward status");
+    assert!(
+        status.contains("not mounted") && status.contains("has not started") && !status.contains("operator"),
+        "{status}"
+    );
+    assert_eq!(bed.sh("ls /srv/my-share"), "");
+
+    bed.sh("systemctl stop t-stopped; touch /run/server; systemctl start /srv/my-share");
+    bed.wait("woodward is-up t/db && woodward status t/stopped | grep -q operator");
 }

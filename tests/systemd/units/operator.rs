@@ -1,6 +1,6 @@
 //! Tests that `systemctl start`, `stop` and `restart` have the effect of woodward's commands when something is wrong.
 
-use super::bed::Bed;
+use super::bed::{AT_REST, Bed};
 
 /// Returns a service that cannot start while `/run/ID.typo` exists.
 fn service(table: &str, id: &str, keys: &str) -> String {
@@ -14,7 +14,7 @@ fn status_of(bed: &mut Bed, command: &str) -> String {
 }
 
 fn wait_for_rest(bed: &mut Bed) {
-    bed.wait("[ -z \"$(systemctl list-jobs --no-legend; systemctl list-units --no-legend --state=activating,deactivating)\" ]");
+    bed.wait(&format!("[ -z \"$(systemctl list-jobs --no-legend)\" ] && {AT_REST}"));
 }
 
 #[test]
@@ -60,9 +60,12 @@ fn a_start_without_its_dependency_fails_and_a_stop_ends_the_wait() {
     wait_for_rest(&mut bed);
     assert_eq!(status_of(&mut bed, "start t-web"), "1");
     wait_for_rest(&mut bed);
+    // Ansible stops only a unit that is active or activating.
+    assert_eq!(bed.sh("systemctl is-active t-web t-mail t.target | xargs"), "activating activating inactive");
+    bed.wait("woodward status | grep -q 'web .*because t/db has failed'");
 
     assert_eq!(status_of(&mut bed, "stop t-mail; rm /run/db.typo; systemctl start t-db"), "0");
-    bed.wait("systemctl -q is-active t-web");
+    bed.wait("systemctl -q is-active t-web && systemctl -q is-active t.target");
     wait_for_rest(&mut bed);
     assert_eq!(bed.sh("systemctl is-active t-mail"), "inactive");
     assert_eq!(status_of(&mut bed, "start t.target"), "0");
@@ -159,6 +162,7 @@ fn a_disabled_child_stays_down_until_it_is_enabled() {
 
     assert_eq!(states_after(&mut bed, "systemctl disable --now t-a t-job.timer t-s-inner"), disabled);
     assert_eq!(states_after(&mut bed, boot), disabled);
+    bed.wait("woodward is-up t");
     assert_eq!(
         states_after(&mut bed, "systemctl stop t; woodward units apply /proof/t.toml --now"),
         disabled
@@ -189,4 +193,29 @@ fn a_service_whose_check_only_reports_a_failure_is_degraded() {
     bed.wait(&is("degraded"));
     bed.sh("rm /run/away");
     bed.wait(&is("healthy"));
+}
+
+#[test]
+fn a_preset_that_disables_everything_leaves_the_children_enabled() {
+    let preset = "mkdir -p /etc/systemd/system-preset; cd /etc/systemd/system-preset; rm -f *; echo 'disable *' >60-all.preset";
+    let mut bed = Bed::with_tree(preset, &service("child", "a", ""), "");
+
+    bed.sh("systemctl preset-all; systemctl start t.target");
+    assert_eq!(bed.sh("systemctl is-active t-a"), "active");
+}
+
+#[test]
+fn a_stray_signal_restarts_the_tree() {
+    let mut bed = Bed::with_tree("", &service("child", "a", ""), "--now");
+
+    let before = bed.sh("systemctl show -P MainPID t-a; systemctl kill --kill-whom=main -s USR1 t");
+    bed.wait(&format!("[ $(systemctl show -P MainPID t-a) != {before} ] && woodward is-up t"));
+}
+
+#[test]
+fn an_installation_warns_of_escalation_and_of_log_rotation() {
+    let tree = service("child", "a", "output.file = '/run/a.log'") + &service("child", "b", "");
+    let report = Bed::with_tree("", &tree, "").sh("woodward units install /proof/t.toml");
+
+    assert!(report.contains("the whole tree stops") && report.contains("copytruncate"), "{report}");
 }

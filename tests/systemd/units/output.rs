@@ -69,7 +69,7 @@ fn log_files_are_created_and_streams_can_be_opened_again() {
     bed.sh("rm -r /var/log/new; systemctl kill --kill-whom=main -s KILL t-file");
     bed.wait("grep -qx out /var/log/new/deep/out.log");
 
-    bed.wait("[ $(systemctl is-active t-lenient) = inactive ]");
+    bed.wait("[ $(systemctl is-active t-lenient) = activating ]");
     bed.sh("systemctl start t-manual");
     bed.wait("systemctl -q is-active t-lenient");
 }

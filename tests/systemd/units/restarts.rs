@@ -111,7 +111,7 @@ fn a_start_that_was_skipped_for_a_dependency_does_not_make_the_first_run_a_resta
     ];
     let mut bed = Bed::with_tree("", &tree.concat(), "");
     bed.sh("systemctl start --no-block t.target");
-    bed.wait("journalctl -u t-web | grep -q 'Skipped due to'");
+    bed.wait("journalctl -u t-web | grep -q 'does not start until'");
 
     bed.sh("touch /run/fixed; systemctl start t-migrate");
     bed.wait("pgrep -fx 'sleep 100[12]'");
@@ -174,4 +174,47 @@ fn a_dependency_that_is_down_does_not_excuse_a_service_that_has_worked_without_i
     bed.sh("touch /run/hung");
     bed.wait("systemctl show -P StatusText t-web | grep -q '^not well'");
     assert_eq!(bed.sh("systemctl show -P NRestarts t-web"), "0");
+}
+
+#[test]
+fn an_indirect_dependency_delays_a_restart_by_only_a_minute() {
+    let tree = [
+        "order = 'dependencies'\nintensity = 0\n",
+        &service("child", "db", ""),
+        &service("child", "app", "after = ['db']"),
+        &service("child", "web", "after = ['app']"),
+    ];
+    let mut bed = Bed::with_tree("", &tree.concat(), "");
+
+    bed.sh("systemctl start t.target; systemctl stop t-db; systemctl kill -s KILL t-web");
+    bed.wait("systemctl show -P StatusText t-web | grep -q '^waiting for t-db'");
+    bed.wait("sleep 1; systemctl -q is-active t-web");
+    assert_eq!(bed.sh("systemctl is-active t t-db | xargs"), "active inactive");
+}
+
+#[test]
+fn a_start_ends_the_wait_for_an_indirect_dependency_and_a_kill_ends_no_wait() {
+    let tree = [
+        "order = 'dependencies'\n",
+        &service("child", "db", ""),
+        &service("child", "app", "after = ['db']\nbefore_start = 'touch /run/hook'"),
+        &service("child", "web", "after = ['app']"),
+    ];
+    let mut bed = Bed::with_tree("", &tree.concat(), "");
+    let waits = |unit, restarts| {
+        format!(
+            "[ $(systemctl show -P NRestarts {unit}) = {restarts} ] && systemctl show -P StatusText {unit} | grep -q ^waiting \
+             && [ -z \"$(systemctl list-jobs --no-legend)\" ]"
+        )
+    };
+
+    bed.sh("systemctl start t.target; rm /run/hook; systemctl stop t-db; systemctl kill -s KILL t-web");
+    bed.wait(&waits("t-web", 1));
+    assert_eq!(bed.sh("systemctl start t-web; systemctl is-active t-web"), "active");
+
+    for restarts in [1, 2] {
+        bed.sh("systemctl kill -s KILL t-app");
+        bed.wait(&waits("t-app", restarts));
+    }
+    assert_eq!(bed.sh("systemctl stop t-app; systemctl is-active t-app; ls /run | grep -x hook"), "inactive");
 }

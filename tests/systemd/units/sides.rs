@@ -162,7 +162,7 @@ impl Side for Native {
     fn snapshot(&self, bed: &mut Bed) -> Snapshot {
         let text = bed.sh(&format!(
             "systemctl list-jobs --no-legend --plain; echo units; \
-             systemctl list-units --all --no-legend --plain --full {}",
+             systemctl list-units --all --no-legend --plain --full {}; ls /run/woodward-units/*/ | grep lingering",
             self.globs()
         ));
         let (jobs, units) = text.split_once("units").expect("two lists");
@@ -176,7 +176,8 @@ impl Side for Native {
                 continue;
             };
             let is_following = name.ends_with(".follow.service") && active == "active";
-            if is_following || ["activating", "deactivating", "reloading"].contains(&active) {
+            let lingers = active == "activating" && units.contains(&format!("\n{name}.lingering"));
+            if is_following || ["activating", "deactivating", "reloading"].contains(&active) && !lingers {
                 look.busy.extend(self.tree_of(name));
             }
             if let Some(stem) = name.strip_suffix(".timer").filter(|_| active == "active") {

@@ -50,7 +50,7 @@ fn a_client_waits_behind_a_failed_migration_without_repeated_starts() {
     let tree = migration.to_owned() + &app("child", "exec sleep infinity", "", "after = ['migrate']");
     let mut bed = Bed::with_tree("", &tree, "");
     bed.sh("systemctl start t.target");
-    bed.wait("systemctl -q is-failed t-migrate && [ $(systemctl is-active t-app.service) = inactive ]");
+    bed.wait("systemctl -q is-failed t-migrate && [ $(systemctl is-active t-app.service) = activating ]");
 
     assert_eq!(bed.sh(CONNECT), "True");
     bed.wait(

@@ -2,7 +2,7 @@
 //!
 //! The harness has its own network namespace, so the fixed ports cannot collide with anything.
 
-use super::bed::Bed;
+use super::bed::{AT_REST, Bed};
 
 const TREE: &str = r#"
 id = "shop"
@@ -132,14 +132,12 @@ fn a_real_stack_runs_as_units_and_waits_for_its_migration() {
             bed.sh("journalctl -o cat -n 80; cat /var/log/shop/db/*")
         );
     };
-    let until_idle = |bed: &mut Bed| {
-        bed.wait("[ -z \"$(systemctl list-jobs --no-legend 'shop*'; systemctl list-units --no-legend --state=activating,deactivating 'shop*')\" ]");
-    };
+    let until_idle = |bed: &mut Bed| bed.wait(AT_REST);
 
     bed.sh("systemctl start shop.target");
     bed.wait("systemctl -q is-failed shop-migrate");
     until_idle(&mut bed);
-    check(&mut bed, states, "active failed inactive active inactive");
+    check(&mut bed, states, "active failed activating active activating");
     check(&mut bed, "systemctl show -P ExecMainStartTimestampMonotonic shop-php shop-web | xargs", "0 0");
     bed.wait(
         "journalctl -o cat | grep -q 'shop-php.service does not start until shop-migrate.service is up'",

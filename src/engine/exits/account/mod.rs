@@ -110,6 +110,9 @@ pub struct Dependency {
 }
 
 impl Dependency {
+    /// How long a dependency that a child does not name itself may delay its restart.
+    pub const LONGEST_DELAY: Duration = INDEPENDENCE;
+
     /// Returns the state of a unit with these times.
     pub fn new(missing_since: Option<Time>, ready: Time) -> Dependency {
         Dependency { missing_since, ready }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use woodward_engine::Time;
 use woodward_engine::account::{Account, Dependency, Look};
 
-use super::launch::arguments_of;
+use super::launch::{LAUNCH_PROPERTIES, arguments_of, launch_failure};
 use super::{Supervisor, extend_start_timeout};
 use crate::os::clock;
 use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
@@ -24,8 +24,14 @@ impl Supervisor {
             waits.retain(|wait| wait.rule == Rule::Blame);
             (!waits.is_empty()).then_some((name, waits))
         };
-        let crashed: Vec<(String, Vec<Wait>)> =
-            account.unnoticed(unit, looks).into_iter().filter_map(with_suspects).collect();
+        // The restart limit is enforced by the admission of the unit that exceeds it, which these never reach.
+        let is_unlaunched = |name: &String| {
+            name != unit
+                && launch_failure(&UnitProperties(self.show(&[name], &[LAUNCH_PROPERTIES]))).is_some()
+        };
+        let (unlaunched, crashed): (Vec<String>, Vec<String>) =
+            account.unnoticed(unit, looks).into_iter().partition(is_unlaunched);
+        let crashed: Vec<(String, Vec<Wait>)> = crashed.into_iter().filter_map(with_suspects).collect();
 
         let judge = |is_at_limit: bool| -> Vec<String> {
             let is_blameless = |(name, waits): &&(String, Vec<Wait>)| {
@@ -35,7 +41,9 @@ impl Supervisor {
         };
 
         let mut excused = judge(false);
-        if excused.len() < crashed.len() && account.would_exceed(unit, looks, &excused, clock::now()) {
+        let has_counted = excused.len() < crashed.len();
+        excused.extend(unlaunched);
+        if has_counted && account.would_exceed(unit, looks, &excused, clock::now()) {
             // A dying server closes its connections before systemd sees it exit.
             let deadlines = crashed.iter().filter_map(|(name, _)| Some(looks.get(name)?.blame_deadline()));
             let left = deadlines.max().unwrap_or_default().since(clock::now());

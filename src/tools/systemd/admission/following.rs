@@ -2,7 +2,7 @@
 //! engine's `ordering/followers.rs`.
 //!
 //! A follower is *outdated* from the loss of a dependency until its own next admission. One that has been
-//! stopped for a dependency [waits](super::waiting) for it like any child whose start was skipped.
+//! stopped for a dependency [waits](super::waiting) for it like an anchor whose start was skipped.
 //!
 //! The file `SUPERVISOR/UNIT.outdated` has the time of the loss, followed by the dependencies.
 
@@ -199,8 +199,10 @@ impl<'a> Follower<'a> {
 
         match own.get("ActiveState") {
             _ if own.is_active() || is_starting => FollowerState::Running,
-            "inactive" | "failed" if own.has_job() => FollowerState::Changing,
-            "inactive" | "failed" if self.supervisor.is_waiting(self.unit) => FollowerState::Waiting,
+            _ if own.has_job() => FollowerState::Changing,
+            "inactive" | "failed" | "activating" if self.supervisor.is_waiting(self.unit) => {
+                FollowerState::Waiting
+            }
             "inactive" if own.has_finished() => FollowerState::Exited,
             "inactive" | "failed" => FollowerState::Gone,
             _ => FollowerState::Changing,

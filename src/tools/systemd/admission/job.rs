@@ -64,7 +64,7 @@ impl<'a> StartJob<'a> {
         self.supervisor.systemctl(&["start", "--no-block", "--job-mode=fail"], &[self.unit]);
     }
 
-    fn is_of_anchor(&self) -> bool {
+    pub(super) fn is_of_anchor(&self) -> bool {
         self.supervisor.of_anchor(self.unit).state_dir.exists()
     }
 }
@@ -100,10 +100,26 @@ impl Supervisor {
             return;
         }
 
-        let root = std::iter::successors(self.parent(), Supervisor::parent).last();
-        let stem = root.as_ref().unwrap_or(self).unit.trim_end_matches(".service");
-        let own = jobs.iter().find(|job| job.unit.strip_suffix(".target") == Some(stem));
+        let target = self.target_of_tree();
+        let own = jobs.iter().find(|job| job.unit == target);
         self.systemctl(&["cancel"], own.map(|job| &job.id).as_slice());
+    }
+
+    /// Starts the tree's target again when the last child of this supervisor has stopped waiting.
+    pub(super) fn resume_start_of_target(&self) {
+        if !self.has_waiting_children() && !self.is_being_stopped(&self.unit) {
+            // With its requirements, the target would also start the children that an operator has stopped.
+            self.systemctl(
+                &["start", "--no-block", "--job-mode=ignore-requirements"],
+                &[self.target_of_tree()],
+            );
+        }
+    }
+
+    fn target_of_tree(&self) -> String {
+        let root = std::iter::successors(self.parent(), Supervisor::parent).last();
+
+        format!("{}.target", root.as_ref().unwrap_or(self).unit.trim_end_matches(".service"))
     }
 
     /// Returns the services and targets below an anchor, each supervisor before its children.

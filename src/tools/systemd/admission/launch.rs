@@ -1,12 +1,13 @@
 //! Applies the restart rules to a service whose processes systemd cannot set up.
 //!
 //! If the user, the working directory or a credential is missing, systemd cannot execute even
-//! `woodward units admit`. It takes that for a skipped start, and leaves the unit inactive. The unit's
-//! `OnSuccess=` then starts an instance of the tree's retry unit, which has none of the service's settings.
-//! That instance counts the failure, waits for the backoff and starts the service again. It fails in the
-//! service's place, so that `systemctl --failed` lists it.
+//! `woodward units admit`, and the unit fails at its start limit. Its `OnFailure=` then starts an instance of the
+//! tree's retry unit, which has none of the service's settings. That instance counts the failure, waits for the
+//! backoff and starts the service again. A socket that cannot be opened triggers it too. So does a failed mount,
+//! for which it waits without counting.
 //!
-//! A socket that cannot be opened triggers the same unit with `OnFailure=`.
+//! A unit without a [verification](super::verification) is left inactive instead, and has `OnSuccess=`. The instance
+//! fails in the place of an inactive service, so that `systemctl --failed` lists it.
 //!
 //! Until the service is admitted again, the file `SUPERVISOR/UNIT.unlaunched` has the reason.
 
@@ -18,10 +19,12 @@ use std::time::Duration;
 use woodward_engine::account::{Answer, Origin, Terms};
 
 use super::parking::TIMER_FLAG;
+use super::trial::limit_on_trial;
 use super::{Args, LockedBudget, Supervisor, describe_limit, fail_first_start};
 use crate::os::clock;
 use crate::record::state::{Cause, LastRun};
-use crate::tools::systemd::systemctl::UnitProperties;
+use crate::tools::systemd::systemctl::{Manager, UnitProperties};
+use crate::units::native::START_INTERVAL;
 use crate::units::native::gate::Admission;
 use crate::util::report::print_stderr;
 
@@ -30,6 +33,9 @@ pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(200);
 /// The longest time between two queries while a start is queued.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
+/// The properties that [`launch_failure`] needs.
+pub(super) const LAUNCH_PROPERTIES: &str = "ExecCondition,ExecStartPre,Result";
+
 const PROPERTIES: &[&str] = &[
     "SubState",
     "StatusText",
@@ -37,7 +43,8 @@ const PROPERTIES: &[&str] = &[
     "Restart",
     "RequiredBy",
     "TriggeredBy",
-    "ExecCondition",
+    "Requires",
+    LAUNCH_PROPERTIES,
     "ExecStopPost",
 ];
 
@@ -54,7 +61,7 @@ pub(crate) fn retry(args: &Args) -> ExitCode {
 
     let mut unit = trigger.clone();
     let mut state = wait_for_launch(&root, &unit);
-    if state.get("ExecCondition").is_empty() {
+    if first_helper(&state).is_none() {
         state.get("RequiredBy").clone_into(&mut unit);
         if unit.is_empty() {
             unit = root.property_of(&format!("{}.socket", trigger.trim_end_matches(".service")), "Triggers");
@@ -67,10 +74,19 @@ pub(crate) fn retry(args: &Args) -> ExitCode {
     }
 
     let mut is_own_attempt = false;
-    while let Some(reason) = failure_of(&root, &state, (unit != *trigger).then_some(trigger.as_str())) {
+    while ["dead", "failed"].contains(&state.get("SubState")) {
+        let mount = failed_mount(&root, &state);
+        let reason = mount.as_deref().map(describe_mount);
+        let log_unit = (unit != *trigger).then_some(trigger.as_str());
+        let Some(reason) = reason.or_else(|| failure_of(&root, &state, log_unit)) else { break };
+
         print_stderr(format_args!("cannot start {unit}: {reason}"));
-        if !wait_for_next_attempt(&unit, &state, &reason, is_own_attempt) {
-            return ExitCode::FAILURE;
+        if let Some((mount, call)) = mount.zip(arguments_of(&state, "ExecCondition", "admit")) {
+            if !Supervisor::from_state_dir(&call.state).wait_for_mount(&unit, &mount) {
+                break;
+            }
+        } else if !wait_for_next_attempt(&unit, &state, &reason, is_own_attempt) {
+            return if state.get("SubState") == "failed" { ExitCode::SUCCESS } else { ExitCode::FAILURE };
         }
 
         is_own_attempt = true;
@@ -90,6 +106,7 @@ fn wait_for_launch(root: &Supervisor, unit: &str) -> UnitProperties {
         let state = UnitProperties(root.show(&[unit], PROPERTIES));
         let is_pending = match state.get("SubState") {
             "condition" => state.get("StatusText").is_empty(),
+            "start-pre" => launch_failure(&state).is_some(),
             "dead" | "failed" => !["", "0"].contains(&state.get("Job")),
             other => ["stop", "final", "auto-restart"].iter().any(|phase| other.starts_with(phase)),
         };
@@ -104,19 +121,63 @@ fn wait_for_launch(root: &Supervisor, unit: &str) -> UnitProperties {
 
 /// Returns why the last start of a unit has not reached its admission, if it has not.
 fn failure_of(root: &Supervisor, state: &UnitProperties, log_unit: Option<&str>) -> Option<String> {
-    if !["dead", "failed"].contains(&state.get("SubState")) {
-        return None;
-    }
-
+    let cannot_open = |socket: &&str| {
+        let socket = UnitProperties(root.show(&[socket], &["ActiveState,Result"]));
+        socket.get("ActiveState") == "failed" && socket.get("Result") != "service-start-limit-hit"
+    };
     let mut sockets = state.get("TriggeredBy").split_whitespace().filter(|name| name.ends_with(".socket"));
-    if let Some(socket) = sockets.find(|name| root.property_of(name, "ActiveState") == "failed") {
+    if let Some(socket) = sockets.find(cannot_open) {
         return Some(format!("systemd cannot open {socket}"));
     }
 
     match log_unit {
         Some(other) => (root.property_of(other, "ActiveState") == "failed")
             .then(|| format!("{other} cannot create its log files")),
-        None => state.all("ExecCondition").find_map(setup_failure),
+        None => launch_failure(state),
+    }
+}
+
+/// Returns the mount unit for lack of which systemd has not started a unit.
+fn failed_mount(root: &Supervisor, state: &UnitProperties) -> Option<String> {
+    let names = required_mounts(state);
+    let mounts =
+        Manager::new(root.scope(), None).properties("ActiveState", names.iter().map(String::as_str)).ok()?;
+    // A mount whose device is missing stays inactive. But a unit with `OnSuccess=` also gets here after a stop.
+    let is_after_failure = !state.get("ExecCondition").contains("ignore_errors=no");
+
+    let has_failed = |mount: &&UnitProperties| {
+        mount.get("ActiveState") == "failed" || is_after_failure && !mount.is_active()
+    };
+    mounts.iter().find(has_failed).map(|mount| mount.get("Id").to_owned())
+}
+
+/// Returns the mount units in a unit's `Requires=`. systemctl quotes a name that has a backslash.
+pub(crate) fn required_mounts(state: &UnitProperties) -> Vec<String> {
+    let names = state.get("Requires").split(' ').map(|name| name.trim_matches('"').replace("\\\\", "\\"));
+
+    names.filter(|name| name.ends_with(".mount")).collect()
+}
+
+pub(crate) fn describe_mount(mount: &str) -> String {
+    format!("it needs {mount}, which is not mounted")
+}
+
+/// Returns the first command of a child's unit, as `systemctl show` prints it. Auxiliary units have none.
+fn first_helper(state: &UnitProperties) -> Option<&str> {
+    state.all("ExecCondition").chain(state.all("ExecStartPre")).find(|line| line.contains(" units "))
+}
+
+/// Returns why systemd could not execute the first command of a child's last start.
+pub(crate) fn launch_failure(state: &UnitProperties) -> Option<String> {
+    let helper = first_helper(state)?;
+
+    match state.get("Result") {
+        "resources" if helper.contains(" pid=0 ") => Some(
+            "systemd cannot create its process, for example because an EnvironmentFile= is missing"
+                .to_owned(),
+        ),
+        "start-limit-hit" => Some("systemd has refused to start it so often".to_owned()),
+        _ => setup_failure(helper),
     }
 }
 
@@ -161,32 +222,42 @@ fn wait_for_next_attempt(unit: &str, state: &UnitProperties, reason: &str, is_ow
     let terms = &settings.terms;
     let supervisor = Supervisor::from_state_dir(&call.state);
 
-    let is_manual = !is_own_attempt && supervisor.is_launch_manual(unit, &settings);
+    // systemd's own restarts hide whether a crash or an operator has ended the last run. Such a service is
+    // retried as after a crash, but like a manual start it never makes its supervisor give up.
+    let is_at_start_limit = settings.is_verified_later && launch_failure(state).is_some();
+    let may_be_manual = is_at_start_limit && supervisor.has_been_up(unit);
+    let limit = if may_be_manual { limit_on_trial(terms, true) } else { terms.limit.clone() };
+
+    let is_manual = !is_own_attempt && supervisor.is_launch_manual(unit, &settings) && !may_be_manual;
     if is_manual {
         supervisor.begin_manual_trial(unit, &settings);
     }
     let begins_trial = is_manual || supervisor.is_trial_due(unit);
     supervisor.begin_trial(unit, terms);
-    supervisor.note_failed_launch(unit, terms, reason);
+    supervisor.note_failed_launch(unit, &Terms { limit, ..terms.clone() }, reason);
     if arguments_of(state, "ExecStopPost", "failed").is_some_and(|call| fail_first_start(&call)) {
         return false;
     }
 
+    let pause = if state.get("SubState") == "failed" { 2 * START_INTERVAL } else { SHORTEST_PAUSE };
     let retry_after = terms.limit.as_ref().and_then(|limit| limit.retry_after);
+    let park = |why: &str| {
+        supervisor.park(unit, why, retry_after.map(|time| time.max(pause)));
+        supervisor.stop_tree_if_essential(unit);
+    };
     if begins_trial || state.get("Restart") == "no" {
-        supervisor.park(unit, reason, retry_after);
+        park(reason);
         return false;
     }
 
     let limit = describe_limit(terms);
     match supervisor.count_failed_launch(unit) {
         Answer::Start(at) => {
-            std::thread::sleep(at.since(clock::now()).max(SHORTEST_PAUSE));
+            supervisor.watch_for_stop(unit);
+            std::thread::sleep(at.since(clock::now()).max(pause));
             return true;
         }
-        Answer::Park => {
-            supervisor.park(unit, &format!("{limit}, because {reason}"), retry_after);
-        }
+        Answer::Park => park(&format!("{limit}, because {reason}")),
         Answer::GiveUp => supervisor.give_up(&format!("{limit}, most recently of {unit}: {reason}")),
         Answer::Skip => {}
     }
@@ -224,6 +295,7 @@ impl Supervisor {
 
     /// Returns whether an operator has requested a start that has not reached its admission.
     fn is_launch_manual(&self, unit: &str, settings: &Admission) -> bool {
+        let was_parked = self.is_parked(unit);
         let is_explained = self.take_request_of_helper(unit, settings);
         self.forget_stop(unit);
 
@@ -235,7 +307,7 @@ impl Supervisor {
         let looks = self.query_states(account.names());
         let mut account = account.clone();
         account.notice(unit, &looks, clock::now());
-        !is_explained && account.origin(unit, &looks) == Origin::Request
+        !is_explained && (was_parked || account.origin(unit, &looks) == Origin::Request)
     }
 
     fn note_failed_launch(&self, unit: &str, terms: &Terms, reason: &str) {
@@ -246,7 +318,26 @@ impl Supervisor {
             book.account.admit(unit, terms.clone(), clock::now());
         }
         book.save();
+        self.note_reason(unit, reason);
+    }
 
+    /// Announces that a child waits for a mount, and returns whether it is still to be started afterwards.
+    fn wait_for_mount(&self, unit: &str, mount: &str) -> bool {
+        if !self.state_dir.exists() {
+            return false;
+        }
+        self.note_reason(unit, &describe_mount(mount));
+        self.forget_stop(unit);
+        self.watch_for_stop(unit);
+        self.alert(unit, &describe_mount(mount));
+
+        while self.has_failed_launch(unit) && self.property_of(mount, "ActiveState") != "active" {
+            std::thread::sleep(LONGEST_PAUSE);
+        }
+        self.has_failed_launch(unit)
+    }
+
+    fn note_reason(&self, unit: &str, reason: &str) {
         if let Err(error) = fs::write(launch_file(&self.state_dir, unit), reason) {
             print_stderr(format_args!("cannot record the reason: {error}"));
         }
@@ -259,6 +350,10 @@ impl Supervisor {
         // The budget takes a start without a restart count for an operator's, which it would not count.
         let mut states = self.query_states([unit].into_iter());
         states.values_mut().for_each(|state| state.restarts = state.restarts.max(1));
+        if book.account.unnoticed(unit, &states).is_empty() {
+            // A sibling has noticed a restart, which would hide this failure until it has been answered.
+            book.account.answer(unit, &states, now);
+        }
 
         self.review_trials(&mut book.account, &states, now);
         book.account.notice(unit, &states, now);

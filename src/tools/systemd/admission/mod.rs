@@ -2,11 +2,12 @@
 //!
 //! | unit line | command | effect |
 //! |---|---|---|
-//! | `ExecCondition=` of a child | `admit` | Exits 0 to start (after any backoff and [`waiting`]), 1 to skip, 255 to fail. |
-//! | `ExecCondition=` of the root | `claim` | Fails the start if the tree already runs ([`root`]). |
+//! | `ExecCondition=` of a child | `admit` | Allows, skips or refuses a start, after any backoff and [`waiting`]. |
+//! | `ExecStartPre=` of a service | `admit --verify` | Fails a start that was not allowed ([`verification`]). |
+//! | `ExecStartPre=` of the root | `claim` | Fails the start if the tree already runs ([`root`]). |
 //! | `ExecStopPost=` of a job | `ran` | Records the result of a run, and sends alerts if it has failed ([`runs`]). |
-//! | `ExecCondition=` of a job | `needs` | Skips a run while another unit is down, and records that. |
-//! | `OnSuccess=` | `retry` | Takes the place of an `admit` that systemd could not execute ([`launch`]). |
+//! | `ExecStartPre=` of a job | `needs` | Fails a run while another unit is down, and records that. |
+//! | `OnFailure=` | `retry` | Takes the place of an `admit` that systemd could not execute ([`launch`]). |
 //! | timer of a parked child | `retry` | Starts the child again when its `retry_after` has passed ([`parking`]). |
 //! | `ExecStopPost=` | `parked` | Sends [`alerts`] after a failure that causes no restart. |
 //! | `ExecStopPost=` | `unlisten` | Closes the [`sockets`] after a stop or a final exit. |
@@ -36,9 +37,11 @@ pub(crate) mod root;
 pub(crate) mod runs;
 pub(crate) mod sockets;
 mod start;
+mod start_limit;
 mod stop_signal;
 pub(crate) mod stops;
 pub(crate) mod trial;
+pub(crate) mod verification;
 pub(crate) mod waiting;
 
 use std::cmp::Reverse;
@@ -213,6 +216,12 @@ pub fn close(args: &Args) -> ExitCode {
     drop(book);
 
     if !closing {
+        // Another program has sent the signal after which systemd leaves the anchor down and its children running.
+        let has_signal = GAVE_UP.strip_prefix("SIG") == Some(&env_var("EXIT_STATUS"));
+        if has_signal && !supervisor.property_of(&supervisor.unit, "RestartPreventExitStatus").is_empty() {
+            supervisor.systemctl(&["restart", "--no-block"], &[&supervisor.unit]);
+        }
+
         supervisor.remove_environment_copies();
         supervisor.note_restart_of_tree();
         if supervisor.is_stopped_alone() {
@@ -229,6 +238,7 @@ pub fn close(args: &Args) -> ExitCode {
         print_stderr(format_args!("{} gives up: {why}", supervisor.unit));
     }
 
+    started.iter().for_each(|unit| supervisor.await_verification(unit));
     let below: BTreeSet<String> = started.into_iter().chain(supervisor.wanted_parts()).collect();
     let is_restarted = supervisor.is_always_restarted();
     if !is_restarted {

@@ -39,7 +39,6 @@ impl Supervisor {
         }
         self.pass_on_earlier_stop(unit);
         self.alert(unit, why);
-        self.stop_tree_if_essential(unit);
     }
 
     pub(super) fn note_parked(&self, unit: &str, why: &str) {

@@ -1,6 +1,6 @@
 //! Records how the runs of a scheduled job end, and sends an alert when one fails.
 //!
-//! systemd forgets a result when it skips the next run. The file `UNIT.last-run`, beside the state
+//! systemd forgets a result when it begins the next run. The file `UNIT.last-run`, beside the state
 //! directories, keeps it until the next boot.
 
 use std::fs;
@@ -14,10 +14,11 @@ use crate::record::format::rfc3339;
 use crate::record::state::{Cause, JobState, LastRun};
 use crate::tools::systemd::installed::exits::cause_of;
 use crate::units::native::gate::Admission;
+use crate::units::native::guards::MISSED;
 use crate::util::atomic_file;
 use crate::util::report::print_stderr;
 
-/// Runs `units needs`: skips the run of a job unless the unit in the last argument is active.
+/// Runs `units needs`: fails the run of a job unless the unit in the last argument is active.
 pub(crate) fn needs(args: &Args) -> ExitCode {
     let Some((other, options)) = args.words.split_last() else { return ExitCode::from(FAILED) };
     let supervisor = Supervisor::from_state_dir(&args.state);
@@ -25,13 +26,19 @@ pub(crate) fn needs(args: &Args) -> ExitCode {
         return ExitCode::SUCCESS;
     }
 
-    print_stderr(format_args!("the run is skipped: {other} is down"));
+    print_stderr(format_args!("cannot run the job: {other} is down"));
     if let Some(unit) = sidecar::own_unit() {
         // A failure takes precedence.
         if !matches!(supervisor.last_run(&unit), Some(LastRun::Failed { .. })) {
             supervisor.update_job(&unit, |job| job.missed = Some(format!("missed a run: {other} was down")));
         }
-        StartJob::fail(&supervisor, &unit);
+
+        // The units of earlier releases have this command in `ExecCondition=`, where it can only skip the run.
+        if supervisor.property_of(&unit, "SubState") == "condition" {
+            StartJob::fail(&supervisor, &unit);
+        } else if let Err(error) = supervisor.note_missed(&unit) {
+            print_stderr(format_args!("cannot record that {unit} has not run: {error}"));
+        }
     }
 
     let admission = Admission::parse(options.iter().map(String::as_str));
@@ -47,6 +54,10 @@ pub(crate) fn ran(args: &Args) -> ExitCode {
     outlast_stop_timeout();
 
     let supervisor = Supervisor::from_state_dir(&args.state);
+    if fs::remove_file(supervisor.missed_file(unit)).is_ok() && has_run_failed() {
+        return ExitCode::SUCCESS;
+    }
+
     let run = if !has_run_failed() {
         LastRun::Succeeded
     } else if supervisor.is_being_stopped(unit) {
@@ -94,6 +105,19 @@ impl Supervisor {
         if let LastRun::Failed { cause } = &run {
             self.alert(unit, &cause.to_string());
         }
+    }
+
+    /// Tells the `ExecStopPost=` commands of a job that nothing has run.
+    fn note_missed(&self, unit: &str) -> std::io::Result<()> {
+        // The directory does not exist until a tree has started.
+        self.state_dir
+            .parent()
+            .map_or(Ok(()), |directory| atomic_file::create_directory(directory, 0o755))?;
+        fs::write(self.missed_file(unit), "")
+    }
+
+    fn missed_file(&self, unit: &str) -> PathBuf {
+        self.state_dir.with_file_name(format!("{unit}{MISSED}"))
     }
 
     fn update_job(&self, unit: &str, change: impl FnOnce(&mut JobState)) {

@@ -10,9 +10,12 @@ use woodward_engine::trial::MIN_UPTIME;
 
 use super::job::StartJob;
 use super::waiting::Outcome;
-use super::{Args, FAILED, LockedBudget, StopSignal, Supervisor, describe_limit, wait_for_backoff};
+use super::{
+    Args, FAILED, LockedBudget, STOP_WAIT_TIMEOUT, StopSignal, Supervisor, describe_limit,
+    extend_start_timeout, wait_for_backoff,
+};
 use crate::os::clock;
-use crate::units::native::gate::Admission;
+use crate::units::native::gate::{Admission, VERIFY};
 use crate::units::native::waits::{Rule, Wait};
 use crate::util::report::print_stderr;
 
@@ -23,7 +26,12 @@ const CLIENT_POLL: Duration = Duration::from_millis(20);
 pub fn admit(args: &Args) -> ExitCode {
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
     let supervisor = &Supervisor::from_state_dir(&args.state);
+    if words == [VERIFY] {
+        return supervisor.verify(unit);
+    }
+
     let stop = StopSignal::watch(supervisor, unit);
+    supervisor.set_unadmitted(unit, true);
 
     let settings = match Admission::parse(words.iter().map(String::as_str)) {
         Ok(settings) => settings,
@@ -34,14 +42,27 @@ pub fn admit(args: &Args) -> ExitCode {
     };
 
     let was_waiting = supervisor.is_waiting(unit);
-    let status = Start { supervisor, unit, settings, stop, was_waiting, is_manual: false }.decide();
-    if status == ExitCode::SUCCESS {
-        supervisor.of_anchor(unit).stop_disabled_children();
-        supervisor.hand_down_notes(unit);
-        supervisor.hand_down_trial(unit);
-        supervisor.resume_following(unit, words);
+    let mut start = Start { supervisor, unit, settings, stop, was_waiting, is_manual: false };
+    let outcome = start.decide();
+    if outcome != Outcome::Refuse {
+        supervisor.avoid_start_limit(unit);
     }
-    status
+
+    match outcome {
+        Outcome::Skip => return start.skip(),
+        Outcome::Refuse => return start.refuse(),
+        // The next admission continues with the notes of this one.
+        Outcome::Stopped if supervisor.is_waiting(unit) => return ExitCode::SUCCESS,
+        Outcome::Start if was_waiting => supervisor.resume_start_of_target(),
+        Outcome::Start | Outcome::Stopped => {}
+    }
+
+    supervisor.of_anchor(unit).stop_disabled_children();
+    supervisor.hand_down_notes(unit);
+    supervisor.hand_down_trial(unit);
+    supervisor.resume_following(unit, words);
+    supervisor.set_unadmitted(unit, false);
+    ExitCode::SUCCESS
 }
 
 /// A start that systemd asks about.
@@ -50,17 +71,17 @@ struct Start<'a> {
     unit: &'a str,
     settings: Admission,
     stop: StopSignal<'a>,
-    /// Whether the last start was skipped for a sibling.
+    /// Whether the last start has waited for a sibling that was down.
     was_waiting: bool,
     /// Whether an operator has requested the start.
     is_manual: bool,
 }
 
 impl Start<'_> {
-    fn decide(mut self) -> ExitCode {
+    fn decide(&mut self) -> Outcome {
         let (supervisor, unit) = (self.supervisor, self.unit);
         if supervisor.take_kept_down(unit) {
-            return self.skipped();
+            return Outcome::Skip;
         }
 
         supervisor.relax_waits(unit, &mut self.settings.waits);
@@ -73,10 +94,10 @@ impl Start<'_> {
 
         let Some(book) = supervisor.lock_budget() else {
             print_stderr(format_args!("{unit} does not start: {} is down", supervisor.unit));
-            return self.skipped();
+            return Outcome::Skip;
         };
         if supervisor.take_from_skip_list(unit) {
-            return self.skipped();
+            return Outcome::Skip;
         }
 
         if book.account.started_at(unit).is_some() && !supervisor.is_trial_due(unit) {
@@ -89,7 +110,7 @@ impl Start<'_> {
     }
 
     /// Admits the first start in this run of the supervisor, or of a new release.
-    fn first(mut self) -> ExitCode {
+    fn first(&mut self) -> Outcome {
         let (supervisor, unit) = (self.supervisor, self.unit);
         self.settings.waits.retain(|wait| wait.rule != Rule::Blame);
         if self.settings.is_lazy {
@@ -103,18 +124,17 @@ impl Start<'_> {
 
         match self.wait_for_siblings(&mut StartJob::new(supervisor, unit, false)) {
             Outcome::Start => {}
-            Outcome::Skip => return self.skipped_for_sibling(),
-            Outcome::Stopped => return ExitCode::SUCCESS,
+            other => return other,
         }
 
-        let Some(mut book) = supervisor.lock_budget() else { return self.skipped() };
+        let Some(mut book) = supervisor.lock_budget() else { return Outcome::Skip };
         let (terms, now) = (&self.settings.terms, clock::now());
         let answer = book.account.admit(unit, terms.clone(), now);
         supervisor.begin_trial(unit, terms);
         let noted = book.save();
         drop(book);
         if answer == Answer::Skip {
-            return self.skipped();
+            return Outcome::Skip;
         }
 
         // While the budget cannot be saved (/run is full), every start looks like the first, so use systemd's
@@ -122,12 +142,12 @@ impl Start<'_> {
         let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
         let until = if restarts == 0 { now } else { now + terms.pause(unit, restarts) };
         wait_for_backoff(until, restarts, &self.stop, &|| true);
-        ExitCode::SUCCESS
+        Outcome::Start
     }
 
     /// Counts the crashes since the last admission, and carries out the budget's answer. The start
     /// `is_explained` if a helper or a client may have requested it.
-    fn again(mut self, mut book: LockedBudget, is_explained: bool) -> ExitCode {
+    fn again(&mut self, mut book: LockedBudget, is_explained: bool) -> Outcome {
         let (supervisor, unit) = (self.supervisor, self.unit);
         let account = &mut book.account;
         let last_start = account.started_at(unit).unwrap_or_default();
@@ -175,7 +195,7 @@ impl Start<'_> {
                 if !is_over {
                     supervisor.close_sockets(&[unit]);
                 }
-                self.skipped()
+                Outcome::Skip
             }
             Answer::Park => {
                 let on_trial = "it failed after an apply or a manual start";
@@ -185,13 +205,12 @@ impl Start<'_> {
                     why,
                     self.settings.terms.limit.as_ref().and_then(|own| own.retry_after),
                 );
-                supervisor.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &[unit]);
-                self.stop.fail_when_stopped()
+                Outcome::Refuse
             }
             Answer::GiveUp => {
                 supervisor.note_parked(unit, &limit);
                 supervisor.give_up(&format!("{limit}, most recently of {unit}"));
-                self.stop.fail_when_stopped()
+                Outcome::Refuse
             }
         }
     }
@@ -243,8 +262,7 @@ impl Start<'_> {
         last_start: Time,
         has_backoff: bool,
     ) {
-        // A client must not end the wait that a crash has begun.
-        let follows_crash = origin == Origin::Crash || self.may_have_client();
+        let follows_crash = origin == Origin::Crash;
         let (supervisor, waits) = (self.supervisor, &mut self.settings.waits);
         waits.retain(|wait| wait.rule != Rule::First && (wait.rule != Rule::Blame || follows_crash));
         if self.settings.is_lazy && origin == Origin::Request && !self.was_waiting {
@@ -274,7 +292,7 @@ impl Start<'_> {
         at: Time,
         tries: u32,
         group: Option<&[String]>,
-    ) -> ExitCode {
+    ) -> Outcome {
         if at > clock::now() || self.settings.restarts_in_background {
             job.cancel();
         }
@@ -294,46 +312,56 @@ impl Start<'_> {
 
         match self.wait_for_siblings(&mut job) {
             Outcome::Start => {}
-            Outcome::Skip => return self.skipped_for_sibling(),
-            Outcome::Stopped => return ExitCode::SUCCESS,
+            other => return other,
         }
 
         if job.is_cancelled || !self.settings.waits.is_empty() {
             let Some(mut book) = self.supervisor.lock_budget().filter(|book| !book.account.over) else {
                 // During a stop, systemd takes any other status for a failed run, and runs `after_stop` again.
                 let is_stopped = self.supervisor.property_of(self.unit, "ActiveState") == "deactivating";
-                return if is_stopped { ExitCode::SUCCESS } else { self.skipped() };
+                return if is_stopped { Outcome::Stopped } else { Outcome::Skip };
             };
             book.account.note_start(self.unit, clock::now());
             book.save();
         }
         job.resume();
-        ExitCode::SUCCESS
+        Outcome::Start
     }
 
     fn wait_for_siblings(&self, job: &mut StartJob<'_>) -> Outcome {
-        let waits = &self.settings.waits;
-
-        self.supervisor.wait_for_siblings(self.unit, waits, job, self.may_have_client(), &self.stop)
+        self.supervisor.wait_for_siblings(self.unit, &self.settings.waits, job, &self.stop)
     }
 
-    /// Returns whether a connection may have started this unit again after its start was skipped.
-    fn may_have_client(&self) -> bool {
-        self.was_waiting && !self.supervisor.sockets_of(&[self.unit]).is_empty()
+    /// Leaves the unit failed, without another restart.
+    fn refuse(&self) -> ExitCode {
+        let (supervisor, unit) = (self.supervisor, self.unit);
+        // systemd would take a verification that it has killed for a success, and go on to the service's hooks.
+        let can_verify = self.settings.is_verified_later && supervisor.property_of(unit, "KillSignal") != "9";
+        if can_verify && supervisor.is_parked(unit) && !supervisor.is_being_stopped(unit) {
+            return ExitCode::SUCCESS;
+        }
+
+        supervisor.set_unadmitted(unit, false);
+        supervisor.fail_for_good(unit, &self.stop)
     }
 
-    fn skipped_for_sibling(&self) -> ExitCode {
-        self.supervisor.fail_start_of_target();
-        self.skipped()
-    }
+    /// Leaves the unit inactive.
+    fn skip(&self) -> ExitCode {
+        if self.settings.is_verified_later {
+            if !self.supervisor.is_being_stopped(self.unit) {
+                self.supervisor.stop_alone(self.unit);
+            }
+            extend_start_timeout(STOP_WAIT_TIMEOUT, "");
+            self.stop.arrives_within(STOP_WAIT_TIMEOUT);
+            return ExitCode::SUCCESS;
+        }
 
-    /// Skips the start. Only an anchor has a state directory.
-    fn skipped(&self) -> ExitCode {
         // A start of a unit that waits already may be an operator's too.
         if self.is_manual || self.was_waiting {
             StartJob::fail(self.supervisor, self.unit);
         }
 
+        // Only an anchor has a state directory.
         let own = self.supervisor.of_anchor(self.unit);
         if own.state_dir.exists() {
             own.close_sockets_below();

@@ -162,7 +162,7 @@ impl Supervisor {
 }
 
 /// Returns a limit that parks a service: at once, or where its usual limit ends if it `has_come_up`.
-fn limit_on_trial(terms: &Terms, has_come_up: bool) -> Option<Limit> {
+pub(super) fn limit_on_trial(terms: &Terms, has_come_up: bool) -> Option<Limit> {
     let own = terms.limit.as_ref();
     let (intensity, period) = own.map(|limit| (limit.intensity, limit.period)).or(terms.intensity)?;
 

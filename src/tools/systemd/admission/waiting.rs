@@ -1,16 +1,14 @@
 //! Keeps a unit from starting while a sibling that it waits for is not up.
 //!
-//! While the sibling is being retried, the unit stays *activating*. If the sibling is down for good, the
-//! start is skipped, so that no job is left that would hang a boot or a `systemctl start`. The unit then
-//! leaves a note, and the sibling's next admission starts it again.
+//! The unit stays *activating*, so that tools such as Ansible know that it will start. If the sibling is down for
+//! good, the unit *lingers*: it gives up its [job](super::job), which would hang a boot or a `systemctl start`, and
+//! leaves a note. The sibling's next admission then restarts it, because only jobs give the waiters their order.
 //!
-//! Two kinds of unit *linger* instead: they stay activating without a [job](super::job). One has a socket and is
-//! started a second time, as systemd does for as long as a client waits. The other waits for a child of another supervisor, whose
-//! admission would not find the note.
+//! The start of an anchor is skipped instead, because its children need new jobs too.
 //!
 //! | file | meaning |
 //! |---|---|
-//! | `SUPERVISOR/UNIT.waiting` | The unit's start was skipped. The file disappears when the supervisor stops. |
+//! | `SUPERVISOR/UNIT.waiting` | The unit starts when a sibling is back. The file disappears when the supervisor stops. |
 //! | `SUPERVISOR/SIBLING.waiters/UNIT` | The unit waits for this sibling. |
 //! | `SUPERVISOR/UNIT.lingering` | The unit lingers, so it counts as down. |
 
@@ -20,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use woodward_engine::Time;
+use woodward_engine::account::Dependency;
 
 use super::job::StartJob;
 use super::{StopSignal, Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, stops};
@@ -32,18 +31,21 @@ use crate::util::sort::CollectMap;
 /// The shortest and the longest interval between two queries of systemd.
 pub(super) const FIRST_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) const LONGEST_INTERVAL: Duration = Duration::from_secs(1);
+/// A wait can last for days, so it queries systemd less often after its first minute.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest wait for a skipped start to finish. It normally takes milliseconds.
 const SKIP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const PROPERTIES: &[&str] = &["Id,Job,Restart,Wants,ExecCondition", RUN_PROPERTIES];
 
-/// The result of waiting.
+/// The result of an admission, or of its wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// All siblings meet their conditions.
     Start,
-    /// A sibling is down, so the start must be skipped.
+    /// The unit does not start, and that is not a failure.
     Skip,
+    /// The unit has exceeded a restart limit.
+    Refuse,
     /// systemd is stopping or restarting the unit.
     Stopped,
 }
@@ -85,7 +87,7 @@ pub(crate) fn has_note(state_dir: &Path, unit: &str, sibling: &str) -> bool {
     is_waiting(state_dir, unit) && waiters_dir(state_dir, sibling).join(unit).exists()
 }
 
-/// Returns whether the start of `unit` was skipped, and no operator has stopped it since.
+/// Returns whether `unit` waits for a sibling that was down, and no operator has stopped it since.
 pub(crate) fn is_waiting(state_dir: &Path, unit: &str) -> bool {
     waiting_file(state_dir, unit).exists() && !stops::was_stopped(state_dir, unit)
 }
@@ -105,53 +107,67 @@ impl Supervisor {
         unit: &str,
         waits: &[Wait],
         job: &mut StartJob<'_>,
-        may_have_client: bool,
         stop: &StopSignal<'_>,
     ) -> Outcome {
-        let is_sibling = |other: &str| {
-            waits.iter().any(|wait| wait.unit == other && wait.rule != Rule::Blame)
-                || self.lock_budget().is_some_and(|book| book.account.started_at(other).is_some())
-        };
-
+        let began = clock::now();
+        let mut waits = waits.to_vec();
         let mut interval = FIRST_INTERVAL;
-        loop {
-            let unready = self.first_unready(waits);
-            let lingers = unready
-                .is_some_and(|(it, state)| state == Sibling::Down && (may_have_client || !is_sibling(it)));
-            self.set_lingering(unit, lingers);
-            job.is_automatic |= lingers;
+        let mut announced = None;
 
-            let Some((sibling, state)) = unready else {
-                if interval > FIRST_INTERVAL {
-                    extend_start_timeout(TIMEOUT_MARGIN, "");
-                }
-                return Outcome::Start;
-            };
-
-            if state == Sibling::Down && !lingers {
-                self.watch_for_stop(unit);
-                self.note_waiting(unit, sibling);
-                // The sibling may have been admitted before the note was there.
-                if self.first_unready(waits) == Some((sibling, Sibling::Down)) {
-                    print_stderr(format_args!("{unit} does not start until {sibling} is up"));
-                    return Outcome::Skip;
-                }
-                self.forget_waiting(unit);
+        while let Some((wait, state)) = self.first_unready(&waits).map(|(wait, state)| (wait.clone(), state))
+        {
+            let is_down = state == Sibling::Down;
+            let is_long = clock::now().since(began) >= Dependency::LONGEST_DELAY;
+            // systemd merges an operator's start into this one, where it would wait for ever.
+            let is_requested = is_down && job.is_cancelled && self.job_kind(unit).as_deref() == Some("start");
+            if wait.rule == Rule::Blame && (is_long || is_requested) {
+                waits.retain(|wait| wait.rule != Rule::Blame);
                 continue;
             }
 
-            job.cancel();
-            // systemd merges an operator's start into this one, where it would wait for ever.
-            if lingers && self.job_kind(unit).as_deref() == Some("start") {
-                self.fail_start_of_target();
-                StartJob::fail(self, unit);
+            let sibling = wait.units().next().unwrap_or_default();
+            let skips = is_down && job.is_of_anchor() && wait.rule != Rule::Blame;
+            self.set_lingering(unit, is_down && !skips);
+            if skips || is_down && !job.is_of_anchor() {
+                self.watch_for_stop(unit);
+                self.note_waiting(unit, sibling);
             }
-            extend_start_timeout(TIMEOUT_MARGIN, &format!("waiting for {sibling}"));
+            extend_start_timeout(TIMEOUT_MARGIN, &format!("waiting for {}", wait.unit));
+
+            if is_requested || is_down && announced.as_ref() != Some(&wait) {
+                // The sibling may have been admitted before the note was there.
+                if self.first_unready(&waits) != Some((&wait, Sibling::Down)) {
+                    self.forget_waiting(unit);
+                    continue;
+                }
+
+                let bound = if wait.rule == Rule::Blame { ", or a minute has passed" } else { "" };
+                print_stderr(format_args!("{unit} does not start until {} is up{bound}", wait.unit));
+                self.fail_start_of_target();
+                if skips {
+                    return Outcome::Skip;
+                }
+                (job.is_automatic, job.is_cancelled) = (true, false);
+                announced = Some(wait);
+            }
+
+            job.cancel();
             if stop.arrives_within(interval) {
                 return Outcome::Stopped;
             }
-            interval = (2 * interval).min(LONGEST_INTERVAL);
+            interval = (2 * interval).min(if is_long && is_down { IDLE_INTERVAL } else { LONGEST_INTERVAL });
         }
+
+        self.set_lingering(unit, false);
+        self.forget_waiting(unit);
+        self.forget_stop(unit);
+        if interval > FIRST_INTERVAL {
+            extend_start_timeout(TIMEOUT_MARGIN, "");
+        }
+        if announced.is_some() {
+            self.resume_start_of_target();
+        }
+        Outcome::Start
     }
 
     /// Records whether a unit lingers. When that ends, its own waiters start.
@@ -166,20 +182,27 @@ impl Supervisor {
     }
 
     fn is_lingering(&self, unit: &str, state: &UnitState) -> bool {
-        state.is("activating") && self.lingering_file(unit).exists()
+        state.is("activating") && !state.0.has_job() && self.lingering_file(unit).exists()
     }
 
     fn lingering_file(&self, unit: &str) -> PathBuf {
         self.state_dir.join(format!("{unit}.lingering"))
     }
 
-    /// Starts the units that were skipped because `unit` was down. They are ordered after it.
+    /// Starts the units that wait because `unit` was down. They are ordered after it.
     pub(super) fn start_waiters(&self, unit: &str) {
         let Ok(notes) = fs::read_dir(waiters_dir(&self.state_dir, unit)) else { return };
         for note in notes.flatten() {
             // A note that remains only causes another look at its unit.
             let _ = fs::remove_file(note.path());
             let waiter = note.file_name().to_string_lossy().into_owned();
+            let is_anchor = self.of_anchor(&waiter).state_dir.exists();
+            if self.is_waiting(&waiter) && !is_anchor && self.property_of(&waiter, "SubState") == "condition"
+            {
+                self.systemctl(&["try-restart", "--no-block", "--job-mode=ignore-requirements"], &[waiter]);
+                continue;
+            }
+
             // systemd would merge a new start into the skipped one until that has finished.
             let end = clock::now() + SKIP_TIMEOUT;
             let is_being_skipped =
@@ -194,10 +217,22 @@ impl Supervisor {
         }
     }
 
-    /// Records that the start of `unit` is no longer skipped.
+    /// Records that `unit` no longer waits.
     pub(super) fn forget_waiting(&self, unit: &str) {
-        // Usually there is no such file.
+        // Usually there are no such files.
         let _ = fs::remove_file(waiting_file(&self.state_dir, unit));
+        let _ = fs::remove_file(self.lingering_file(unit));
+    }
+
+    pub(super) fn has_waiting_children(&self) -> bool {
+        let mut files = fs::read_dir(&self.state_dir).into_iter().flatten().flatten();
+
+        files.any(|file| {
+            file.file_name()
+                .to_string_lossy()
+                .strip_suffix(".waiting")
+                .is_some_and(|unit| self.is_waiting(unit))
+        })
     }
 
     pub(super) fn note_waiting(&self, unit: &str, sibling: &str) {
@@ -216,7 +251,7 @@ impl Supervisor {
     }
 
     /// Returns the first sibling that is not ready, with its state.
-    pub(super) fn first_unready<'w>(&self, waits: &'w [Wait]) -> Option<(&'w str, Sibling)> {
+    pub(super) fn first_unready<'w>(&self, waits: &'w [Wait]) -> Option<(&'w Wait, Sibling)> {
         let states = self.unit_states(&waits.iter().flat_map(Wait::units).collect::<Vec<_>>());
         let unknown = UnitState(UnitProperties(String::new()));
         let best = |wait: &Wait| {
@@ -232,7 +267,7 @@ impl Supervisor {
         waits.iter().find_map(|wait| match best(wait) {
             Sibling::Ready => None,
             Sibling::Down if wait.rule == Rule::UnlessDown => None,
-            sibling => Some((wait.unit.as_str(), sibling)),
+            sibling => Some((wait, sibling)),
         })
     }
 

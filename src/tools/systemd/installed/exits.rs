@@ -7,6 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::record::state::Cause;
+use crate::tools::systemd::admission::verification::REFUSED;
 use crate::units::Scope;
 
 /// The IDs of systemd's messages about the exit of a unit's process, and about the end of a unit's run.
@@ -55,7 +56,11 @@ fn explain(messages: &[Value]) -> Option<Cause> {
         ["INVOCATION_ID", "USER_INVOCATION_ID"].iter().all(|field| one[field] == other[field])
     };
     // The admission parks a service by failing a start of its own.
-    let has_started = |run: &&[Value]| run.iter().all(|message| message["COMMAND"] != "ExecCondition");
+    let is_refusal = |message: &Value| {
+        message["COMMAND"] == "ExecCondition"
+            || message["COMMAND"] == "ExecStartPre" && message["EXIT_STATUS"] == *REFUSED.to_string()
+    };
+    let has_started = |run: &&[Value]| !run.iter().any(is_refusal);
     let run = messages.chunk_by(is_same_run).find(has_started)?;
 
     let result = run.iter().find_map(|message| message["UNIT_RESULT"].as_str()).unwrap_or_default();
@@ -102,6 +107,7 @@ mod tests {
         assert_eq!(explain(&[&parked[..], &crash, &earlier].concat()), Some(Cause::Exited { code: 3 }));
         assert_eq!(explain(&earlier), Some(Cause::Killed { signal: 9 }));
         assert_eq!(explain(&parked), None);
+        assert_eq!(explain(&run("c", "ExecStartPre", "exited", "254", "exit-code")), None);
 
         let slow = run("d", "ExecStart", "killed", "9", "timeout");
         assert_eq!(explain(&slow), Some(Cause::NotReady { detail: None }));

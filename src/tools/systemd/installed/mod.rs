@@ -10,6 +10,7 @@ mod nodes;
 mod quotes;
 mod records;
 pub(crate) mod server;
+mod stopped;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -18,12 +18,12 @@ use crate::util::report::{Code, Failure};
 const PROPERTIES: &str = "ActiveState,SubState,Job,Result,NRestarts,Restart,RemainAfterExit,MainPID,StatusText,\
     ExecMainCode,ExecMainStatus,ExecMainExitTimestampMonotonic,InactiveExitTimestampMonotonic,\
     ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,InactiveEnterTimestampMonotonic,\
-    ExecCondition,OnSuccess";
+    ExecCondition,ExecStartPre,OnSuccess,OnFailure,Requires";
 
 /// The number of failures that one reading looks up in the journal, which takes a process for each.
 const MAX_JOURNAL_QUERIES: usize = 10;
 
-type States<'s> = HashMap<&'s str, &'s UnitProperties>;
+pub(super) type States<'s> = HashMap<&'s str, &'s UnitProperties>;
 
 impl Installed {
     /// Returns the record of every child, each supervisor before its children. The daemon of a supervised
@@ -49,12 +49,14 @@ impl Installed {
         let states: States<'_> = shown.iter().map(|unit| (unit.get("Id"), unit)).collect();
         let paths: HashMap<&str, &str> = self.nodes.iter().map(|node| (&*node.unit, &*node.path)).collect();
         let due_times = self.due_times();
+        let disabled = self.disabled_units();
         let now = Moment::now();
 
         let mut journal_queries = 0..MAX_JOURNAL_QUERIES;
         let mut records = Vec::new();
         let mut down: HashMap<&str, Wanted> = HashMap::new();
         let mut awaited: HashMap<&str, &str> = HashMap::new();
+        let mut running: HashMap<&str, &UnitProperties> = HashMap::new();
         for node in &self.nodes {
             let Some(unit) = states.get(node.unit.as_str()) else { continue };
             let mut child = record(node, unit, now);
@@ -92,6 +94,11 @@ impl Installed {
                 child.set_cause(Some(Cause::Stopped { operator: None, saved: false }));
             }
 
+            if child.is_stopped_by_operator() && node.started_through.iter().any(|it| disabled.contains(it)) {
+                child.row.manual = true;
+                child.set_cause(Some(Cause::Manual));
+            }
+
             let above = parent(&node.path).filter(|_| child.state == State::Stopped);
             let own = self.awaited_sibling(node, &states).and_then(|name| paths.get(&*name).copied());
             if let Some(path) = own.or_else(|| awaited.get(above?).copied()) {
@@ -121,6 +128,18 @@ impl Installed {
             }
             if node.is_supervisor() && matches!(child.state, State::Stopped | State::Parked) {
                 down.insert(&node.path, if child.manual { Wanted::Down } else { Wanted::Running });
+            }
+
+            if node.is_supervisor() && child.state == State::Up {
+                running.insert(&node.path, unit);
+            }
+            if let Some(supervisor) = parent(&node.path).and_then(|above| running.get(above))
+                && child.is_stopped_by_operator()
+                && !stops::was_stopped(&directory, &node.unit)
+                && let Some(detail) = self.unrequested_stop(node, supervisor, &states)
+            {
+                child.wanted = Wanted::Running;
+                child.set_cause(Some(Cause::StartFailed { detail }));
             }
 
             child.complete_text();
@@ -167,19 +186,25 @@ impl Installed {
         unit: &UnitProperties,
         child: &mut ChildState,
     ) -> Result<(), Failure> {
-        if child.state != State::Stopped {
+        if !matches!(child.state, State::Stopped | State::Parked) {
             return Ok(());
         }
 
         let noted =
             launch::noted_failure(&runtime_directory(self.scope).join(&node.state_directory), &node.unit);
-        let reason = unit.all("ExecCondition").find_map(launch::setup_failure).or_else(|| noted.clone());
+        let reason = noted.clone().or_else(|| launch::launch_failure(unit));
         let Some(detail) = reason else { return Ok(()) };
 
-        let name = unit.get("OnSuccess").split(' ').filter(|name| name.contains(".retry@"));
+        let triggered = unit.get("OnSuccess").split(' ').chain(unit.get("OnFailure").split(' '));
+        let name = triggered.filter(|name| name.contains(".retry@")).take(1);
+        let is_unmounted =
+            launch::required_mounts(unit).iter().any(|it| launch::describe_mount(it) == detail);
         child.row.state = match self.manager().properties("ActiveState,Job", name)?.first() {
+            _ if is_unmounted => State::Parked,
             Some(retry) if retry.has_job() => State::Starting,
-            Some(retry) if retry.get("ActiveState") == "inactive" => return Ok(()),
+            Some(retry) if retry.get("ActiveState") == "inactive" && child.state == State::Stopped => {
+                return Ok(());
+            }
             Some(retry) if retry.get("ActiveState") == "active" => {
                 if noted.is_some() {
                     State::Backoff
@@ -230,11 +255,13 @@ impl Installed {
         }
     }
 
-    /// Returns the unit that keeps an inactive child from starting: systemd has queued the child behind it,
-    /// or the admission command has skipped the child's start because of it.
+    /// Returns the unit that keeps a child from starting: systemd has queued the child behind it,
+    /// or the admission command waits for it.
     fn awaited_sibling(&self, node: &Node, states: &States<'_>) -> Option<String> {
         let unit = states[node.unit.as_str()];
-        if unit.get("ActiveState") != "inactive" || node.role == Role::Job {
+        let is_idle =
+            unit.get("ActiveState") == "inactive" || unit.get("SubState") == "condition" && !unit.has_job();
+        if !is_idle || node.role == Role::Job {
             return None;
         }
 

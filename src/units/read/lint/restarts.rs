@@ -126,8 +126,10 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
         findings.report_at_key(&STEPS_ALONE, at, ("Service", key), format!("{key}= alone is ignored"));
     }
 
-    if let Some(edge) =
-        graph.edges_from(at, &["OnFailure"]).next().filter(|_| service.restarts() && !service.direct)
+    if let Some(edge) = graph
+        .edges_from(at, &["OnFailure"])
+        .find(|edge| !edge.name.contains(".retry@"))
+        .filter(|_| service.restarts() && !service.direct)
     {
         let other = &edge.name;
         if graph.release.0 >= 254 {

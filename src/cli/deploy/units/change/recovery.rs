@@ -60,7 +60,10 @@ impl Change<'_> {
                 _ if node.is_root() && !self.active.contains(entry) && extent > Extent::Running => true,
                 _ if self.progress.unstarted.contains(entry) && !self.active.contains(entry) => true,
                 State::Stopped if self.was_ended_by_release(node) => true,
-                State::Stopped => wants_all && child.is_some_and(ChildState::is_stopped_by_operator),
+                State::Stopped => match child.and_then(ChildState::cause) {
+                    Some(Cause::StartFailed { .. }) => is_retried,
+                    _ => wants_all && child.is_some_and(ChildState::is_stopped_by_operator),
+                },
                 _ if node.role == Role::Job => false,
                 State::Parked if node.is_root() => extent != Extent::FilesOnly,
                 State::Parked | State::Backoff => is_retried,

@@ -8,7 +8,7 @@ use super::Change;
 use crate::plan::files;
 use crate::tree::packaged::DIGEST_VARIABLE;
 use crate::ui::style::{blanks, width};
-use crate::units::forecast::{Because, Fate, What};
+use crate::units::forecast::{Because, Fate, Model, What};
 use crate::util::report::{Code, Failure};
 
 /// The predicted effect on one unit.
@@ -82,9 +82,20 @@ impl Change<'_> {
     /// Returns whether a running service has changed `keys` that systemd uses only when it starts the
     /// service.
     fn awaits_restart(&self, fate: &Fate, keys: &[String]) -> bool {
+        // These helpers only decide about a start, so a running service does not miss them.
+        let is_admission =
+            |line: &str| [" units admit ", " units claim "].iter().any(|call| line.contains(call));
+        let commands = |model: &Model, key: &str| -> Vec<String> {
+            let lines = model.unit(&fate.unit).into_iter().flat_map(|unit| unit.all("Service", key));
+            lines.map(|line| line.value.clone()).filter(|line| !is_admission(line)).collect()
+        };
+        let has_changed = |key: &str| commands(&self.old.model, key) != commands(&self.new.model, key);
+
         fate.what == What::Reread
             && self.active.contains(&fate.unit)
-            && keys.iter().any(|key| matches!(key.as_str(), "ExecStartPre" | "ExecStartPost"))
+            && keys
+                .iter()
+                .any(|key| matches!(key.as_str(), "ExecStartPre" | "ExecStartPost") && has_changed(key))
     }
 
     fn row(&self, fate: &Fate) -> ChangeRow {
