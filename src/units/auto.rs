@@ -105,7 +105,7 @@ fn choose_modes(
             }
             Err(Error::Impossible { path, text }) => Reasons::from([(
                 enclosing_supervisor(&shown, &path),
-                format!("plain units cannot express {path}: {text}"),
+                format!("native units cannot express {path}: {text}"),
             )]),
         };
 
@@ -158,7 +158,10 @@ fn format_reason(all: &[Occurrence<'_>]) -> String {
     } else {
         format!("; further deviations: {}", others.join(", "))
     };
-    format!("with plain units, {} would have the deviation {} ({}){also}", first.path, first.name, first.text)
+    format!(
+        "with native units, {} would have the deviation {} ({}){also}",
+        first.path, first.name, first.text
+    )
 }
 
 /// Returns the supervisor to supervise on behalf of `path`: the path itself, or a worker's parent.
@@ -227,9 +230,9 @@ fn finish(
         path: path.to_owned(),
         mode: Mode::Native,
         reason: match deviation_names(path, &deviations) {
-            names if names.is_empty() => "plain systemd units behave like the tree".to_owned(),
+            names if names.is_empty() => "native units behave like the tree".to_owned(),
             names => {
-                format!("plain systemd units behave like the tree, apart from these deviations: {names}")
+                format!("native units behave like the tree, apart from these deviations: {names}")
             }
         },
     };
@@ -273,7 +276,7 @@ fn mark_supervised(unit: &mut Unit, reason: &str) {
         "Reason",
         escape::text(reason),
         "",
-        "the reason why plain units are not used",
+        "the reason why native units are not used",
     );
 }
 

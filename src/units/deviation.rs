@@ -1,4 +1,4 @@
-//! The named deviations: behaviour of a tree that plain units cannot reproduce. Each is listed in
+//! The named deviations: behaviour of a tree that native units cannot reproduce. Each is listed in
 //! `docs/reference/unit-deviations.md` and has a test that shows it.
 
 use std::fmt::{self, Display};

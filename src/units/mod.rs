@@ -54,11 +54,11 @@ pub use release::Release;
 /// The kind of units to generate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Plain units that need no woodward daemon. They may call helpers such as `woodward ready`.
+    /// Units that need no woodward daemon. They may call helpers such as `woodward ready`.
     Native,
     /// One unit whose main process is `woodward run`.
     Supervised,
-    /// Native for each subtree whose behaviour plain units are proved to preserve, and supervised for the others.
+    /// Native for each subtree whose behaviour native units are proved to preserve, and supervised for the others.
     #[default]
     Auto,
 }

@@ -93,7 +93,7 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
         "Reason",
         escape::text(reason),
         "",
-        "the reason why plain units are not used",
+        "the reason why native units are not used",
     );
     adapt_to_release(&mut unit, options.release);
 

@@ -17,6 +17,7 @@
 //! log_files   ….log.service      output.file, credentials
 //! retry       ….retry@.service   failures before any command is executed
 //! timer       ….timer            schedule
+//! plain                          an export of the same layout, without the helpers
 //! ```
 //!
 //! Each worker and each supervisor has one file, and the tree has a target. systemd cannot count the restarts
@@ -35,6 +36,7 @@ pub(crate) mod guards;
 mod layout;
 mod log_files;
 mod order;
+pub(crate) mod plain;
 pub(crate) mod reserved_variables;
 pub(super) mod restart_options;
 pub(crate) mod retry;

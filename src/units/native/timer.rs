@@ -78,6 +78,19 @@ pub fn render(
     let rule = "records the result of the run, and sends the configured alerts if it has failed";
     service.set(Section::Service, "ExecStopPost", format!("-{command}"), "schedule", rule);
 
+    let timer = unit(place, schedule, above, options, &mut rendering.deviations);
+    let log_files = log_files::unit(&mut service, plan, options);
+    rendering.units.extend([service, timer].into_iter().chain(log_files));
+}
+
+/// Returns the timer of a job, which is a part of the units in `above`.
+pub(super) fn unit(
+    place: &Node<'_>,
+    schedule: &Schedule,
+    above: String,
+    options: &Options,
+    deviations: &mut Vec<Deviates>,
+) -> Unit {
     let mut timer = Unit::new(place.wanted_unit(), place.path.clone());
     common::add_description(&mut timer, &format!("{}: {schedule}", place.path), options);
     timer.set(
@@ -89,12 +102,10 @@ pub fn render(
     );
 
     let mut deviates = |deviation, text: &str| {
-        rendering.deviations.push(Deviates { deviation, path: place.path.clone(), text: text.to_owned() });
+        deviations.push(Deviates { deviation, path: place.path.clone(), text: text.to_owned() });
     };
     add_timer_lines(schedule, options, &mut timer, &mut deviates);
-
-    let log_files = log_files::unit(&mut service, plan, options);
-    rendering.units.extend([service, timer].into_iter().chain(log_files));
+    timer
 }
 
 /// Returns the command that fails a run while `other` is down. The status of `systemctl is-active` could be

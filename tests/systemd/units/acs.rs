@@ -1,4 +1,4 @@
-//! Runs the mini-ACS, fourteen real CORBA processes, under a real systemd: as native units and as one
+//! Runs the mini-ACS, fourteen real CORBA processes, under a real systemd: as native or plain units, and as one
 //! supervised unit.
 //!
 //! These tests need what `examples/mini-acs/install` installs. Without it they fail instead of being skipped.
@@ -32,7 +32,7 @@ const SERVICES: [(&str, &[&str]); 14] = [
 struct Acs(Bed);
 
 impl Acs {
-    fn rendered(mode: &str) -> Acs {
+    fn rendered(flag: &str) -> Acs {
         let container = repository("examples/mini-acs/cpp/miniContainer");
         assert!(
             container.exists(),
@@ -41,7 +41,7 @@ impl Acs {
         );
         let mut bed = Bed::with_mounts(&[&repository("")]);
         let mut generate = Command::new(program());
-        generate.args(["units", "generate", "--mode", mode, "--program", "/usr/bin/woodward"]);
+        generate.args(["units", "generate", flag, "--program", "/usr/bin/woodward"]);
         generate.args(["--env", "ACS_TMP=/run/acs"]).arg(repository("supervisors/acs.toml"));
         let out = generate.arg("-o").arg(bed.path().join("units")).output().expect("woodward runs");
         assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
@@ -129,8 +129,19 @@ fn unit(part: &str) -> String {
 
 #[test]
 fn the_mini_acs_runs_as_native_units() {
-    let mut acs = Acs::rendered("native");
-    acs.0.sh("systemctl start acs.service");
+    check_units_of_services("--mode=native", "acs.service");
+}
+
+#[test]
+fn the_mini_acs_runs_as_plain_units() {
+    check_units_of_services("--plain", "acs.target");
+}
+
+/// Checks the order and the restart groups of units that `top` starts and stops.
+fn check_units_of_services(flag: &str, top: &str) {
+    let mut acs = Acs::rendered(flag);
+    // systemd keeps the timestamps of stopped units only while an enabled unit refers to them.
+    acs.0.sh(&format!("systemctl enable --now {top}"));
     acs.wait_until_up();
     let (started, ready) =
         (acs.times("ExecMainStartTimestampMonotonic"), acs.times("ActiveEnterTimestampMonotonic"));
@@ -147,7 +158,8 @@ fn the_mini_acs_runs_as_native_units() {
     }
     acs.wait_until_all_have_logged_in();
 
-    acs.0.sh("systemctl stop acs.service");
+    acs.0.sh(&format!("systemctl stop {top}"));
+    acs.0.wait(super::bed::AT_REST);
     let (asked, gone) =
         (acs.times("ActiveExitTimestampMonotonic"), acs.times("InactiveEnterTimestampMonotonic"));
     for (part, before) in SERVICES {
@@ -173,7 +185,7 @@ fn generations(bed: &mut Bed) -> BTreeMap<String, u64> {
 
 #[test]
 fn the_mini_acs_runs_as_one_supervised_unit() {
-    let mut acs = Acs::rendered("supervised");
+    let mut acs = Acs::rendered("--mode=supervised");
     acs.0.sh("systemctl start acs.service");
     acs.wait("woodward to be up", |bed| bed.sh("woodward is-up > /dev/null && echo up") == "up");
     let before = generations(&mut acs.0);

@@ -26,6 +26,7 @@ mod incident;
 mod keys;
 mod operator;
 mod output;
+mod plain;
 mod process;
 pub mod random_tree;
 mod ready;

@@ -18,29 +18,38 @@ use crate::util::report::{self, Code, Failure};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    asked: RenderArgs,
+    pub(super) asked: RenderArgs,
     /// Directory for the units [default: standard output]
     #[arg(short, long, value_name = "DIR")]
-    output: Option<PathBuf>,
+    pub(super) output: Option<PathBuf>,
+    /// Export ordinary units that you maintain yourself
+    ///
+    /// They use only systemd's own restart rules, and need woodward only for some probes.
+    #[arg(long, conflicts_with_all = ["mode", "template", "check"])]
+    plain: bool,
     /// Print the units without writing them
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
     /// Write nothing; exit 1 if DIR is out of date
     #[arg(long, requires = "output", conflicts_with = "dry_run")]
     check: bool,
     /// Overwrite manually edited units
     #[arg(long)]
-    force: bool,
+    pub(super) force: bool,
     /// Also list the harmless and common deviations
     #[arg(long)]
-    all_deviations: bool,
+    pub(super) all_deviations: bool,
     /// Print the report as a JSON object
     #[arg(long)]
-    json: bool,
+    pub(super) json: bool,
 }
 
 /// Runs `woodward units generate`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
+    if args.plain {
+        return super::plain::run(args);
+    }
+
     let rendered = match &args.output {
         Some(dir) => args.asked.render_as_installed(&UnitDir::open_read_only(dir)?)?,
         None => args.asked.render()?,

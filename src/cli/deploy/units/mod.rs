@@ -19,6 +19,7 @@ mod install;
 mod lint;
 mod options;
 mod package;
+mod plain;
 mod remove;
 mod render_args;
 mod summary;
