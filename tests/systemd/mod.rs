@@ -336,11 +336,20 @@ fn an_existing_unit_stopped_manually_stays_down() {
     bed.sh("systemctl stop own");
     bed.wait("woodward status --json | grep -q 'own.service was stopped manually'");
     assert!(!bed.succeeds("systemctl is-active own"));
+    assert!(!bed.succeeds("woodward is-up t/u"));
     // When it is started manually again, woodward adopts it without a restart.
     bed.sh("systemctl start own");
     let started = bed.sh("systemctl show own -P InvocationID");
     bed.wait("woodward is-up && ! woodward status --json | grep -q 'stopped manually'");
     assert_eq!(bed.sh("systemctl show own -P InvocationID"), started);
+
+    // The supervisor would give up at the fourth crash.
+    for _ in 0..4 {
+        let proxy = bed.pid("t/u");
+        bed.sh("systemctl restart own");
+        bed.wait_for_successor("t/u", proxy);
+        bed.wait("woodward is-up");
+    }
 }
 
 #[test]

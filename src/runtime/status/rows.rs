@@ -83,7 +83,10 @@ impl Annotations {
             Some(worker) if worker.plan.oneshot => Kind::Oneshot,
             Some(_) => Kind::Service,
         };
-        let state = shown_state(row, &path, kind == Kind::Task);
+        // The proxy of a unit keeps running while the unit is stopped, and has a status text only then.
+        let is_unit_stopped = kind == Kind::Unit && row.state == view::State::Up && running.status.is_some();
+        let state =
+            if is_unit_stopped { State::Stopped } else { shown_state(row, &path, kind == Kind::Task) };
 
         let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
         let external = worker.and_then(|worker| worker.plan.external());
@@ -141,7 +144,12 @@ impl Annotations {
         let held = row
             .hold
             .map(|hold| held(hold, annotation.and_then(|annotation| annotation.holder.as_deref()), moment));
-        let CauseAndIntent { cause: change, wanted } = standing(row, state, annotation, table);
+        let CauseAndIntent { cause: change, wanted } = if is_unit_stopped {
+            let detail = "its unit was stopped; use systemctl start or woodward restart".to_owned();
+            CauseAndIntent { cause: Some(Cause::Ended { detail }), wanted: Some(Wanted::Down) }
+        } else {
+            standing(row, state, annotation, table)
+        };
         let is_success = wanted == Some(Wanted::Completed);
         let wanted = wanted.unwrap_or(if is_listening { Wanted::Idle } else { Wanted::usual(kind, state) });
 

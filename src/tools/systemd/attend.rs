@@ -10,9 +10,9 @@
 //! ```
 //!
 //! * If an operator or a package upgrade stops the unit, this process keeps running, so that the tree does
-//!   not restart the unit.
-//! * When the unit is active again, its dependents have to restart. This process triggers that by exiting
-//!   with [`EXIT_RESTARTED`].
+//!   not restart the unit. It has a status text only then, by which the daemon shows the child as stopped.
+//! * When the unit is active again, its dependents have to restart. This process requests its own restart, so
+//!   that the tree counts no crash, and exits with [`EXIT_RESTARTED`].
 //! * A unit that is already active is adopted without a restart.
 //! * The unit's main process is watched through a pidfd, so its exit is noticed at once. A unit without a
 //!   main process is polled every [`POLL_INTERVAL`].
@@ -27,6 +27,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{SigSet, Signal, raise};
 use tokio::task::JoinHandle;
 
+use super::installed::daemon_of;
+use super::this_program;
 use crate::os::sidecar::{self, Manager, Process};
 use crate::util::report::{Code, Failure};
 use crate::util::task::spawn_blocking;
@@ -125,7 +127,7 @@ async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExi
         let ended = wait_for_exit(unit).await?;
         if ended == UnitExit::Stopped {
             if let Some(manager) = Manager::find() {
-                // The status text is only informational, so an error is ignored.
+                // Without the status text, the child is only shown as up.
                 let _ = manager.tell(&format!("STATUS={unit} was stopped manually"));
             }
             while UnitProperties::query(unit)?.value("ActiveState") != "active" {
@@ -134,10 +136,29 @@ async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExi
         }
         Ok(ended)
     };
-    tokio::select! {
+    let ended: Result<UnitExit, Failure> = tokio::select! {
         ended = ended => ended,
-        _ = &mut asked => stop_within(unit, within).await,
+        _ = &mut asked => return stop_within(unit, within).await,
+    };
+
+    if matches!(ended, Ok(UnitExit::Restarted | UnitExit::Stopped)) {
+        tokio::select! {
+            _ = request_restart(unit) => {}
+            _ = &mut asked => {}
+        }
     }
+    ended
+}
+
+/// Requests a restart of this child from its daemon. Returns only if that is not possible, as in a native unit.
+async fn request_restart(unit: &str) -> Option<()> {
+    let path = std::env::var("WOODWARD_PATH").ok()?;
+    let (unit, keeper) = (unit.to_owned(), nix::unistd::getppid().to_string());
+    let find = move || Some(daemon_of(&unit, &keeper).ok()?.1.socket.display().to_string());
+    let socket = spawn_blocking(find).await.ok()??;
+
+    let program = this_program().display().to_string();
+    sidecar::run(&[program, "restart".to_owned(), format!("--socket={socket}"), path]).await.ok()
 }
 
 async fn stop_within(unit: &str, within: Option<Duration>) -> Result<UnitExit, Failure> {
