@@ -8,12 +8,15 @@
 //! |---|---|
 //! | `ANCHOR.wants/UNIT` | The child is enabled. |
 //! | `ANCHOR.wants/.UNIT` | The child has been linked once. systemd ignores this file. |
+//!
+//! A preset file beside that directory keeps `systemctl preset-all` from disabling all children on a host whose
+//! presets end with `disable *`.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::installed::UnitTexts;
 use super::systemctl::Manager;
@@ -45,10 +48,27 @@ pub(crate) fn update(manager: &Manager, old: &UnitTexts, new: &UnitTexts, files:
         let children = new.iter().filter(|(_, text)| anchor_of(text) == Some(anchor));
         let children: BTreeSet<String> = children.map(|(name, _)| name.clone()).collect();
 
-        if let Err(error) = link_only(&wants, &children, files) {
+        if let Err(error) =
+            link_only(&wants, &children, files).and_then(|()| write_preset(&directory, anchor, &children))
+        {
             print_stderr(format_args!("warning: cannot update {}: {error}", wants.display()));
         }
     }
+}
+
+fn write_preset(unit_directory: &Path, anchor: &str, children: &BTreeSet<String>) -> io::Result<()> {
+    let directory = PathBuf::from(format!("{}-preset", unit_directory.display()));
+    let file = directory.join(format!("50-woodward-{anchor}.wants.preset"));
+    if children.is_empty() {
+        // Earlier releases wrote no such file, and other presets keep the directory.
+        let _ = fs::remove_file(file).and_then(|()| fs::remove_dir(directory));
+        return Ok(());
+    }
+
+    let rules: Vec<String> =
+        children.iter().map(|unit| format!("enable {}\n", unit.replace('\\', "?"))).collect();
+    fs::create_dir_all(directory)?;
+    fs::write(file, rules.concat())
 }
 
 fn link_only(wants: &Path, children: &BTreeSet<String>, files: &Path) -> io::Result<()> {
