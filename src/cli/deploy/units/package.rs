@@ -42,7 +42,7 @@ pub struct Args {
     #[arg(long, value_name = "VERSION", value_parser = parse_package_version)]
     package_version: Option<String>,
     /// Package maintainer
-    #[arg(long, value_name = "NAME <ADDRESS>", default_value = "root <root@localhost>")]
+    #[arg(long, value_name = "NAME <ADDRESS>", default_value = "Unknown <unknown@host.invalid>")]
     maintainer: String,
     /// Additional package dependencies
     #[arg(long, value_name = "PACKAGE", value_delimiter = ',')]
