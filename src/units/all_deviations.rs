@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use woodward_engine::spec::{Child, Kind, Restart, Strategy, Supervisor};
 
 use super::{Deviation, Options, Rendering};
-use crate::plan::{Plan, WorkerPlan};
+use crate::plan::{Output, Plan, WorkerPlan};
 
 /// The names of former deviations, which `--accept` still allows.
 const RETIRED: [&str; 2] = ["manual-start-counts", "stop-while-waiting"];
@@ -68,6 +68,14 @@ const PLANNED: &[Planned] = &[
         paths: |plan| supervisors(plan, &|supervisor, _| supervisor.strategy == Strategy::OneForAll),
     },
     Planned {
+        name: "log-rotation",
+        weight: Weight::Notable,
+        means: "a log file that was moved is not reopened; use logrotate with copytruncate",
+        paths: |plan| {
+            with_worker(plan, |it| it.outputs().any(|output| matches!(output, Output::File { .. })))
+        },
+    },
+    Planned {
         name: "fewer-alerts",
         weight: Weight::Notable,
         means: "a health check with `action = \"report\"` shows in woodward status and the metrics, but sends no alert",
@@ -110,7 +118,7 @@ const PLANNED: &[Planned] = &[
     Planned {
         name: "late-blame",
         weight: Weight::Common,
-        means: "the first crash within 10 minutes after the restart of a dependency is not counted, even if a signal has caused it",
+        means: "the first crash within 10 minutes after the restart of a dependency is not counted, even if a signal has caused it; an indirect dependency that is down can excuse failed health checks for more than a minute",
         paths: |plan| with_child(plan, |child| !child.after.is_empty()),
     },
     Planned {
@@ -132,7 +140,7 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     let rendered = Deviation::ALL.iter().map(|deviation| deviation.name());
     let planned = PLANNED.chunk_by(|one, next| one.name == next.name).map(|alike| alike[0].name);
 
-    rendered.chain(planned).chain(RETIRED)
+    rendered.chain(planned.filter(|name| Deviation::named(name).is_none())).chain(RETIRED)
 }
 
 /// An occurrence of a deviation in a tree.

@@ -214,7 +214,7 @@ fn diagnostic_json_without_position(severity: Severity, text: &str) -> Value {
 
 /// Returns a note if one crashing service could stop a tree of several services. That is the default
 /// behavior, but it is seldom wanted. A failover group must give up in order to move to another node.
-fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
+pub(in crate::cli) fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
     if plan.failover.is_some() || plan.pacemaker.is_some() {
         return None;
     }
