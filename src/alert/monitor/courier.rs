@@ -61,7 +61,7 @@ impl Courier {
         for transport in post.channels.iter().map(|channel| &channel.transport) {
             let mut ledger = earlier.remove(transport.name()).unwrap_or_default();
             ledger.renews = transport.needs_reminders();
-            ledger.joins_events = transport.is_text();
+            ledger.is_text = transport.is_text();
             ledger.repeat_every = Some(options.repeat_every.as_millis() as u64).filter(|every| *every > 0);
             state.ledgers.insert(transport.name().to_owned(), ledger);
         }

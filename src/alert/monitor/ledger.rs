@@ -41,7 +41,7 @@ pub(super) enum Occasion {
     Known,
     /// It is still open, after the repeat interval or at the end of a silence.
     Reminder,
-    /// It has opened, become critical or ended.
+    /// It has opened, become critical, taken on another kind or ended.
     Change,
 }
 
@@ -115,9 +115,9 @@ pub(super) struct AlertLedger {
     /// Whether the receiver groups alerts itself and lets them expire, as Alertmanager does.
     #[serde(skip)]
     pub renews: bool,
-    /// Whether the messages are only text, so that one of them can have several events.
+    /// Whether only people read the messages. One message can then have several events, and kinds do not matter.
     #[serde(skip)]
-    pub joins_events: bool,
+    pub is_text: bool,
     /// Since when the channel has lacked each piece of news.
     #[serde(skip)]
     waiting: BTreeMap<String, u64>,
@@ -282,7 +282,9 @@ impl AlertLedger {
                     && self.last_event >= Some(event.opened)
             };
             let is_known = match self.accepted(key) {
-                Some(label) => label.severity > severity,
+                Some(label) if label.severity != severity => label.severity > severity,
+                Some(_) => self.is_text && problem.label.kind != ProblemKind::TreeEnded,
+                None if !self.is_text && problem.label.current_kind().is_give_up() => false,
                 None => tracker.related(problem).any(|it| is_announced(it, severity) || was_sent(it)),
             };
             if is_known {
@@ -305,7 +307,7 @@ impl AlertLedger {
 
                 is_known && now < event.opened + EVENT_WAITS_FOR
                     || is_first_sign && waited < LOST_LEASE_WAITS_FOR
-                    || self.joins_events && waited < GATHER_FOR
+                    || self.is_text && waited < GATHER_FOR
             }
             Some(problem) if !problem.is_open() => {
                 is_recovering && waited < GATHER_RECOVERIES_FOR || self.awaits_incident(item, tracker)
@@ -387,7 +389,7 @@ impl AlertLedger {
         // After a failure the messages take turns, so that a rejected one does not hold up the others.
         let attempts = self.failed.map_or(0, |(_, attempts)| attempts as usize);
         if !events.is_empty() && (!is_due || !is_urgent && attempts % 2 == 1) {
-            if self.joins_events && attempts == 0 {
+            if self.is_text && attempts == 0 {
                 return Some(events);
             }
             return Some(vec![events[attempts / 2 % events.len()].clone()]);
@@ -399,7 +401,15 @@ impl AlertLedger {
         items.iter().filter(|item| item.is_news()).for_each(|item| self.owe(&item.key));
         items.stable_sort_by_key(|item| {
             let is_active = item.problem.phase == Phase::Active;
-            Reverse((item.is_news(), item.severity(), item.occasion, is_active, item.problem.opened))
+            let is_give_up = item.problem.label.current_kind().is_give_up();
+            Reverse((
+                item.is_news(),
+                item.severity(),
+                item.occasion,
+                is_active,
+                is_give_up,
+                item.problem.opened,
+            ))
         });
 
         Some(items)

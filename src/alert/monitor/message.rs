@@ -42,7 +42,7 @@ fn headline(item: &Item) -> (String, String) {
     let fault = &problem.fault;
     let Some((_, condition)) = problem.resolution() else {
         let prefix = if item.occasion == Occasion::Reminder { "Still open: " } else { "" };
-        return (format!("{prefix}{}", problem.summary()), problem.label.kind.to_string());
+        return (format!("{prefix}{}", problem.summary()), problem.label.current_kind().to_string());
     };
 
     let kind = &fault.kind;
@@ -126,7 +126,7 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
     }
 
     let json = json!({
-        "path": fault.path, "kind": problem.label.kind, "severity": item.severity().name(),
+        "path": fault.path, "kind": problem.label.current_kind(), "severity": item.severity().name(),
         "resolved": problem.resolution().is_some(), "new": item.occasion == Occasion::Change,
         "root": entry.root, "cause": cause, "affected": affected, "since": entry.since,
         "failures": problem.failures, "lines": lines, "command": entry.next_step, "runbook": runbook,
@@ -134,12 +134,12 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
     (rows, json)
 }
 
-/// Returns the alerts of one problem for a receiver that keeps a state. A label that has changed ends its
-/// alert.
+/// Returns the alerts of one problem for a receiver that keeps a state. A new severity ends the earlier
+/// alerts. A later kind adds one, because the end of the first would look like a recovery.
 fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
     let fault = &item.problem.fault;
-    let alert = |label: &Label, course| Alert {
-        kind: label.kind.to_string(),
+    let alert = |kind: &ProblemKind, label: &Label, course| Alert {
+        kind: kind.to_string(),
         path: fault.path.clone(),
         cluster: fault.cluster.as_ref().map(|_| context.cluster.to_owned()),
         summary: format!("{}. {}", item.problem.summary(), clip(&fault.cause, MAX_TEXT)),
@@ -150,7 +150,7 @@ fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
         course,
     };
     if item.problem.is_event {
-        return vec![alert(&item.problem.label, Course::Once)];
+        return vec![alert(&item.problem.label.kind, &item.problem.label, Course::Once)];
     }
 
     let course = |label: &Label| match label.kind {
@@ -158,8 +158,14 @@ fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
         _ if fault.cluster.is_some() => Course::Unattended,
         _ => Course::Lasting,
     };
-    let ended = item.ended_label().map(|label| alert(label, Course::Over));
-    ended.into_iter().chain(item.after.iter().map(|label| alert(label, course(label)))).collect()
+    let ended = item.ended_label().map(|label| (label, Course::Over));
+    let open = item.after.as_ref().map(|label| (label, course(label)));
+
+    let mut alerts = Vec::new();
+    for (label, course) in ended.into_iter().chain(open) {
+        alerts.extend(label.later_kind.iter().chain([&label.kind]).map(|kind| alert(kind, label, course)));
+    }
+    alerts
 }
 
 fn is_resolved(item: &Item) -> bool {
@@ -198,8 +204,14 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
     let mut objects = Vec::new();
 
     for (at, item) in listed.iter().enumerate() {
-        let (more, object) = details(item, at < MAX_QUOTED, context);
-        objects.push(object);
+        let (more, mut object) = details(item, at < MAX_QUOTED, context);
+        objects.push(object.clone());
+
+        // A program may close what it has opened by the path and the kind.
+        if is_resolved(item) && item.problem.label.later_kind.is_some() {
+            object["kind"] = json!(item.problem.label.kind);
+            objects.push(object);
+        }
 
         if at > 0 {
             let more = more.iter().map(|(name, text)| format!("\n{name}: {}", text.replace('\n', "\n     ")));

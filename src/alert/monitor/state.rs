@@ -127,7 +127,7 @@ impl State {
         for problem in self.tracker.problems.values().filter(is_listed).chain(&self.tracker.unconfirmed) {
             let silence = self.silences.covering(&problem.fault).cloned();
             let entry = OpenProblem { silence, ..problem.entry(wall(problem.since)) };
-            entries.insert((&problem.fault.path, problem.label.kind.name()), entry);
+            entries.insert((&problem.fault.path, problem.label.current_kind().name()), entry);
         }
 
         let mut problems: Vec<OpenProblem> = entries.into_values().collect();

@@ -54,6 +54,13 @@ struct Night {
 }
 
 impl Night {
+    /// Returns a daemon whose channel only people read.
+    fn with_email() -> Night {
+        let mut night = Night::default();
+        night.ledger().is_text = true;
+        night
+    }
+
     fn ledger(&mut self) -> &mut AlertLedger {
         self.state.ledgers.entry(CHANNEL.to_owned()).or_default()
     }
@@ -150,6 +157,10 @@ impl Night {
 
     fn severities(&self) -> Vec<&str> {
         self.sent.iter().map(|message| message.severity.name()).collect()
+    }
+
+    fn kinds(&self) -> Vec<&str> {
+        self.sent.iter().map(|message| message.kind.as_str()).collect()
     }
 
     fn subjects(&self) -> Vec<&str> {
@@ -725,12 +736,58 @@ fn a_retry_that_does_not_work_ends_neither_a_problem_nor_its_acknowledgement() {
 fn a_problem_keeps_its_name_and_is_announced_again_only_if_it_gets_worse() {
     let mut night = Night::default();
     night.pass(2 * MINUTE, &[degraded("t/a", ProblemKind::CrashLoop)]);
-    night.pass(MINUTE, &[parked("t/a")]);
-    assert_eq!(night.list()[0].kind, ProblemKind::CrashLoop);
+    night.pass(MINUTE, &[RowFault { kind: ProblemKind::Down, ..parked("t/a") }]);
+    assert_eq!(night.list()[0].kind, ProblemKind::Down);
     night.pass(HOUR, &[degraded("t/a", ProblemKind::Sick)]);
 
     assert_eq!(night.subjects(), ["t/a keeps crashing"; 2]);
     assert_eq!(night.severities(), ["warning", "critical"]);
+}
+
+#[test]
+fn programs_get_the_kind_of_a_give_up_once_and_people_get_no_further_message() {
+    let looping = [RowFault { kind: ProblemKind::CrashLoop, ..parked("t/s/a") }];
+    let above =
+        |path| RowFault { culprit: "t/s/a".to_owned(), affected: vec!["t/s/a".to_owned()], ..parked(path) };
+
+    for give_up in
+        [parked("t/s/a"), above("t/s"), above("t"), RowFault { kind: ProblemKind::Ended, ..above("t/s") }]
+    {
+        let [mut program, mut email] = [Night::default(), Night::with_email()];
+        for night in [&mut program, &mut email] {
+            night.unproven.push("t/s/a");
+            for _ in 0..3 {
+                night.pass(MINUTE, &looping);
+                night.pass(MINUTE, std::slice::from_ref(&give_up));
+            }
+            assert_eq!(night.list().iter().map(|it| &it.kind).collect::<Vec<_>>(), [&give_up.kind]);
+
+            night.unproven.clear();
+            night.pass(MINUTE, &[]);
+        }
+
+        assert_eq!(email.kinds(), ["restart", "ready"]);
+        assert_eq!(program.kinds(), ["restart", give_up.kind.name(), "ready"]);
+        let resolved = &program.sent[2].fields["problems"];
+        assert_eq!([&resolved[0]["kind"], &resolved[1]["kind"]], [give_up.kind.name(), "restart"]);
+    }
+}
+
+#[test]
+fn the_alert_of_a_crash_loop_keeps_firing_beside_that_of_the_parking() {
+    let courses = |night: &Night| -> Vec<(String, Course)> {
+        let latest: BTreeMap<_, _> = night.alerts().map(|alert| (alert.kind.clone(), alert.course)).collect();
+        latest.into_iter().collect()
+    };
+    let both = |course| ["parked", "restart"].map(|kind| (kind.to_owned(), course));
+    let mut night = Night::default();
+    night.ledger().renews = true;
+
+    night.pass(MINUTE, &[RowFault { kind: ProblemKind::CrashLoop, ..parked("t/a") }]);
+    night.pass(SECOND, &[parked("t/a")]);
+    assert_eq!(courses(&night), both(Course::Lasting));
+    night.pass(MINUTE, &[]);
+    assert_eq!(courses(&night), both(Course::Over));
 }
 
 #[test]
@@ -746,7 +803,7 @@ fn a_single_missed_check_is_not_announced() {
 
 #[test]
 fn a_crash_loop_that_parks_its_supervisor_is_one_alert_and_one_recovery() {
-    let mut night = Night::default();
+    let mut night = Night::with_email();
     night.pass(MINUTE, &[RowFault { kind: ProblemKind::CrashLoop, ..parked("t/s/a") }]);
     night.pass(
         5 * MINUTE,
@@ -777,7 +834,7 @@ fn services_that_crash_on_a_full_disk_share_its_alert_and_its_recovery() {
             RowFault { lacks_space, ..parked("t/a") },
             RowFault { lacks_space, ..parked("t/b") },
         ];
-        let mut night = Night::default();
+        let mut night = Night::with_email();
         for open in [&faults[..2], &faults[..], &faults[1..], &faults[2..], &[]] {
             night.pass(2 * MINUTE, open);
         }
@@ -794,7 +851,7 @@ fn of_cluster(fault: RowFault) -> Finding {
 
 #[test]
 fn a_failover_group_that_gives_up_is_one_alert_and_one_recovery() {
-    let mut night = Night::default();
+    let mut night = Night::with_email();
     night.pass(MINUTE, &[RowFault { kind: ProblemKind::CrashLoop, ..parked("g/a") }]);
     (night.stopped, night.given_up) = (vec!["g/a"], vec!["g".to_owned()]);
     night.cluster = vec![of_cluster(RowFault { kind: ProblemKind::GroupBroken, ..parked("g") })];
@@ -856,9 +913,9 @@ fn problems_that_open_within_seconds_travel_together_and_so_do_their_recoveries(
 
 #[test]
 fn events_share_a_message_only_if_it_is_plain_text() {
-    for (joins_events, count) in [(true, 1), (false, 3)] {
+    for (is_text, count) in [(true, 1), (false, 3)] {
         let mut night = Night::default();
-        night.ledger().joins_events = joins_events;
+        night.ledger().is_text = is_text;
         for group in ["f", "g", "h"] {
             night.fail_over(group);
             night.tick(&[]);

@@ -41,10 +41,14 @@ const EVENT_KEY: &str = "!";
 /// How long an event that no condition shows counts as a fault.
 const EVENT_LASTS: u64 = 60_000;
 
-/// What identifies a problem for a receiver. Only its severity changes.
+/// What identifies a problem for a receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Label {
+    /// The kind with which the problem has opened.
     pub kind: ProblemKind,
+    /// Another kind that it has taken on with a new severity, or when woodward gave up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later_kind: Option<ProblemKind>,
     #[serde(with = "StoredSeverity")]
     pub severity: Severity,
 }
@@ -61,7 +65,11 @@ enum StoredSeverity {
 impl Label {
     pub(super) fn of(fault: &RowFault) -> Label {
         let severity = if fault.is_failure { Severity::Critical } else { Severity::Warning };
-        Label { kind: fault.kind.clone(), severity }
+        Label { kind: fault.kind.clone(), later_kind: None, severity }
+    }
+
+    pub(super) fn current_kind(&self) -> &ProblemKind {
+        self.later_kind.as_ref().unwrap_or(&self.kind)
     }
 }
 
@@ -176,18 +184,18 @@ impl Problem {
         }
     }
 
-    /// Returns the headline that the problem keeps while it lasts.
+    /// Returns the headline that the problem keeps until woodward gives up.
     pub(super) fn name(&self) -> String {
-        self.name
-            .clone()
-            .filter(|_| self.fault.kind != self.label.kind)
-            .unwrap_or_else(|| self.fault.summary())
+        match &self.name {
+            Some(name) if self.fault.kind != self.label.kind && !self.fault.kind.is_give_up() => name.clone(),
+            _ => self.fault.summary(),
+        }
     }
 
     /// Returns the entry for the list of problems. `since` is in milliseconds since 1970.
     pub(super) fn entry(&self, since: u64) -> OpenProblem {
         OpenProblem {
-            kind: self.label.kind.clone(),
+            kind: self.label.current_kind().clone(),
             severity: self.label.severity,
             summary: self.summary(),
             failures: self.failures,
@@ -214,13 +222,14 @@ impl Problem {
         if fault.is_failure {
             self.last_critical = now;
         }
-        let Label { kind, severity } = Label::of(fault);
-        if severity > self.label.severity || now >= self.last_critical + FLAP_WINDOW {
-            self.label.severity = severity;
-        }
-        // The daemon may exit with a tree that gives up, so receivers must be able to tell that kind.
+        let Label { kind, severity, .. } = Label::of(fault);
+        let has_eased = severity < self.label.severity && now >= self.last_critical + FLAP_WINDOW;
         if kind == ProblemKind::TreeEnded {
-            self.label.kind = kind;
+            // The daemon may exit with its tree, and could then not renew an alert of the first kind.
+            self.label = Label::of(fault);
+        } else if severity > self.label.severity || has_eased || fault.is_failure && kind.is_give_up() {
+            self.label.severity = severity;
+            self.label.later_kind = (kind != self.label.kind).then_some(kind);
         }
 
         self.was_announced_elsewhere |=

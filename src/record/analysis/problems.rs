@@ -108,7 +108,7 @@ impl ProblemList {
     }
 }
 
-/// One open problem. Its path and kind identify it, and do not change while it lasts.
+/// One open problem. Its path and kind identify it. The kind changes with the severity, and at a give-up.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct OpenProblem {

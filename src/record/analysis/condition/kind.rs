@@ -95,6 +95,14 @@ impl ProblemKind {
         kinds::find(self.name())
     }
 
+    /// Returns whether woodward has stopped restarting something. Programs act on these kinds, for example by
+    /// power-cycling a device, so they get them even if they know of the incident.
+    pub(crate) fn is_give_up(&self) -> bool {
+        use ProblemKind::{Ended, GroupBroken, Parked, TreeEnded};
+
+        matches!(self, Parked | Ended | TreeEnded | GroupBroken)
+    }
+
     /// Returns whether something cannot be written. A full disk causes several such problems at once.
     pub(crate) fn is_about_storage(&self) -> bool {
         use ProblemKind::{HistoryLost, JournalLost, NotKept, OutputLost};
