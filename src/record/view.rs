@@ -136,6 +136,9 @@ struct Checks {
     /// this.
     #[serde(skip)]
     unhealthy_since: Option<woodward_engine::Time>,
+    /// The uptime at the last sign of work. Only its own daemon knows this.
+    #[serde(skip)]
+    worked_for: std::time::Duration,
 }
 
 fn is_zero(count: &u32) -> bool {
@@ -253,6 +256,14 @@ impl HealthRecord {
 
     pub(crate) fn set_unhealthy_since(&self, since: Option<woodward_engine::Time>) {
         self.lock().unhealthy_since = since;
+    }
+
+    pub(crate) fn worked_for(&self) -> std::time::Duration {
+        self.lock().worked_for
+    }
+
+    pub(crate) fn set_worked_for(&self, uptime: std::time::Duration) {
+        self.lock().worked_for = uptime;
     }
 
     /// Forgets the checks that have not succeeded, because a dependency is to blame.

@@ -6,11 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use woodward_engine::{Exit, Reason};
 
 use super::finding::{Advice, Finding, Survey};
-use super::tracker::{FAILED_FOR, Tracker};
+use super::tracker::Tracker;
 use crate::plan::ChildPath;
-use crate::record::analysis::condition::{
-    CRITICAL_AFTER, Condition, ProblemKind, RowFault, tree_failure_cause,
-};
+use crate::record::analysis::condition::{CRITICAL_AFTER, ProblemKind, RowFault, tree_failure_cause};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::Meaning;
@@ -27,13 +25,10 @@ struct Notes {
     failure: Option<String>,
     /// Whether that failure was charged to a dependency.
     is_excused: bool,
-    /// Whether it was restarted without that dependency, which was then blamed for the next failure too.
-    is_relapse: bool,
     /// Whether the child only follows a service on another host, which reports its own restarts.
     is_remote: bool,
     /// Whether woodward itself requests the next restart, because of the memory mark.
     is_over_mark: bool,
-    was_ready: bool,
     last_restart: Option<u64>,
 }
 
@@ -42,8 +37,6 @@ pub(super) struct EventReader {
     /// The number of the last event that was read.
     pub(super) last_seq: u64,
     services: BTreeMap<String, Notes>,
-    /// For each dependency, the services whose failure it has excused since it last started.
-    excused_by: BTreeMap<String, BTreeSet<String>>,
     /// The trees that have given up.
     ended: BTreeMap<String, RowFault>,
     /// What cannot be written, by the kind of problem and its subject.
@@ -81,7 +74,6 @@ impl EventReader {
         // This comes first, because a start resets the notes about the previous run.
         self.read_change(kind, event, tracker);
         self.read_run(kind, event, now, tracker);
-        self.read_blame(event, now, tracker);
         self.read_job(kind, event, now, tracker);
         self.read_host(kind, event);
     }
@@ -102,8 +94,15 @@ impl EventReader {
             (EventKind::Starting, Some(notes)) => {
                 *notes = Notes { last_restart: notes.last_restart, ..Notes::default() };
             }
-            (EventKind::Ready, Some(notes)) => notes.was_ready = true,
-            (EventKind::DependencyDown, Some(notes)) => notes.is_excused = true,
+            (EventKind::DependencyDown, Some(notes)) if !notes.is_excused => {
+                notes.is_excused = true;
+                match &notes.failure {
+                    Some(how) if event.marks().own_failure => {
+                        tracker.note_crash(now, restarts_often(path, how))
+                    }
+                    _ => tracker.note_excuse(now, path),
+                }
+            }
             (EventKind::Ended, _) if event.is_planned_exit() => self.notes(path).is_remote = true,
             (EventKind::Ended, _) if is_orderly(event) => {}
             (EventKind::Ended | EventKind::StartFailed | EventKind::Sick, _) => {
@@ -133,30 +132,6 @@ impl EventReader {
                 };
                 let fault = RowFault::new(path, kind, false, format!("It was {}.", event.text));
                 tracker.note_event(now, self.with_deploy(fault.into()));
-            }
-            _ => {}
-        }
-    }
-
-    /// Lets one outage of a dependency excuse only one failure of a service. The engine restarts a service that
-    /// has run without the dependency, and counts none of its failures.
-    fn read_blame(&mut self, event: &FactLine, now: u64, tracker: &mut Tracker) {
-        let path = &event.path;
-
-        match event.meaning() {
-            Meaning::Starting | Meaning::Ready => drop(self.excused_by.remove(path)),
-            Meaning::Blame { dependency } => {
-                let was_excused =
-                    !self.excused_by.entry(dependency.to_owned()).or_default().insert(path.clone());
-                let Some(notes) = self.services.get_mut(path) else { return };
-                let has_run_since = was_excused && notes.was_ready && !notes.is_relapse;
-
-                if let Some(how) = notes.failure.as_ref().filter(|_| has_run_since) {
-                    tracker.note_crash(now, restarts_often(path, how));
-                    notes.is_relapse = true;
-                } else if !was_excused {
-                    tracker.note_excuse(now, path);
-                }
             }
             _ => {}
         }
@@ -285,10 +260,6 @@ impl EventReader {
     pub(super) fn retain(&mut self, exists: impl Fn(&str) -> bool) {
         self.services.retain(|path, _| exists(path));
         self.ended.retain(|path, _| exists(path));
-        self.excused_by.retain(|_, paths| {
-            paths.retain(|path| exists(path));
-            !paths.is_empty()
-        });
     }
 
     /// Returns the runs of jobs that were lost since the last call, in these failover groups or with their
@@ -353,12 +324,6 @@ impl EventReader {
         }
         survey.faults = survey.faults.drain(..).map(|finding| self.with_deploy(finding)).collect();
 
-        // A dependency that was stopped on purpose does not explain a second exit.
-        for (path, notes) in self.services.iter().filter(|(_, notes)| notes.is_relapse) {
-            let is_waiting = survey.conditions.get(path) == Some(&Condition::Stopped);
-            survey.faults.extend(notes.failure.iter().filter(|_| is_waiting).map(|how| crashed(path, how)));
-        }
-
         // One problem stands for all subjects of a kind, so it must name the risk of each.
         let mut by_kind = BTreeMap::<_, Vec<&str>>::new();
         self.unwritable.iter().for_each(|((kind, _), text)| by_kind.entry(kind).or_default().push(text));
@@ -403,13 +368,6 @@ fn join_causes(texts: &[&str]) -> String {
 fn restarts_often(path: &str, why: &str) -> Finding {
     let fault = RowFault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {why}."));
     Finding { headline: Some(format!("{path} keeps restarting")), ..fault.into() }
-}
-
-fn crashed(path: &str, how: &str) -> Finding {
-    let cause = format!("It crashed while its dependency was stopped: {how}.");
-    let fault = RowFault::new(path, ProblemKind::Ended, false, cause);
-
-    Finding { headline: Some(format!("{path} has crashed")), opens_after: Some(FAILED_FOR), ..fault.into() }
 }
 
 fn lost_run(path: &str, cause: &str, occasion: &str) -> Finding {

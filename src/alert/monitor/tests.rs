@@ -599,22 +599,16 @@ fn restarts_at_the_memory_mark_are_one_problem() {
 }
 
 #[test]
-fn one_outage_of_a_dependency_excuses_only_one_failure() {
-    for (has_restarted, stopped, expected) in [
-        (true, vec![], &[][..]),
-        (false, vec![], &["t/a keeps restarting"]),
-        (false, vec!["t/a"], &["t/a has crashed"]),
-    ] {
-        let mut night = Night { stopped, ..Night::default() };
-        for _ in 0..if night.stopped.is_empty() { 10 } else { 2 } {
-            night.event("t/lamp", if has_restarted { "starting" } else { "held" }, json!({}));
+fn failures_during_the_outage_of_a_dependency_are_a_problem_only_if_they_are_the_services_own() {
+    for (is_own, expected) in [(false, &[][..]), (true, &["t/a keeps restarting"])] {
+        let mut night = Night::default();
+        for _ in 0..10 {
             night.event("t/a", "starting", json!({}));
             night.event("t/a", "ready", json!({}));
-            night.pass(2 * MINUTE, &[]);
+            night.pass(MINUTE, &[]);
             night.event("t/a", "ended", json!({ "exit_code": 1 }));
-            night.event("t/a", "dependency_down", json!({ "dependency": "t/lamp" }));
+            night.event("t/a", "dependency_down", json!({ "dependency": "t/lamp", "own_failure": is_own }));
         }
-        night.pass(MINUTE, &[]);
         assert_eq!(night.subjects(), expected);
     }
 }

@@ -136,6 +136,10 @@ parts! {
         down_dependency: Option<&'a str>,
         /// For how long a service has done no work, if it was up for some of that time.
         down_ms: Option<u64>,
+        /// For how long a service has worked, if it counted as down until it had shown that.
+        up_ms: Option<u64>,
+        /// Whether a failure is the service's own, although a dependency keeps it off the restart count.
+        own_failure: bool,
         /// Whether woodward exits although that data is not written.
         at_exit: bool,
         /// For a loss, the time at which its problem closes.

@@ -12,7 +12,9 @@ use crate::record::view::State;
 pub(crate) struct Proof {
     pub needs_check: bool,
     pub uptime: Duration,
-    /// Whether so many short runs have failed in a row that the service is down until a run shows this.
+    /// Whether the uptime counts only up to the last sign of work, because earlier runs have hung.
+    pub needs_work: bool,
+    /// Whether runs have failed so often, or hung for so long, that the service is down until a run shows this.
     pub is_looping: bool,
 }
 
@@ -23,7 +25,20 @@ impl ChildState {
         // A check that a dependency excuses has failed nevertheless.
         let is_excused = self.health.as_ref().is_some_and(|health| health.now().waits_for.is_some());
 
-        self.state == State::Up && !self.awaits_first_check() && !is_excused && self.age(now) >= proof.uptime
+        self.state == State::Up
+            && !self.awaits_first_check()
+            && !is_excused
+            && self.has_lasted(proof.uptime, proof.needs_work, now)
+    }
+
+    /// Returns whether the current run has reached an uptime. `needs_work` is as in [`Proof`].
+    pub(crate) fn has_lasted(&self, uptime: Duration, needs_work: bool, now: Moment) -> bool {
+        let is_checked = self.proof.is_some_and(|proof| proof.needs_check);
+
+        match &self.health {
+            Some(health) if needs_work && is_checked => health.worked_for() >= uptime,
+            _ => self.age(now) >= uptime,
+        }
     }
 
     /// Returns whether the service has a health check that its current run has not passed yet.

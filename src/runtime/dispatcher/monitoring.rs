@@ -21,6 +21,7 @@ use crate::runtime::probes::health::{Outcome, PreviousRun, TRIGGERED, WatchdogMe
 use crate::runtime::probes::readiness::NotReady;
 use crate::runtime::recovery::state_log::NotifiedState;
 use crate::runtime::status::annotations::Annotation;
+use crate::runtime::status::outage::Work;
 
 /// Returns whether a child counts as down for the health checks of its dependents. A manual service that has
 /// never been started does not, because they came up without it.
@@ -116,6 +117,9 @@ impl Dispatcher {
 
     /// Gives a generation that is drained, or has just been resumed, time to do some work before its next check.
     pub(super) fn postpone_health_checks(&mut self, generation: Gen) {
+        if let Some(run) = self.live.get_mut(&generation).and_then(|live| live.run.as_mut()) {
+            run.work = Work::Unknown;
+        }
         if let Some(watched) = self.live.get_mut(&generation).and_then(|live| live.watched.as_mut()) {
             self.monitor.postpone(generation, watched);
             self.save_unhealthy_since(generation);
@@ -287,12 +291,25 @@ impl Dispatcher {
     /// daemon.
     fn record_health_change(&mut self, generation: Gen, event: typed::Event<'_>, text: String) {
         let Some(live) = self.live.get(&generation) else { return };
-        let useless =
-            live.run.filter(|run| run.is_unchecked && matches!(event, typed::Event::HealthFailing { .. }));
-        let down_ms = useless.map(|run| clock::now().since(run.ready).as_millis() as u64);
+        let now = clock::now();
+        let has_always_passed = live
+            .health_record()
+            .map(|record| record.now())
+            .is_some_and(|it| it.good > 1 && it.good == it.asked);
+
+        let mut marks = typed::Marks::default();
+        match (live.run, &event) {
+            (Some(run), typed::Event::HealthFailing { .. }) => {
+                marks.down_ms = run.idle_for(now).map(|time| time.as_millis() as u64);
+            }
+            (Some(run), typed::Event::HealthRestored { .. }) if has_always_passed => {
+                marks.up_ms = Some(now.since(run.ready).as_millis() as u64);
+            }
+            _ => {}
+        }
 
         let line = FactLine::new(clock::wall(), 0, &live.worker.child.path, generation.0, event, text);
-        self.record.fact(line.with_part(typed::Marks { down_ms, ..Default::default() }));
+        self.record.fact(line.with_part(marks));
         self.notification_changed(generation);
     }
 
@@ -305,14 +322,22 @@ impl Dispatcher {
         }
     }
 
-    /// Handles a check that has passed. The first one of a run may end the outage of earlier runs.
+    /// Handles a check that has passed. It may end the outage of earlier runs.
     fn pass_check(&mut self, generation: Gen) {
         const TEXT: &str = "its health check succeeds again";
         let Some(live) = self.live.get_mut(&generation) else { return };
-        live.run.iter_mut().for_each(|run| run.is_unchecked = false);
         let is_reported = live.notified().is_some_and(|notified| notified.reported_failure.is_some());
 
-        let uptime = live.run.map(|run| clock::now().since(run.ready)).unwrap_or_default();
+        let mut uptime = std::time::Duration::ZERO;
+        if let (Some(run), Some(watched)) = (&mut live.run, &live.watched) {
+            uptime = run.pass_check(clock::now(), watched.last_observation.age());
+            watched.health_record.set_worked_for(uptime);
+            // A lazy service rests without any sign of work.
+            if live.worker.plan().lazy {
+                run.work = Work::Unknown;
+            }
+        }
+
         if self.annotations.pass_check(&live.worker.child.path, uptime) && !is_reported {
             self.record_health_change(
                 generation,
@@ -352,8 +377,10 @@ impl Dispatcher {
 
         if let Some(LiveGeneration { run: Some(run), watched: Some(watched), .. }) =
             self.live.get_mut(&generation)
+            && watched.is_excused(&self.engine)
         {
-            run.is_unchecked = run.is_unchecked && !watched.is_excused(&self.engine);
+            let is_suspended = watched.health_record.now().waits_for.is_some();
+            run.work = if is_suspended { Work::Suspended } else { Work::Unknown };
         }
 
         for outcome in outcomes {

@@ -18,7 +18,7 @@ use crate::record::format::is_within;
 use crate::record::state::Cause;
 use crate::runtime::plans::running_plan::RunningPlan;
 use crate::runtime::status::annotations::Circumstances;
-use crate::runtime::status::outage::Run;
+use crate::runtime::status::outage::{Run, Work};
 use crate::runtime::status::rows::RuntimeDetails;
 use crate::util::secrets::hide;
 
@@ -115,13 +115,14 @@ impl Dispatcher {
         let dependency = self.engine.path(blame.dependency);
         let missing = self.engine.row(blame.dependency).filter(|row| row.state != State::Up);
         let is_unhealthy = missing.is_none() && self.engine.failing_since(blame.dependency).is_some();
-        let marks =
-            Marks { down_dependency: is_unhealthy.then_some(dependency.as_str()), ..Marks::default() };
+        let own_failure = self.annotations.blame(blame, &self.engine, clock::now());
+        let marks = Marks {
+            down_dependency: is_unhealthy.then_some(dependency.as_str()),
+            own_failure,
+            ..Marks::default()
+        };
         self.record
             .fact(FactLine::of_blame(clock::wall(), blame.incident, &path, &dependency).with_part(marks));
-
-        let missing_for = missing.map(|row| clock::now().since(row.since)).unwrap_or_default();
-        self.annotations.blame(&path, blame.incident, dependency, missing_for);
     }
 
     /// Notes the start of a run. Nothing is known about the earlier checks of a run that was adopted.
@@ -130,10 +131,11 @@ impl Dispatcher {
 
         live.run = if fact.what == What::Ready {
             let plan = live.worker.plan();
-            Some(Run { ready: now, is_unchecked: plan.health.is_some() && !plan.lazy })
+            let work = if plan.health.is_some() && !plan.lazy { Work::Unchecked } else { Work::Unknown };
+            Some(Run { ready: now, work })
         } else {
             let up = self.engine.row(fact.path).filter(|row| row.state == State::Up);
-            up.map(|row| Run { ready: row.since, is_unchecked: false })
+            up.map(|row| Run { ready: row.since, work: Work::Unknown })
         };
     }
 

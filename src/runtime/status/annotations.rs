@@ -8,15 +8,16 @@ use std::time::Duration;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
 use woodward_engine::{
-    ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason, RestartReason, Time, What, spec,
+    Blame, ByApply, Engine, Exit, Fact, FailedStart, Incident, PathId, Reason, RestartReason, Time, What,
+    spec,
 };
 
-use super::outage::{FailedRuns, Outage, Run, RunEnd};
+use super::outage::{FailedRuns, Outage, Run, RunEnd, Work};
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::PROBLEM_AFTER;
 use crate::record::events::fact::Extras;
 use crate::record::format::parent;
-use crate::record::state::{Cause, older};
+use crate::record::state::{Cause, STEADY_AFTER, older};
 use crate::runtime::Who;
 use crate::runtime::plans::table::RestartBudget;
 use crate::runtime::recovery::state_log::SavedAnnotation;
@@ -50,6 +51,8 @@ pub(in crate::runtime) struct Annotation {
     pub(in crate::runtime) failed_runs: Option<Box<FailedRuns>>,
     /// Whether the dependency that it waits for does not explain its exit.
     pub(in crate::runtime) has_failed_by_itself: bool,
+    /// The time of the last such exit. The tries that follow it in the same outage continue that failure.
+    failed_by_itself_at: Option<Time>,
     /// Whether the main process exited successfully and its background processes were killed.
     daemonized: bool,
     /// The operator who stopped the child.
@@ -100,10 +103,12 @@ fn gave_up_because(detail: &str) -> Cause {
 /// Returns how a run has failed, if the fact is about that.
 fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
     let end = match what {
-        What::Sick | What::Ended { reason: Reason::Sick, .. } => match known.run {
-            Some(Run { is_unchecked: true, .. }) => RunEnd::NeverWorked,
-            _ => RunEnd::Hang,
-        },
+        What::Sick | What::Ended { reason: Reason::Sick, .. } => {
+            match known.run.map_or(Work::Unknown, |run| run.work) {
+                Work::Unchecked => RunEnd::NeverWorked,
+                work => RunEnd::Hang(work),
+            }
+        }
         What::Ended { reason: Reason::NotReady, .. } | What::StartFailed { .. } => RunEnd::Crash,
         What::Ended { asked: false, reason, .. } if reason.is_normal() => RunEnd::Harmless,
         What::Ended { asked: false, .. } => RunEnd::Crash,
@@ -118,8 +123,13 @@ fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
 impl Annotations {
     /// Updates the annotation of `path` for a fact.
     pub(in crate::runtime) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
-        self.follow_runs(path, fact, known);
-        self.follow_outage(path, fact, known);
+        // An unhealthy service exits only after its failure has been charged to a dependency.
+        let is_settled = matches!(fact.what, What::Ended { reason: Reason::Sick, .. })
+            && matches!(self.cause(path), Some(Cause::DependencyDown { .. }));
+        if !is_settled {
+            self.follow_runs(path, fact, known);
+            self.follow_outage(path, fact, known);
+        }
 
         let is_stuck = || self.cause(path) == Some(&Cause::Unkillable);
         match fact.what {
@@ -173,38 +183,63 @@ impl Annotations {
     }
 
     /// Makes a dependency the cause of the child's failure, so that the child has no outage of its own.
-    /// `missing_for` is the time for which the dependency has not been up.
     ///
-    /// The engine does not count any failure during that time. But a dependency explains neither a bug, nor the
-    /// exit of a service that has long worked without it.
-    pub(in crate::runtime) fn blame(
-        &mut self,
-        path: &str,
-        incident: Incident,
-        dependency: String,
-        missing_for: Duration,
-    ) {
-        let annotation = self.get_or_insert(path);
-        annotation.inheritance = Some((incident, Inheritance::Same));
-        annotation.outage = None;
+    /// The engine counts no failure while a dependency is down. But a dependency does not explain the exit of a
+    /// service that has worked without it. Returns whether the failure is therefore the service's own.
+    pub(in crate::runtime) fn blame(&mut self, blame: &Blame, engine: &Engine, now: Time) -> bool {
+        let path = engine.path(blame.path);
+        let dependency = engine.path(blame.dependency);
+        let missing = engine.row(blame.dependency).filter(|row| row.state != State::Up);
+        let missing_for = missing.map(|row| now.since(row.since)).unwrap_or_default();
 
-        let last_run = annotation.failed_runs.take().map(|runs| runs.last).unwrap_or_default();
+        let annotation = self.get_or_insert(&path);
+        let worked_alone =
+            annotation.failed_runs.as_ref().map_or(Duration::ZERO, |runs| runs.last).min(missing_for);
         let is_bug = matches!(annotation.cause.as_deref(), Some(Cause::Killed { signal }) if BUG_SIGNALS.contains(signal));
-        annotation.has_failed_by_itself = is_bug || last_run.min(missing_for) >= PROBLEM_AFTER;
+        let is_own = worked_alone >= if is_bug { STEADY_AFTER } else { PROBLEM_AFTER }
+            || annotation.failed_by_itself_at.is_some_and(|at| now.since(at) < missing_for);
+        // A lost connection can trigger a bug. That belongs to the dependency's problem, if there is one.
+        let has_failed_by_itself = is_own || is_bug && !self.has_failed(blame.dependency, engine);
 
-        self.changed.push(path.into());
-        self.set_cause(path, Some(Cause::DependencyDown { path: dependency }));
+        let annotation = self.get_or_insert(&path);
+        annotation.inheritance = Some((blame.incident, Inheritance::Same));
+        annotation.outage = None;
+        annotation.has_failed_by_itself = has_failed_by_itself;
+        annotation.failed_by_itself_at = has_failed_by_itself.then_some(now);
+        if !is_own {
+            annotation.failed_runs = None;
+        }
+
+        self.changed.push(path.as_str().into());
+        self.set_cause(&path, Some(Cause::DependencyDown { path: dependency }));
+        is_own
     }
 
-    /// Notes that a service has passed its health check after `uptime`. Returns whether that ends an outage in
-    /// which its runs never did.
+    /// Returns whether a child, or one that it waits for, has failed and was not stopped or held.
+    fn has_failed(&self, id: PathId, engine: &Engine) -> bool {
+        let root = std::iter::successors(engine.row(id), |row| engine.row(row.waits_for?)).last();
+
+        root.is_some_and(|row| {
+            let has_outage = self.get(&engine.path(row.path)).is_some_and(|it| it.outage.is_some());
+            !row.stopped_by_hand
+                && row.hold.is_none()
+                && (has_outage || engine.failing_since(row.path).is_some())
+        })
+    }
+
+    /// Notes that a health check has shown work at `uptime`. Returns whether the service has counted as down
+    /// until then.
     pub(in crate::runtime) fn pass_check(&mut self, path: &str, uptime: Duration) -> bool {
         let Some(annotation) = self.by_path.get_mut(path) else { return false };
-        let is_over = |runs: &FailedRuns| runs.has_never_worked || uptime >= runs.uptime_to_forget();
-        let Some(runs) = annotation.failed_runs.take_if(|runs| is_over(runs)) else { return false };
+        let Some(before) = annotation.failed_runs.as_deref().copied() else { return false };
+        let after = before.after_work(uptime);
+        if after == Some(before) {
+            return false;
+        }
 
         self.changed.push(path.into());
-        annotation.outage.take().is_some() && runs.has_never_worked
+        annotation.failed_runs = after.map(Box::new);
+        annotation.outage.take().is_some() && before.awaits_work()
     }
 
     /// Returns for how long a service has done no work, if that includes time in which it was up.
@@ -217,7 +252,8 @@ impl Annotations {
         let annotation = self.by_path.get(path)?;
         let runs = annotation.failed_runs.as_ref()?;
         let applies = match what {
-            What::Ready => runs.has_never_worked,
+            What::Ready => runs.awaits_work(),
+            What::Sick if !runs.were_useless() && !runs.hung_for.is_zero() => return Some(runs.hung_for),
             What::Sick | What::Ended { asked: false, .. } => runs.were_useless(),
             _ => false,
         };
@@ -334,7 +370,8 @@ impl Annotations {
 
     /// Adds a run to the failed runs of `path`, or forgets those.
     fn follow_runs(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
-        let length = known.run.map(|run| known.now.since(run.ready)).unwrap_or_default();
+        let working = known.run.filter(|run| run.work != Work::Suspended);
+        let length = working.map(|run| known.now.since(run.ready)).unwrap_or_default();
         let end = run_end(fact.what, known);
         let annotation =
             if end.is_some() { Some(self.get_or_insert(path)) } else { self.by_path.get_mut(path) };
@@ -345,7 +382,9 @@ impl Annotations {
             (Some(_), _) if before.is_some_and(|runs| runs.generation == fact.generation.0) => before,
             (Some(end), _) => Some(before.unwrap_or_default().add(fact.generation.0, known.now, length, end)),
             (None, What::Done | What::Declined) => None,
-            (None, What::Ended { .. }) => before.filter(|runs| length < runs.uptime_to_outlive()),
+            (None, What::Ended { .. }) => {
+                before.filter(|runs| runs.needs_work() || length < runs.uptime_to_outlive())
+            }
             (None, What::StoppedByHand | What::StartedByHand | What::ByApply { .. }) => {
                 before.map(FailedRuns::after_repair)
             }

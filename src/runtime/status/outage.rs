@@ -11,6 +11,8 @@ use crate::record::state::{Proof, STEADY_AFTER};
 
 /// The number of failed runs in a row that are no longer chance.
 const LOOP_RUNS: u32 = 3;
+/// Two hangs are related unless the service has worked between them for this many times their length.
+const WORK_PER_HANG: u32 = 5;
 /// A retry that comes later than this after it was due has waited for something else, such as a hold.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -18,8 +20,44 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::runtime) struct Run {
     pub(in crate::runtime) ready: Time,
-    /// Whether it has a health check, and has neither passed it nor had an excuse for failing it.
-    pub(in crate::runtime) is_unchecked: bool,
+    pub(in crate::runtime) work: Work,
+}
+
+/// What the health check has shown about a run.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(in crate::runtime) enum Work {
+    /// It has no check, or has not passed one since it was adopted, held or drained.
+    Unknown,
+    /// It has neither passed its check nor had an excuse for failing it.
+    Unchecked,
+    /// Its checks fail while a dependency is down.
+    Suspended,
+    /// It has last passed a probe, or sent a keep-alive, at this uptime.
+    Answered(Duration),
+    /// It has last written its file at this uptime.
+    Wrote(Duration),
+}
+
+impl Run {
+    /// Notes a check that has passed, and returns the uptime at which it shows work. `file_age` is set for the
+    /// check of a file.
+    pub(in crate::runtime) fn pass_check(&mut self, now: Time, file_age: Option<Duration>) -> Duration {
+        let uptime = now.since(self.ready).saturating_sub(file_age.unwrap_or_default());
+        self.work = if file_age.is_some() { Work::Wrote(uptime) } else { Work::Answered(uptime) };
+
+        uptime
+    }
+
+    /// Returns the time since the last sign of work, if that is known.
+    pub(in crate::runtime) fn idle_for(&self, now: Time) -> Option<Duration> {
+        match self.work {
+            Work::Unknown | Work::Suspended => None,
+            Work::Unchecked => Some(now.since(self.ready)),
+            Work::Answered(uptime) | Work::Wrote(uptime) => {
+                Some(now.since(self.ready).saturating_sub(uptime))
+            }
+        }
+    }
 }
 
 /// How a run has failed.
@@ -28,7 +66,7 @@ pub(in crate::runtime) enum RunEnd {
     /// It has exited with an error, or has never become ready.
     Crash,
     /// It has stopped passing its health check.
-    Hang,
+    Hang(Work),
     /// It has failed its health check without having passed it once.
     NeverWorked,
     /// It has exited successfully, or is an external child. That says nothing about the next run.
@@ -43,13 +81,19 @@ pub(in crate::runtime) struct FailedRuns {
     count: u32,
     /// When the first of those failed, or began if it was short or never worked, on the monotonic clock.
     since: u64,
-    /// The longest that has crashed.
+    /// The longest time for which one of them has worked.
     longest: Duration,
-    /// The length of the latest one, and its generation, which may have several events.
+    /// How long the latest one has worked, and its generation, which may have several events.
     pub(in crate::runtime) last: Duration,
     pub(in crate::runtime) generation: u64,
     /// Whether the latest one never passed its health check.
     pub(in crate::runtime) has_never_worked: bool,
+    /// The time from the last sign of work to the end of the latest one, if it has hung.
+    pub(in crate::runtime) hung_for: Duration,
+    /// Whether that hang has followed another one.
+    has_hung_again: bool,
+    /// Whether the latest one has stopped writing its file soon after its start.
+    has_stalled: bool,
 }
 
 impl FailedRuns {
@@ -72,48 +116,87 @@ impl FailedRuns {
         length: Duration,
         end: RunEnd,
     ) -> FailedRuns {
-        let has_worked = match end {
-            RunEnd::NeverWorked => false,
-            RunEnd::Crash => length >= self.uptime_to_forget(),
-            RunEnd::Hang | RunEnd::Harmless => length >= self.uptime_to_outlive(),
+        let worked = match end {
+            RunEnd::Hang(Work::Answered(uptime) | Work::Wrote(uptime)) => uptime.min(length),
+            RunEnd::Hang(_) if self.needs_work() => Duration::ZERO,
+            RunEnd::NeverWorked => Duration::ZERO,
+            _ => length,
         };
+        let is_hang = matches!(end, RunEnd::Hang(_));
+        let is_failure = end != RunEnd::Harmless;
+
+        let has_worked =
+            worked >= if is_failure { self.uptime_to_forget() } else { self.uptime_to_outlive() };
         let earlier = if has_worked { FailedRuns::default() } else { self };
-        let is_early_crash = end == RunEnd::Crash && length < CRITICAL_AFTER;
-        let is_useless = end == RunEnd::NeverWorked || end == RunEnd::Crash && length < PROBLEM_AFTER;
-        let lost = if is_useless { length } else { Duration::ZERO };
+        let is_short = is_failure && worked < PROBLEM_AFTER;
+        let lost = if is_short { length } else { length - worked };
 
         FailedRuns {
-            count: earlier.count.saturating_add(u32::from(end != RunEnd::Harmless)),
+            count: earlier.count.saturating_add(u32::from(is_failure)),
             since: if earlier.count == 0 {
                 now.0.saturating_sub(lost.as_millis() as u64)
             } else {
                 earlier.since
             },
-            longest: if is_early_crash { earlier.longest.max(length) } else { earlier.longest },
-            last: length,
+            longest: if is_failure && worked < CRITICAL_AFTER {
+                earlier.longest.max(worked)
+            } else {
+                earlier.longest
+            },
+            last: worked,
             generation,
             has_never_worked: end == RunEnd::NeverWorked,
+            hung_for: if is_hang { length - worked } else { Duration::ZERO },
+            has_hung_again: is_hang && worked < WORK_PER_HANG * self.hung_for,
+            has_stalled: is_short && matches!(end, RunEnd::Hang(Work::Wrote(_))),
         }
+    }
+
+    /// Returns what is left to remember after a sign of work at `uptime`.
+    pub(in crate::runtime) fn after_work(self, uptime: Duration) -> Option<FailedRuns> {
+        if self.has_never_worked || uptime >= self.uptime_to_forget().max(WORK_PER_HANG * self.hung_for) {
+            None
+        } else if uptime >= self.uptime_to_outlive() {
+            Some(FailedRuns { has_hung_again: false, has_stalled: false, ..self })
+        } else {
+            Some(self)
+        }
+    }
+
+    /// Returns whether a passed check proves nothing by itself, because the hung runs have passed it too.
+    pub(in crate::runtime) fn needs_work(&self) -> bool {
+        self.has_hung_again || self.has_stalled
+    }
+
+    /// Returns whether the service counts as down until its health check shows that it works.
+    pub(in crate::runtime) fn awaits_work(&self) -> bool {
+        self.has_never_worked || self.needs_work()
+    }
+
+    /// Returns whether a restart is not known to cure a hang that was long enough for a problem.
+    fn keeps_hanging(&self) -> bool {
+        self.needs_work() && self.hung_for >= PROBLEM_AFTER
     }
 
     /// Starts counting again after a repair, which still has to outlive these runs.
     pub(in crate::runtime) fn after_repair(self) -> FailedRuns {
-        FailedRuns { longest: self.longest, ..FailedRuns::default() }
+        FailedRuns { longest: self.longest, has_stalled: self.has_stalled, ..FailedRuns::default() }
     }
 
     /// Returns whether the time for which these runs were up counts as downtime.
     pub(in crate::runtime) fn were_useless(&self) -> bool {
-        self.has_never_worked || self.count >= LOOP_RUNS
+        self.awaits_work() && self.count > 0 || self.count >= LOOP_RUNS
     }
 
     pub(in crate::runtime) fn proof(&self, needs_check: bool) -> Proof {
         // A check that has not foreseen repeated crashes cannot show that they are over.
-        let is_check_enough = needs_check && (self.count < 2 || self.has_never_worked);
+        let is_check_enough = needs_check && !self.needs_work() && (self.count < 2 || self.has_never_worked);
 
         Proof {
             needs_check,
             uptime: if is_check_enough { Duration::ZERO } else { self.uptime_to_outlive() },
-            is_looping: self.count >= LOOP_RUNS && self.longest < PROBLEM_AFTER,
+            needs_work: self.needs_work(),
+            is_looping: self.count >= LOOP_RUNS && self.longest < PROBLEM_AFTER || self.keeps_hanging(),
         }
     }
 }
@@ -235,7 +318,9 @@ mod tests {
             (30, RunEnd::Crash, true),
             (75, RunEnd::Crash, false),
             (180, RunEnd::NeverWorked, true),
-            (30, RunEnd::Hang, false),
+            (30, RunEnd::Hang(Work::Wrote(Duration::ZERO)), true),
+            (1500, RunEnd::Hang(Work::Wrote(Duration::from_secs(900))), true),
+            (86_400, RunEnd::Hang(Work::Wrote(Duration::from_secs(85_800))), false),
             (1, RunEnd::Harmless, false),
         ] {
             let length = Duration::from_secs(length);

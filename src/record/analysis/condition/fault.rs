@@ -25,6 +25,8 @@ pub(crate) const CRITICAL_AFTER: Duration = Duration::from_secs(300);
 /// Outages that begin within this time of each other become problems, and become critical, together. Health
 /// checks are staggered, so they do not find a common cause at once.
 const TOGETHER: Duration = Duration::from_secs(15);
+/// A missed run is news of its own unless the next one is due within this time.
+const RUN_IS_RARE: Duration = Duration::from_secs(3600);
 
 /// Something that is wrong with one row, or with the host if the path is empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -51,6 +53,9 @@ pub(crate) struct RowFault {
     pub lasted: u64,
     /// How many milliseconds a run of the culprit must last to have outlived the runs that failed.
     pub uptime_needed: u64,
+    /// Whether that time counts only up to the last sign of work.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_work: bool,
     /// Whether the culprit has reported a full disk while woodward could not write either.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_space: bool,
@@ -158,8 +163,12 @@ impl Forest<'_> {
     /// Returns one fault for each root cause that is not planned.
     pub(super) fn faults(&self, rules: &[Rule]) -> Vec<RowFault> {
         let mut followers: HashMap<usize, Vec<&ChildState>> = HashMap::new();
+        let mut own_failures = Vec::new();
         for (at, &root) in self.roots.iter().enumerate().filter(|&(at, &root)| at != root) {
-            followers.entry(root).or_default().push(&self.nodes[at].row);
+            match self.own_failure(at) {
+                Some(fault) => own_failures.push(fault),
+                None => followers.entry(root).or_default().push(&self.nodes[at].row),
+            }
         }
 
         for (at, node) in self.nodes.iter().enumerate() {
@@ -196,7 +205,27 @@ impl Forest<'_> {
             }
         }
 
+        faults.extend(own_failures);
         faults
+    }
+
+    /// Returns the fault of a service that has failed by itself, and that a dependency now keeps down.
+    fn own_failure(&self, at: usize) -> Option<RowFault> {
+        let row = &*self.nodes[at].row;
+        // The service comes back by itself with a dependency that is only being restarted.
+        let is_brief = self.verdicts[self.roots[at]].condition == Condition::Starting
+            && row.age(self.now) < PROBLEM_AFTER;
+        if !self.is_stranded(at) || is_brief || self.verdicts[at].condition == Stopped {
+            return None;
+        }
+
+        let dependency = &self.nodes[self.blocking_sibling(at)?].row.path;
+        let exit = row.exit.as_deref().unwrap_or("its exit status is unknown");
+        let cause = format!("It has crashed, and cannot start because {dependency} is down: {exit}.");
+        Some(RowFault {
+            root_cause: row.cause().cloned(),
+            ..RowFault::new(&row.path, ProblemKind::Ended, true, cause)
+        })
     }
 
     /// Returns the root cause because of which a job has missed or failed a run, while that lasts.
@@ -204,6 +233,9 @@ impl Forest<'_> {
         let row = &self.nodes[at].row;
         let dependency = *self.by_path.get(row.job.as_ref()?.blamed_dependency.as_ref()?)?;
         let root = self.roots[dependency];
+        if row.job_miss().is_some() && !self.is_due_within(row, RUN_IS_RARE) {
+            return None;
+        }
 
         // A miss knows itself whether it was planned. A hold also excuses a failure, but a stop does not.
         let is_excused = row.job_failure().is_some() && self.nodes[dependency].row.state == State::Up;
@@ -224,10 +256,14 @@ impl Forest<'_> {
         let Some(dependency) = row.job.as_ref().and_then(|job| job.blamed_dependency.as_ref()) else {
             return false;
         };
-        let wait = row.next.as_deref().and_then(from_rfc3339).map(|due| due.saturating_sub(self.now.wall));
 
         self.by_path.get(dependency).is_none_or(|&other| !self.verdicts[other].condition.stays_down())
-            && wait.is_some_and(|wait| Duration::from_millis(wait) <= CRITICAL_AFTER)
+            && self.is_due_within(row, CRITICAL_AFTER)
+    }
+
+    fn is_due_within(&self, job: &ChildState, time: Duration) -> bool {
+        let due = job.next.as_deref().and_then(from_rfc3339);
+        due.is_some_and(|due| Duration::from_millis(due.saturating_sub(self.now.wall)) <= time)
     }
 
     /// Returns for how long a root has been down without an excuse. `followers` are the children that it keeps
@@ -316,6 +352,7 @@ impl Forest<'_> {
             next_step: next_step(child, verdict.condition, &root.path),
             lasted: down.as_millis().try_into().unwrap_or(u64::MAX),
             uptime_needed: proof.map_or(0, |proof| proof.uptime.as_millis() as u64),
+            needs_work: proof.is_some_and(|proof| proof.needs_work),
             lacks_space: false,
             certainty,
             needs_rollback: false,

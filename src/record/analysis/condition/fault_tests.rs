@@ -319,7 +319,7 @@ fn devices_that_are_lost_within_seconds_become_problems_together() {
 
 #[test]
 fn a_crash_loop_is_critical_until_a_run_has_shown_that_it_works() {
-    let proof = Proof { needs_check: false, uptime: std::time::Duration::from_secs(40), is_looping: true };
+    let proof = Proof { uptime: std::time::Duration::from_secs(40), is_looping: true, ..Proof::default() };
     let db = ChildState { proof: Some(proof), ..entered(20, because("t/db", Up, CRASH)) };
     let found = |db: &ChildState, second| -> Vec<bool> {
         faults(&[child("t/", Up), db.clone()], second).iter().map(|fault| fault.is_failure).collect()
@@ -342,8 +342,11 @@ fn a_stop_does_not_excuse_an_exit_that_it_does_not_explain() {
     let [fault] = &faults(stopped("t/db", Stopped))[..] else { panic!("there is one fault") };
     assert_eq!((&*fault.path, fault.is_failure, &*fault.next_step), ("t/app", true, "woodward start t/db"));
 
-    let [fault] = &faults(because("t/db", Parked, CRASH))[..] else { panic!("there is one fault") };
-    assert_eq!(fault.affected, ["t/app"]);
+    for state in [Parked, Backoff] {
+        let [db, app] = &faults(because("t/db", state, CRASH))[..] else { panic!("there are two faults") };
+        assert_eq!((db.affected.len(), &*app.path, app.is_failure), (0, "t/app", true));
+    }
+    assert_eq!(faults(child("t/db", Starting)), []);
 }
 
 #[test]
@@ -357,8 +360,9 @@ fn a_run_that_is_missed_for_a_dependency_is_part_of_its_problem() {
         faults(&[child("t/", Up), db, job], 1)
     };
 
-    let [fault] = &faults(because("t/db", Parked, CRASH), DAY)[..] else { panic!("there is one fault") };
+    let [fault] = &faults(because("t/db", Parked, CRASH), 600)[..] else { panic!("there is one fault") };
     assert_eq!(fault.affected, ["t/job"]);
+    assert_eq!(faults(because("t/db", Parked, CRASH), DAY)[1].kind.name(), "job_missed");
     assert_eq!(faults(child("t/db", Up), 60), []);
     assert_eq!(faults(child("t/db", Up), DAY)[0].kind.name(), "job_missed");
 }

@@ -162,6 +162,13 @@ const CLOCK_JUMP: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LastObservation(Arc<Mutex<Option<Observation>>>);
 
+impl LastObservation {
+    /// Returns the age that the file had, if it has been observed.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        self.0.locked().map(|last| last.age)
+    }
+}
+
 /// The modification time and age of a file at one check.
 #[derive(Clone, Copy, Debug)]
 struct Observation {

@@ -35,7 +35,10 @@ impl TimelineBuilder {
 
         match (fact.event(), meaning) {
             (Event::HealthFailing { check: true }, _) => self.impair(path, Impairment::Unhealthy, self.at),
-            (Event::HealthRestored { check: true }, _) => self.restore(path, Impairment::Unhealthy, self.at),
+            (Event::HealthRestored { check: true }, _) => {
+                let until = self.at.saturating_sub(fact.marks().up_ms.unwrap_or(0));
+                self.restore(path, Impairment::Unhealthy, until)
+            }
             (Event::Plain(EventKind::Suspended), _) => self.suspend(fact),
             // A new daemon suspends the checks again if they still fail.
             (Event::Plain(EventKind::Resumed | EventKind::Adopted), _) => {

@@ -309,6 +309,7 @@ impl TimelineBuilder {
                 self.held.retain(|held, _| !is_within(path, held));
             }
             Meaning::Backoff | Meaning::GaveUp => self.count_exit_as_fault(path),
+            Meaning::Blame { .. } if fact.marks().own_failure => self.count_exit_as_fault(path),
             Meaning::Blame { dependency } => self.on_blame(fact, dependency, origin),
             Meaning::AutoShutdown => {
                 let cause = new_cause(path, "exited and shut its supervisor down");

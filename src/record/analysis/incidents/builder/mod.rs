@@ -156,6 +156,7 @@ impl Builder {
             }
             Meaning::Complication => self.escalation(&fact),
             Meaning::TreeEnd { is_failure: true } => self.tree_failed(&fact),
+            Meaning::Blame { .. } if fact.marks().own_failure => self.count_normal_exit(&fact),
             Meaning::Blame { .. } => self.charge_to_dependency(&fact),
 
             // A shutdown has no event of its own.
