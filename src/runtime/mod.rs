@@ -281,18 +281,10 @@ impl Handle {
         Some((faults, paths.into_iter().map(with_condition).collect(), held))
     }
 
-    /// Returns the services that are up, but have not shown yet that they work.
+    /// Returns whether the daemon stops its trees in order to exit.
     #[cfg(feature = "full")]
-    pub(crate) fn unproven_services(&self) -> std::collections::HashSet<String> {
-        let now = crate::record::state::Moment::now();
-        let view = self.view.load();
-
-        let running =
-            view.notable_rows().filter(|child| child.state == view::State::Up && child.job.is_none());
-        running
-            .filter(|child| child.proof.is_some() && !child.works(now))
-            .map(|child| child.path.clone())
-            .collect()
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.publication.is_shutting_down.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Returns by how many milliseconds the wall clock has been changed since the view was published, if it

@@ -114,10 +114,12 @@ pub(crate) struct Survey {
     pub given_up: Vec<String>,
     /// The running services that do no work under a hold.
     pub held: Vec<String>,
-    /// The services that are up, but have not shown yet that they work.
+    /// The root causes of open problems that have not shown yet that they work.
     pub unproven: HashSet<String>,
     /// Whether nothing is known about the cluster, because this node has not looked yet or is leaving.
     pub is_cluster_unknown: bool,
+    /// Whether the daemon is shutting down, so that the rows do not show which services would work.
+    pub is_shutting_down: bool,
 }
 
 impl Survey {

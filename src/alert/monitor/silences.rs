@@ -1,14 +1,14 @@
 //! The silences of one daemon, as a pure function of the operators' requests, the problems and the time.
 //!
 //! A silence is an excuse, so it has a scope and an end (see `record/analysis/condition/excuses.rs`). Its
-//! scope is its path, and whatever the problems there kept down when it was set. If it names an open problem,
+//! scope is its path, and whatever the problems there had kept down by then. If it names an open problem,
 //! it is an acknowledgement, and ends with that problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::tracker::{Phase, Tracker};
+use super::tracker::Tracker;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::RowFault;
 use crate::record::analysis::problems::Silence;
@@ -33,14 +33,18 @@ pub(super) struct Silences(BTreeMap<String, Timed>);
 impl Silences {
     /// Adds a silence, in place of an earlier one for the same path, and returns it.
     pub(super) fn add(&mut self, now: u64, mut silence: Silence, tracker: &Tracker) -> Silence {
-        let open = tracker.problems.values().filter(|problem| problem.phase == Phase::Active);
+        let open = tracker.problems.values().filter(|problem| problem.is_open());
         let mut known = BTreeMap::new();
 
-        for fault in open.chain(&tracker.unconfirmed).map(|problem| &problem.fault) {
+        for problem in open.chain(&tracker.unconfirmed) {
+            let fault = &problem.fault;
             let paths = [&fault.path, &fault.culprit];
             if paths.iter().any(|path| is_within(path, &silence.path)) {
                 silence.acknowledgement |= !silence.path.is_empty() && paths.contains(&&silence.path);
-                known.insert(fault.key(), fault.affected.iter().cloned().collect());
+                known.insert(
+                    fault.key(),
+                    fault.affected.iter().chain(&problem.affected_before).cloned().collect(),
+                );
             }
         }
 

@@ -26,6 +26,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{Event, ProblemEntry};
 use crate::record::format::{is_within, span};
+use crate::record::state::Moment;
 use crate::runtime::Handle;
 use crate::util::task::spawn;
 
@@ -121,13 +122,14 @@ impl Task {
         };
         let (store, state) = opened.unzip();
         let mut state = state.unwrap_or_default();
-        state.tracker.resume();
+        let now = state.now + clock::wall().saturating_sub(state.wall);
+        state.tracker.resume(now);
 
         let open = state.tracker.problems.iter().filter(|(_, problem)| problem.is_open());
         Task {
             runtime: options.host.as_ref().map(|(runtime, _)| runtime.clone()),
             store,
-            started: (Instant::now(), state.now + clock::wall().saturating_sub(state.wall)),
+            started: (Instant::now(), now),
             wall_offset: 0,
             subscription: None,
             events: EventReader::default(),
@@ -237,9 +239,10 @@ impl Task {
 
         let faults = faults.into_iter().map(Finding::from).collect();
         let mut survey = Survey { faults, conditions, held, ..self.cluster.clone() };
-        if !self.recorded.is_empty() {
-            survey.unproven = runtime.unproven_services();
-        }
+        survey.is_shutting_down = runtime.is_shutting_down();
+        let view = runtime.states();
+        tracker.add_proofs(&mut survey, |path| view.row(path), Moment::now());
+
         self.events.check_rollbacks(|tree| runtime.revisions().can_roll_back(tree));
         self.events.complete(&mut survey, is_last);
         if survey.faults.iter().any(|fault| fault.kind.is_about_storage()) {

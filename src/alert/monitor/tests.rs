@@ -143,7 +143,7 @@ impl Night {
         let stored = serde_json::to_string(&self.state).expect("it is plain data");
 
         self.state = serde_json::from_str(&stored).expect("it can be read");
-        self.state.tracker.resume();
+        self.state.tracker.resume(self.now);
         self.ledger().repeat_every = repeat_every;
     }
 
@@ -665,7 +665,7 @@ fn a_problem_that_release_7cd105f8_has_announced_stays_open_and_is_not_announced
         "last_sent":1798504433638}}}"#;
     let state: State = serde_json::from_str(STORED).expect("it can be read");
     let mut night = Night { now: state.now + 9 * HOUR, state, ..Night::default() };
-    night.state.tracker.resume();
+    night.state.tracker.resume(night.now);
     night.ledger().repeat_every = Some(4 * HOUR);
 
     night.pass(HOUR, &[parked("t/db")]);
@@ -932,18 +932,28 @@ fn a_run_that_was_announced_as_lost_is_not_announced_again_as_failed() {
 }
 
 #[test]
-fn a_reboot_does_not_shorten_the_run_that_ends_a_crash_loop() {
+fn an_acknowledgement_of_a_recovering_problem_does_not_hide_the_next() {
     let mut night = Night::default();
-    night.pass(
-        MINUTE,
-        &[RowFault { kind: ProblemKind::CrashLoop, uptime_needed: 50 * SECOND, ..parked("t/a") }],
-    );
-    night.restart_daemon();
+    night.pass(MINUTE, &[parked("t/a")]);
+    night.pass(2 * SECOND, &[]);
+    night.silence("t/a", 8 * HOUR);
+    night.pass(MINUTE, &[]);
+    night.pass(MINUTE, &[parked("t/a")]);
 
-    night.pass(45 * SECOND, &[]);
-    assert_eq!(night.severities(), ["critical"]);
-    night.pass(10 * SECOND, &[]);
-    assert_eq!(night.severities(), ["critical", "info"]);
+    assert_eq!(night.kinds(), ["parked", "ready", "parked"]);
+}
+
+#[test]
+fn an_acknowledgement_covers_a_client_that_is_just_being_tried() {
+    let waiting = [RowFault { affected: vec!["t/b".to_owned()], ..parked("t/a") }];
+    let mut night = Night::default();
+    night.pass(MINUTE, &waiting);
+    night.pass(SECOND, &[parked("t/a")]);
+    night.silence("t/a", 8 * HOUR);
+    night.pass(SECOND, &[parked("t/a")]);
+    night.pass(HOUR, &waiting);
+
+    assert_eq!(night.kinds(), ["parked"]);
 }
 
 #[test]

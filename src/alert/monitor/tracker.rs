@@ -4,7 +4,9 @@
 //! `record/state/proof.rs`). A problem that comes back is flapping, and must then stay away much longer, unless
 //! an operator has repaired it.
 
-use std::collections::{BTreeMap, HashSet};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +17,8 @@ use crate::record::analysis::condition::{
 };
 use crate::record::analysis::problems::{OpenProblem, Severity};
 use crate::record::format::{is_within, range_within};
-use crate::record::state::STEADY_AFTER;
+use crate::record::state::{ChildState, Moment, STEADY_AFTER, Wanted};
+use crate::record::view::{Kind, State};
 use crate::util::sort::CollectMap;
 
 /// How long a failure must last. Most incidents are over by then.
@@ -100,6 +103,10 @@ pub(super) struct Problem {
     pub opened: u64,
     /// The number of failed runs since the first sign.
     pub failures: u32,
+    /// The paths that it has kept down earlier. A service that waits for it is up for a moment at each try.
+    #[serde(skip)]
+    pub affected_before: BTreeSet<String>,
+    /// Earlier releases cannot read a stored problem without this time.
     last_active: u64,
     last_critical: u64,
     calm_since: Option<u64>,
@@ -144,6 +151,7 @@ impl Problem {
             since,
             opened: now,
             failures: 0,
+            affected_before: BTreeSet::new(),
             last_active: now,
             last_critical: now,
             calm_since: None,
@@ -234,9 +242,14 @@ impl Problem {
 
         self.was_announced_elsewhere |=
             self.is_delegated() && !fault.is_failure && now >= self.opened + ANNOUNCED_WITHIN;
-        if fault.uptime_needed >= self.inherited_uptime {
+        if fault.uptime_needed >= self.inherited_uptime && (fault.needs_work || !self.fault.needs_work) {
             self.inherited_uptime = 0;
         }
+        if fault.affected != self.fault.affected {
+            self.affected_before.extend(self.fault.affected.iter().cloned());
+        }
+
+        let needs_work = fault.needs_work || self.inherited_uptime > 0 && self.fault.needs_work;
         // A fault that only events report does not know the uptime.
         let uptime_needed =
             if fault.uptime_needed == 0 { self.fault.uptime_needed } else { fault.uptime_needed };
@@ -245,6 +258,21 @@ impl Problem {
         self.fault.clone_from(fault);
         self.fault.fault.lacks_space = lacks_space;
         self.fault.fault.uptime_needed = uptime_needed;
+        self.fault.fault.needs_work = needs_work;
+    }
+
+    /// Returns whether the root cause has yet to show that it works.
+    fn doubts(&self, culprit: &ChildState, now: Moment) -> bool {
+        let inherited = Duration::from_millis(self.inherited_uptime);
+
+        match culprit.state {
+            _ if culprit.kind == Kind::Supervisor => false,
+            _ if culprit.job.is_some() => culprit.job_failure().is_some() || culprit.job_miss().is_some(),
+            State::Up => !culprit.works(now) || !culprit.has_lasted(inherited, self.fault.needs_work, now),
+            // A parked service has a problem of its own.
+            State::Parked => false,
+            _ => culprit.wanted == Wanted::Running,
+        }
     }
 
     /// Continues without a fault of its own. `is_covered` is set if another problem accounts for its fault,
@@ -254,6 +282,14 @@ impl Problem {
             self.calm_since = None;
             return;
         }
+        // Only the result of a run says anything about a job.
+        let is_of_job = matches!(
+            self.fault.kind,
+            ProblemKind::JobFailed | ProblemKind::JobMissed | ProblemKind::JobSkipped
+        );
+        if is_of_job && condition == Some(Condition::Starting) && !is_covered {
+            return;
+        }
 
         self.condition = condition;
         let is_covered = is_covered || condition == Some(Condition::Failed);
@@ -261,17 +297,14 @@ impl Problem {
         let is_calm = match condition {
             _ if is_covered => false,
             None | Some(Condition::Healthy | Condition::Stopped) => true,
-            // A supervisor with a degraded child may be about to give up again, or the child may be another
-            // matter.
-            Some(Condition::Degraded) => now >= self.last_active + FLAP_WINDOW,
+            Some(Condition::Degraded) => !is_in_doubt,
             Some(_) => false,
         };
         self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(now));
 
         let may_return =
             matches!(condition, Some(Condition::Healthy | Condition::Degraded)) || self.fault.path.is_empty();
-        let is_too_short = self.calm_since.is_some_and(|since| now < since + self.inherited_uptime);
-        if may_return && (is_in_doubt || is_too_short) {
+        if may_return && is_in_doubt {
             return;
         }
         self.was_calm |= is_calm;
@@ -436,12 +469,36 @@ impl Tracker {
     }
 
     /// Prepares stored problems for a new daemon. Nothing is known about the time in which no daemon ran.
-    pub(super) fn resume(&mut self) {
+    pub(super) fn resume(&mut self, now: u64) {
         for problem in self.problems.values_mut() {
             problem.calm_since = None;
+            // After a boot, an outage needs minutes to become critical again, which must not be news.
+            problem.last_critical = now;
             problem.inherited_uptime = problem.inherited_uptime.max(problem.fault.uptime_needed);
         }
         self.signs.values_mut().for_each(|signs| signs.active_since = None);
+    }
+
+    /// Adds to a survey whether the root causes of the open problems work again. `row` finds a child's record.
+    pub(super) fn add_proofs<'a>(
+        &self,
+        survey: &mut Survey,
+        row: impl Fn(&str) -> Option<Cow<'a, ChildState>>,
+        now: Moment,
+    ) {
+        for (key, problem) in self.problems.iter().filter(|(_, problem)| problem.is_open()) {
+            let Some(culprit) = row(&problem.fault.culprit) else { continue };
+            let was_healthy = problem.calm_since.is_some() && problem.condition == Some(Condition::Healthy);
+
+            if problem.doubts(&culprit, now) {
+                survey.unproven.insert(culprit.path.clone());
+            } else if let Some(condition @ Condition::Starting) = survey.conditions.get_mut(key)
+                && was_healthy
+            {
+                // The start of a job is not a fault, neither of the job nor of its supervisors.
+                *condition = Condition::Healthy;
+            }
+        }
     }
 
     /// Returns the faults of a survey by key, together with those that events have reported.
@@ -496,9 +553,14 @@ impl Tracker {
         let explained = self.explained_supervisors(&faults);
         let affected: HashSet<&String> = faults.values().flat_map(|fault| &fault.affected).collect();
         self.unconfirmed.clear();
+        // A shutdown neither opens nor resolves the problem of a row. The next daemon continues with it.
+        let is_frozen = |key: &str, fault: &Finding| survey.is_shutting_down && key == fault.path;
 
         // A supervisor sorts before its children, so its problem is open when they are looked at.
         for (key, fault) in &faults {
+            if is_frozen(key, fault) && fault.kind != ProblemKind::TreeEnded {
+                continue;
+            }
             if !self.is_covered(fault, &explained) {
                 self.see(now, key, fault, is_last);
             } else if let Some(problem) = self.problems.get_mut(key).filter(|problem| problem.is_open()) {
@@ -516,7 +578,7 @@ impl Tracker {
             };
             problem.failures = signs.failures;
             signs.last = now;
-            if is_gone && !is_last {
+            if is_gone && !is_last && !is_frozen(key, &problem.fault) {
                 let is_covered = affected.contains(key)
                     || problem.label.kind == ProblemKind::CrashLoop && explained.contains(key);
                 problem.has_group_given_up = survey.given_up.iter().any(|group| is_within(key, group));

@@ -200,7 +200,7 @@ impl World {
                 self.state.silences.add(now, silence, &self.state.tracker);
 
                 let problem = self.state.tracker.problems.get(service.path);
-                service.is_acknowledged = problem.is_some_and(|problem| problem.phase == Phase::Active);
+                service.is_acknowledged = problem.is_some_and(|problem| problem.is_open());
             }
             _ => self.lamp_stopped = self.lamp_stopped.xor(Some(now)),
         }

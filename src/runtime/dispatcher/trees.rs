@@ -42,6 +42,7 @@ impl Dispatcher {
     pub(super) fn shut_down(&mut self, who: Who) {
         self.requests.requester = Some(who);
         self.trees.shutdown = self.trees.shutdown.max(ShutdownState::Orderly);
+        self.publisher.announce_shutdown();
         self.context.os.ending();
         self.abandon_first();
         for tree in self.trees.running.clone() {

@@ -32,6 +32,8 @@ pub(in crate::runtime) struct Publication {
     next: Notify,
     /// Whether events have been recorded that the view does not reflect yet.
     behind: AtomicBool,
+    /// Whether the daemon stops its trees in order to exit.
+    pub(in crate::runtime) is_shutting_down: AtomicBool,
 }
 
 impl Publication {
@@ -160,6 +162,11 @@ impl Publisher {
     /// Returns whether there are unpublished changes.
     pub(in crate::runtime) fn has_changes(&self) -> bool {
         !self.changed.is_empty()
+    }
+
+    /// Announces that all further views show a shutdown.
+    pub(in crate::runtime) fn announce_shutdown(&self) {
+        self.publication.is_shutting_down.store(true, Ordering::Relaxed);
     }
 
     /// Announces that the next view is deferred briefly.
