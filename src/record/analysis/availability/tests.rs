@@ -410,6 +410,23 @@ fn host_downtime_is_planned_downtime() {
 }
 
 #[test]
+fn a_shutdown_excuses_an_outage_only_until_the_next_start() {
+    for is_orderly in [true, false] {
+        let mut rows = two_services(&[
+            (20, 2, "t/a", "ended", CRASH),
+            (30, 3, "t", if is_orderly { "tree_ended" } else { "note" }, &[("how", "stopped")]),
+            (50, 0, "", "daemon_started", &[("boot", "two")]),
+            (50, 1, "t", "starting", NONE),
+            (50, 1, "t/a", "starting", NONE),
+        ]);
+        check(&figures(&rows, 200, true), "t/a", [10, 160, 30, 0], 2);
+
+        rows.push((55, 1, "t/a", "ready", NONE));
+        check(&figures(&rows, 200, true), "t/a", [155, 10, 35, 0], 1);
+    }
+}
+
+#[test]
 fn without_a_daemon_the_time_after_the_last_event_is_unknown() {
     check(&figures(&two_services(&[(40, 0, "t", "note", NONE)]), 100, false), "t/a", [30, 0, 10, 60], 0);
 }

@@ -164,6 +164,36 @@ fn a_crash_loop_stays_open_while_it_is_a_problem() {
 }
 
 #[test]
+fn a_crash_loop_that_a_shutdown_interrupts_is_one_incident_and_has_not_recovered() {
+    let failures = |events| -> Vec<_> {
+        all(events).iter().filter(|it| it.kind == Kind::Failure).map(|it| (it.outcome, it.ended)).collect()
+    };
+    let mut events: Vec<FactLine> = crash(1000, "t/a").into();
+    events.extend([
+        event(2000, 0, "t/a", 0, "problem_opened").with("problem", "restart").with("since", 1000),
+        event(3000, 7, "t", 1, "asked"),
+        event(3001, 7, "t/a", 1001, "asked").with("signal", "SIGTERM"),
+        event(3002, 7, "t", 1, "tree_ended").with("how", "stopped"),
+        event(5 * MINUTE, 0, "", 0, "daemon_started"),
+    ]);
+    assert_eq!(failures(events.clone()), [(Outcome::Open, None)]);
+
+    events
+        .extend([event(6 * MINUTE, 1, "t/a", 2, "ready"), event(7 * MINUTE, 0, "t/a", 0, "problem_closed")]);
+    assert_eq!(failures(events), [(Outcome::Recovered, Some(6 * MINUTE))]);
+}
+
+#[test]
+fn a_parking_is_one_escalation() {
+    let [ended, _] = crash(5, "t/a");
+    let exceeded = event(6, 5, "t/a", 5, "limit_exceeded").with("then", "park");
+    let found = all([ended, exceeded, event(7, 5, "t/a", 5, "parked")]);
+
+    let texts: Vec<&str> = found[0].escalations.iter().map(|step| step.text.as_str()).collect();
+    assert_eq!(texts, ["restart limit exceeded: parked"]);
+}
+
+#[test]
 fn trouble_without_an_exit_is_an_incident() {
     for (begin, end) in
         [("health_failing", "health_restored"), ("job_skipped", "done"), ("problem_opened", "problem_closed")]

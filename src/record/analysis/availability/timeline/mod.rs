@@ -28,6 +28,7 @@ use std::sync::Arc;
 use woodward_engine::ByApply;
 
 use crate::plan::ChildPath;
+use crate::record::analysis::condition::PROBLEM_AFTER;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{Command, Failure, Meaning};
@@ -120,6 +121,8 @@ pub(super) struct TimelineBuilder {
     held: HashMap<String, Arc<Cause>>,
     /// For each root cause, the other children that have gone down because of it. Some may be up again.
     followers: HashMap<String, HashSet<String>>,
+    /// For each root cause, the children that it kept down when their tree or their host went down.
+    interrupted: HashMap<String, Vec<(String, Arc<Cause>)>>,
     jobs: HashSet<String>,
     /// The paths with a saved stop. They stay in their tree although a new daemon has no event about them.
     saved_stops: HashSet<String>,
@@ -156,6 +159,8 @@ struct Track {
     is_starting: bool,
     /// Whether it is down only because of the child that `cause` names.
     is_following: bool,
+    /// Whether it counts as down only because it was down before a shutdown.
+    is_presumed_down: bool,
     /// Why it is down although it is running.
     impairment: Option<Impairment>,
     supervisor: bool,
@@ -180,6 +185,7 @@ impl Track {
         if condition == self.condition {
             return;
         }
+        self.is_presumed_down = false;
         let from = self.since;
         self.since = at.max(from);
         let before = std::mem::replace(&mut self.condition, condition);
@@ -210,6 +216,7 @@ impl TimelineBuilder {
             origins: HashMap::new(),
             held: HashMap::new(),
             followers: HashMap::new(),
+            interrupted: HashMap::new(),
             jobs: HashSet::new(),
             saved_stops: HashSet::new(),
             ended_trees: HashSet::new(),
@@ -233,6 +240,7 @@ impl TimelineBuilder {
             origins: self.origins.clone(),
             held: self.held.clone(),
             followers: self.followers.clone(),
+            interrupted: self.interrupted.clone(),
             jobs: self.jobs.clone(),
             saved_stops: self.saved_stops.clone(),
             ended_trees: self.ended_trees.clone(),
@@ -286,7 +294,10 @@ impl TimelineBuilder {
         let fresh = self.ensure_track(fact);
 
         match meaning {
-            Meaning::Starting => self.on_starting(fact, &origin, fresh),
+            Meaning::Starting => {
+                self.on_starting(fact, &origin, fresh);
+                self.continue_outage(path);
+            }
             Meaning::Adopted => self.on_adopted(fact),
             Meaning::Ready => {
                 self.mark_up(path, false);
@@ -329,6 +340,7 @@ impl TimelineBuilder {
             Meaning::TreeEnd { is_failure } => {
                 self.ended_trees.insert(path.to_owned());
                 if !is_failure {
+                    self.interrupt_outages(path);
                     self.mark_planned(path, &new_cause(path, "the tree has ended"));
                 }
             }
@@ -338,6 +350,10 @@ impl TimelineBuilder {
 
     fn mark_up(&mut self, path: &str, is_done: bool) {
         let Some(track) = self.tracks.get_mut(path) else { return };
+        // The shutdown has cured the fault, so this was an ordinary start.
+        if track.is_presumed_down && self.at < track.since + PROBLEM_AFTER.as_millis() as u64 {
+            (track.condition, track.cause) = (Condition::Planned, new_cause(path, "was being started"));
+        }
         track.set(self.at, Condition::Up, self.no_cause.clone());
         track.done = is_done;
         track.is_starting = false;
@@ -350,6 +366,9 @@ impl TimelineBuilder {
         let rebooted = last.is_some() && self.boot.is_some() && last != self.boot;
         self.gap = (!self.tracks.is_empty()).then_some(Gap { from: before, rebooted });
         self.daemon_start = self.at;
+        if rebooted {
+            self.interrupt_outages("");
+        }
         if !follows {
             self.origins.clear();
         }
@@ -402,6 +421,7 @@ impl TimelineBuilder {
             is_removed: false,
             is_starting: false,
             is_following: false,
+            is_presumed_down: false,
             impairment: None,
             supervisor: fact.starts_supervisor(),
         };
@@ -542,6 +562,7 @@ impl TimelineBuilder {
     fn count_exit_as_fault(&mut self, path: &str) {
         if let Some(track) = self.tracks.get_mut(path) {
             track.exited_normally = false;
+            track.is_presumed_down = false;
         }
     }
 

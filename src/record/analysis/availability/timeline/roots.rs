@@ -30,6 +30,31 @@ impl TimelineBuilder {
         });
     }
 
+    /// Remembers the outages at and below `top`, which a shutdown excuses only until the next start.
+    pub(super) fn interrupt_outages(&mut self, top: &str) {
+        for path in self.tracked_within(top) {
+            let Some(track) = self.tracks.get(&path) else { continue };
+            if track.condition == Condition::Down && !track.exited_normally && !self.jobs.contains(&path) {
+                self.interrupted
+                    .entry(track.cause.path.clone())
+                    .or_default()
+                    .push((path, track.cause.clone()));
+            }
+        }
+    }
+
+    /// Continues the interrupted outage of a root cause that is being started.
+    pub(super) fn continue_outage(&mut self, root: &str) {
+        for (path, cause) in self.interrupted.remove(root).unwrap_or_default() {
+            let Some(track) = self.tracks.get_mut(&path) else { continue };
+            if track.condition == Condition::Planned && !self.saved_stops.contains(&path) {
+                track.set(self.at, Condition::Down, cause);
+                track.is_presumed_down = true;
+                self.follow(&path);
+            }
+        }
+    }
+
     /// Attributes the last exit of a child to whatever has taken its dependency down. `origin` is that of the
     /// dependency's incident.
     pub(super) fn on_blame(&mut self, blame: &FactLine, dependency: &str, origin: Origin) {

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 
 use woodward_engine::ByApply;
+use woodward_engine::spec::Exhausted;
 
 use super::{Action, Escalation, Incident, Kind, Outcome, Query, has_failed};
 use crate::plan::ChildPath;
@@ -55,6 +56,8 @@ struct Draft {
     is_plain_apply: bool,
     /// How the service at which it began has failed last.
     last_summary: Option<String>,
+    /// Its last escalation is an exceeded limit that parks a child.
+    is_parking: bool,
 }
 
 impl Draft {
@@ -233,6 +236,7 @@ impl Builder {
             is_merged: false,
             is_plain_apply: false,
             last_summary: None,
+            is_parking: false,
         });
         self.drafts.len() - 1
     }
@@ -264,11 +268,25 @@ impl Builder {
 
     /// Ends the failures at or below the event's path, because those services are no longer meant to run.
     fn give_up_on(&mut self, fact: &FactLine) {
-        self.close_problems_within(&fact.path, fact.at, Outcome::Stopped);
+        let is_end_of_tree = fact.has_kind(EventKind::TreeEnded);
+        let is_shutdown = is_end_of_tree && self.shutting_down.remove(&fact.path);
+
+        // A problem continues after the next start, and so does its incident.
+        let mut continued: HashSet<usize> = HashSet::new();
+        if is_shutdown {
+            continued.extend(self.problems.values());
+        } else {
+            self.close_problems_within(&fact.path, fact.at, Outcome::Stopped);
+        }
+
         // A tree that an operator has stopped keeps its incident open, but a shutdown is complete at its end.
-        let is_final = !fact.has_kind(EventKind::TreeEnded) || self.shutting_down.remove(&fact.path);
+        let is_final = !is_end_of_tree || is_shutdown;
         for (path, number) in self.down_within(&fact.path) {
-            if self.drafts[number].incident.kind == Kind::Failure || is_final {
+            if let Some(&problem) = self.problems.get(&path) {
+                self.take_down(&path, fact.at, problem);
+            } else if !continued.contains(&number)
+                && (self.drafts[number].incident.kind == Kind::Failure || is_final)
+            {
                 self.release(&path, fact.at, Outcome::Stopped);
             }
         }
@@ -341,6 +359,7 @@ impl Builder {
             if is_news {
                 let news = Escalation { at: fact.at, path: fact.path.clone(), text: failure.describe(fact) };
                 push_limited(&mut incident.escalations, news, MAX_ESCALATIONS);
+                draft.is_parking = false;
             }
         }
 
@@ -417,10 +436,18 @@ impl Builder {
         let number = of_generation.map(|last| last.1).or_else(|| self.by_number.get(&fact.incident).copied());
         // The last events of a tree can carry the number of its first start.
         let below = || self.down_within(&fact.path).into_iter().map(|(_, number)| number).max();
-        if let Some(number) = number.or_else(below) {
-            let escalation = Escalation { at: fact.at, path: fact.path.clone(), text: fact.text.clone() };
-            push_limited(&mut self.drafts[number].incident.escalations, escalation, MAX_ESCALATIONS);
+        let Some(number) = number.or_else(below) else { return };
+
+        let Draft { incident, is_parking, .. } = &mut self.drafts[number];
+        let mut text = fact.text.clone();
+        if *is_parking && fact.has_kind(EventKind::Parked) {
+            incident.escalations.pop();
+            text = format!("restart limit exceeded: {text}");
         }
+        *is_parking = matches!(fact.event(), Event::LimitExceeded { then: Some(Exhausted::Park), .. });
+
+        let escalation = Escalation { at: fact.at, path: fact.path.clone(), text };
+        push_limited(&mut incident.escalations, escalation, MAX_ESCALATIONS);
     }
 
     /// Adds a command to the incidents that have services down at or below its path. Returns the command,
