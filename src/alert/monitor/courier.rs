@@ -12,6 +12,7 @@ use super::{Attachment, Options};
 use crate::alert::Alerter;
 use crate::alert::transport::DeliveryError;
 use crate::os::clock;
+use crate::record::analysis::condition::RowFault;
 use crate::record::format::{is_within, printable};
 use crate::record::{EXCERPT_WINDOW, excerpt};
 use crate::runtime::Handle;
@@ -166,9 +167,13 @@ fn last_lines(runtime: &Handle, path: &str) -> Vec<String> {
     lines.iter().map(|line| printable(&hide(secrets, &line.text)).into_owned()).collect()
 }
 
-/// Returns whether the lines that a message would quote for `path` have the system's text for a full disk.
-pub(super) fn reports_full_disk(runtime: &Handle, path: &str) -> bool {
-    let lines = excerpt(&runtime.record().lines(&[path.to_owned()], EXCERPT_WINDOW), QUOTED_LINES);
+/// Returns whether the cause of a fault, or the lines that a message would quote for it, have the system's text
+/// for a full disk.
+pub(super) fn reports_full_disk(runtime: &Handle, fault: &RowFault) -> bool {
+    let is_report = |text: &str| text.to_lowercase().contains("no space left on device");
+    let lines = || runtime.record().lines(std::slice::from_ref(&fault.culprit), EXCERPT_WINDOW);
 
-    lines.iter().any(|line| line.text.to_lowercase().contains("no space left on device"))
+    is_report(&fault.cause)
+        || !fault.culprit.is_empty()
+            && excerpt(&lines(), QUOTED_LINES).iter().any(|line| is_report(&line.text))
 }

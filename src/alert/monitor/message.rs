@@ -42,7 +42,8 @@ fn headline(item: &Item) -> (String, String) {
     let fault = &problem.fault;
     let Some((_, condition)) = problem.resolution() else {
         let prefix = if item.occasion == Occasion::Reminder { "Still open: " } else { "" };
-        return (format!("{prefix}{}", problem.summary()), problem.label.current_kind().to_string());
+        let suffix = if fault.lacks_space { ": no space left on a disk" } else { "" };
+        return (format!("{prefix}{}{suffix}", problem.summary()), problem.label.current_kind().to_string());
     };
 
     let kind = &fault.kind;

@@ -42,6 +42,8 @@ const LAST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOCK_TOLERANCE: u64 = 1000;
 /// The number of affected paths that an event names.
 const MAX_RECORDED_PATHS: usize = 1000;
+/// The number of faults whose output a survey searches for a full disk.
+const MAX_SEARCHED_FAULTS: usize = 100;
 
 type Events = broadcast::Receiver<Arc<FactLine>>;
 
@@ -245,10 +247,9 @@ impl Task {
 
         self.events.check_rollbacks(|tree| runtime.revisions().can_roll_back(tree));
         self.events.complete(&mut survey, is_last);
-        if survey.faults.iter().any(|fault| fault.kind.is_about_storage()) {
-            for finding in survey.faults.iter_mut().filter(|finding| !finding.culprit.is_empty()) {
-                finding.fault.lacks_space = reports_full_disk(runtime, &finding.culprit);
-            }
+        // The faults of the host are the last ones, and the likeliest to be about a disk.
+        for finding in survey.faults.iter_mut().rev().take(MAX_SEARCHED_FAULTS) {
+            finding.fault.lacks_space = reports_full_disk(runtime, finding);
         }
         self.events.retain(|path| survey.conditions.contains_key(path) || tracker.follows(path));
 

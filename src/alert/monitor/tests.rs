@@ -835,6 +835,7 @@ fn services_that_crash_on_a_full_disk_share_its_alert_and_its_recovery() {
 
         assert_eq!(night.sent.len(), expected, "{:?}", night.subjects());
         assert_eq!(night.sent[0].severity, Severity::Critical);
+        assert_eq!(night.subjects()[0].contains("no space left on a disk"), lacks_space);
     }
 }
 

@@ -178,7 +178,7 @@ pub(crate) fn summary(fault: &RowFault) -> String {
         ProblemKind::TreeEnded => "gave up",
         ProblemKind::CrashLoop if fault.root_cause == Some(Cause::Exited { code: 0 }) => "keeps restarting",
         ProblemKind::JobMissed => "has missed a run",
-        ProblemKind::JobSkipped if fault.is_failure => "has a run that does not finish",
+        ProblemKind::JobSkipped => "overruns its schedule",
         ProblemKind::OutOfMemory => "ran out of memory",
         ProblemKind::LeftDrained => "was left drained",
         ProblemKind::BusyDrainFailed => "cannot be drained",

@@ -56,7 +56,7 @@ pub(crate) struct RowFault {
     /// Whether that time counts only up to the last sign of work.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_work: bool,
-    /// Whether the culprit has reported a full disk while woodward could not write either.
+    /// Whether its cause, or the last output of the culprit, reports a full disk.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_space: bool,
     #[serde(skip)]

@@ -121,7 +121,7 @@ pub(in crate::record) fn explain_with(
 
     let why = Why {
         path: known.path.to_owned(),
-        answer: answer::answer(present, &chain),
+        answer: answer::answer(present, &chain) + &earlier_give_up(known, &chain).unwrap_or_default(),
         facts,
         left_out,
         now: outlook::now(present),
@@ -135,6 +135,16 @@ pub(in crate::record) fn explain_with(
     // The events and the output of an earlier run explain nothing.
     let answer = format!("{} was not started because its configuration is invalid: {detail}", known.path);
     Why { answer, facts: Vec::new(), left_out: 0, now: None, next: hint, lines: Vec::new(), ..why }
+}
+
+/// Describes the give-up that has ended the previous run of the tree, if the chain is the start after it.
+fn earlier_give_up(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
+    let start = chain.cause().filter(|cause| cause.has_kind(EventKind::Starting))?;
+    let position = known.facts.iter().position(|fact| std::ptr::eq(fact, start))?;
+    let mut own = known.facts[..position].iter().filter(|fact| fact.path == start.path);
+    let end = own.rfind(|fact| fact.has_kind(EventKind::Starting) || fact.has_kind(EventKind::TreeEnded))?;
+
+    Some(format!("; before this start, {} gave up because of {}", end.path, end.give_up_text()?))
 }
 
 /// Returns the error and the way to fix it, if the path is a tree whose last start found it invalid.
