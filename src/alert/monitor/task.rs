@@ -26,7 +26,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{Event, ProblemEntry};
 use crate::record::format::{is_within, span};
-use crate::record::state::Moment;
+use crate::record::state::{Cause, Moment};
 use crate::runtime::Handle;
 use crate::util::task::spawn;
 
@@ -254,14 +254,19 @@ impl Task {
         self.events.retain(|path| survey.conditions.contains_key(path) || tracker.follows(path));
 
         // The cluster moves a failover group that gave up, and reports the move or that no node is left.
-        for group in &survey.groups {
-            if survey.faults.iter().any(|fault| fault.path == *group && fault.kind == ProblemKind::TreeEnded)
-            {
-                survey.given_up.push(group.clone());
-                survey.faults.retain(|fault| !is_within(&fault.path, group));
-                let within = survey.conditions.iter_mut().filter(|(path, _)| is_within(path, group));
-                within.for_each(|(_, condition)| *condition = Condition::Stopped);
-            }
+        let has_given_up = |group: &&String| {
+            survey.faults.iter().any(|it| it.path == **group && it.kind == ProblemKind::TreeEnded)
+        };
+        survey.given_up.extend(survey.groups.iter().filter(has_given_up).cloned());
+
+        // The problems of a group end on a node that it has left, unless its files there are invalid.
+        for group in survey.given_up.iter().chain(&survey.elsewhere) {
+            let is_invalid = |it: &Finding| matches!(it.root_cause, Some(Cause::InvalidConfiguration { .. }));
+            let is_standby = !survey.given_up.contains(group);
+            survey.faults.retain(|fault| !is_within(&fault.path, group) || is_standby && is_invalid(fault));
+
+            let within = survey.conditions.iter_mut().filter(|(path, _)| is_within(path, group));
+            within.for_each(|(_, condition)| *condition = Condition::Stopped);
         }
 
         survey.faults.extend(super::failed_release::finding(runtime));

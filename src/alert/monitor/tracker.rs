@@ -240,6 +240,11 @@ impl Problem {
             self.label.later_kind = (kind != self.label.kind).then_some(kind);
         }
 
+        // The name must not go on blaming an earlier revision.
+        if fault.needs_rollback || self.fault.needs_rollback {
+            self.name = Some(fault.summary());
+        }
+
         self.was_announced_elsewhere |=
             self.is_delegated() && !fault.is_failure && now >= self.opened + ANNOUNCED_WITHIN;
         if fault.uptime_needed >= self.inherited_uptime && (fault.needs_work || !self.fault.needs_work) {
