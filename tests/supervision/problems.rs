@@ -205,3 +205,52 @@ fn the_next_step_for_a_parked_pool_leads_to_its_repair() {
     assert!(why.contains("woodward start t/pool"), "{why}");
     bed.stop();
 }
+
+#[test]
+fn a_crash_loop_that_is_parked_later_takes_on_that_kind() {
+    let tree = "id = 't'\n[[child]]\nid = 'driver'\nbackoff = false\nrestart_prevent_exit_status = [3]\n\
+                limit = { intensity = 1000, period = '1s', exhausted = 'park' }\n\
+                command = ['sh', '-c', 'sleep 0.5; [ -e ${dir}/dead ] && exit 3; exit 1']\n";
+    let bed = start("", tree);
+    assert_eq!(message(&bed, "t/driver")["kind"], "restart");
+
+    bed.write("dead", "");
+    assert_eq!(message(&bed, "t/driver is parked")["kind"], "parked");
+    assert_eq!(list(&bed)["problems"][0]["kind"], "parked");
+    assert!(bed.client_ok(&["metrics"]).contains("path=\"t/driver\",kind=\"parked\""));
+    bed.stop();
+}
+
+#[test]
+fn a_shutdown_does_not_end_a_problem_or_its_acknowledgement() {
+    let tree = "id = 't'\n[[child]]\nid = 'slow'\nshutdown = '1h'\nready.log = 'ready'\n\
+                command = ['sh', '-c', 'trap : TERM; echo ready; until [ -e ${dir}/go ]; do sleep 0.2; done']\n\
+                [[child]]\nid = 'db'\ncommand = 'sleep 1000'\nlimit.intensity = 0\n";
+    let mut bed = Bed::up(tree);
+    bed.client_ok(&["signal", "db", "KILL"]);
+    wait_for_event(&bed, "problem_opened");
+    bed.client_ok(&["silence", "db", "--for", "1h"]);
+
+    bed.client_ok(&["shutdown", "--no-wait"]);
+    bed.wait("the shutdown", |bed| bed.state("t/slow") == "stopping");
+    let problem = &list(&bed)["problems"][0];
+    assert!(problem["recovering"] == false && problem["silence"].is_object(), "{problem}");
+
+    bed.write("go", "");
+    bed.wait_for_exit();
+}
+
+#[test]
+fn why_names_the_give_up_before_the_last_start() {
+    let mut bed = Bed::up("id = 't'\nintensity = 0\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n");
+    bed.client(&["signal", "db", "KILL"]);
+    bed.wait_for_exit();
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+
+    for path in ["t", "t/db"] {
+        let why = bed.client_ok(&["why", path, "--json"]);
+        assert!(why.contains("before this start, t gave up because of t/db"), "{why}");
+    }
+    bed.stop();
+}

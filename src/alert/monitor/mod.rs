@@ -17,6 +17,8 @@ pub(crate) mod finding;
 pub(crate) mod fuzz;
 mod ledger;
 mod message;
+#[cfg(test)]
+mod outage_tests;
 mod related;
 mod silences;
 mod state;

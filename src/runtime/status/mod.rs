@@ -8,3 +8,5 @@ pub(super) mod outage;
 pub(super) mod publish;
 pub(super) mod rows;
 mod runbooks;
+#[cfg(all(test, feature = "full"))]
+pub(crate) mod virtual_host;
