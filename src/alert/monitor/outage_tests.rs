@@ -177,9 +177,11 @@ fn judge(interval: u64, pair: [&'static str; 2]) {
 
 /// Lets each service have the first fault once, and the second fault once.
 fn judge_pairs(interval: u64) {
-    for (at, first) in SERVICES.into_iter().enumerate() {
-        judge(interval, [first, SERVICES[(at + 1) % SERVICES.len()]]);
-    }
+    std::thread::scope(|scope| {
+        for (at, first) in SERVICES.into_iter().enumerate() {
+            scope.spawn(move || judge(interval, [first, SERVICES[(at + 1) % SERVICES.len()]]));
+        }
+    });
 }
 
 #[test]

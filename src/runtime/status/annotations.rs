@@ -190,7 +190,11 @@ impl Annotations {
         let path = engine.path(blame.path);
         let dependency = engine.path(blame.dependency);
         let missing = engine.row(blame.dependency).filter(|row| row.state != State::Up);
-        let missing_for = missing.map(|row| now.since(row.since)).unwrap_or_default();
+        // Each retry of the dependency begins a new state, but not a new outage.
+        let outage = self.get(&dependency).and_then(|it| it.outage.as_deref());
+        let down_since = missing.map(|row| outage.map_or(row.since, |outage| outage.since.min(row.since)));
+        let since = down_since.into_iter().chain(engine.failing_since(blame.dependency)).min();
+        let missing_for = since.map(|since| now.since(since)).unwrap_or_default();
 
         let annotation = self.get_or_insert(&path);
         let worked_alone =

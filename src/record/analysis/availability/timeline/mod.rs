@@ -121,8 +121,8 @@ pub(super) struct TimelineBuilder {
     held: HashMap<String, Arc<Cause>>,
     /// For each root cause, the other children that have gone down because of it. Some may be up again.
     followers: HashMap<String, HashSet<String>>,
-    /// For each root cause, the children that it kept down when their tree or their host went down.
-    interrupted: HashMap<String, Vec<(String, Arc<Cause>)>>,
+    /// The causes of the children that were down when their tree was shut down.
+    interrupted: HashMap<String, Arc<Cause>>,
     jobs: HashSet<String>,
     /// The paths with a saved stop. They stay in their tree although a new daemon has no event about them.
     saved_stops: HashSet<String>,
@@ -185,7 +185,11 @@ impl Track {
         if condition == self.condition {
             return;
         }
-        self.is_presumed_down = false;
+        // If the shutdown has cured the fault, this was an ordinary start.
+        if std::mem::take(&mut self.is_presumed_down) && at < self.since + PROBLEM_AFTER.as_millis() as u64 {
+            (self.condition, self.cause) = (Condition::Planned, new_cause("", "the tree was being started"));
+        }
+
         let from = self.since;
         self.since = at.max(from);
         let before = std::mem::replace(&mut self.condition, condition);
@@ -294,10 +298,7 @@ impl TimelineBuilder {
         let fresh = self.ensure_track(fact);
 
         match meaning {
-            Meaning::Starting => {
-                self.on_starting(fact, &origin, fresh);
-                self.continue_outage(path);
-            }
+            Meaning::Starting => self.on_starting(fact, &origin, fresh),
             Meaning::Adopted => self.on_adopted(fact),
             Meaning::Ready => {
                 self.mark_up(path, false);
@@ -350,10 +351,6 @@ impl TimelineBuilder {
 
     fn mark_up(&mut self, path: &str, is_done: bool) {
         let Some(track) = self.tracks.get_mut(path) else { return };
-        // The shutdown has cured the fault, so this was an ordinary start.
-        if track.is_presumed_down && self.at < track.since + PROBLEM_AFTER.as_millis() as u64 {
-            (track.condition, track.cause) = (Condition::Planned, new_cause(path, "was being started"));
-        }
         track.set(self.at, Condition::Up, self.no_cause.clone());
         track.done = is_done;
         track.is_starting = false;
@@ -366,9 +363,6 @@ impl TimelineBuilder {
         let rebooted = last.is_some() && self.boot.is_some() && last != self.boot;
         self.gap = (!self.tracks.is_empty()).then_some(Gap { from: before, rebooted });
         self.daemon_start = self.at;
-        if rebooted {
-            self.interrupt_outages("");
-        }
         if !follows {
             self.origins.clear();
         }
@@ -434,6 +428,7 @@ impl TimelineBuilder {
         let gap = self.gap;
         if !fact.path.contains('/') {
             self.ended_trees.remove(&fact.path);
+            self.continue_outages(&fact.path);
         }
 
         let Some(track) = self.tracks.get_mut(&fact.path) else { return };
@@ -447,6 +442,7 @@ impl TimelineBuilder {
         track.generation = fact.generation;
         match (track.condition, died_in) {
             (Condition::Up, _) if track.done => {}
+            _ if track.is_presumed_down => {}
             (Condition::Up | Condition::Down, Some(gap)) if gap.rebooted => {
                 track.set(gap.from, Condition::Planned, new_cause("", "the host was down"));
             }
@@ -588,9 +584,13 @@ impl TimelineBuilder {
     /// Called when a tree is ready. Children that its new daemon has not mentioned are no longer in the tree.
     fn remove_unmentioned(&mut self, root: &str) {
         let Some(gap) = self.gap else { return };
+        let has_outage =
+            self.tracks.values().any(|track| track.mentioned && track.condition == Condition::Down);
+
         for (path, track) in &mut self.tracks {
             let is_stopped = || ChildPath::new(path).with_ancestors().any(|it| self.saved_stops.contains(it));
-            if !track.mentioned && is_within(path, root) && !is_stopped() {
+            let may_wait = track.is_presumed_down && has_outage;
+            if !track.mentioned && !may_wait && is_within(path, root) && !is_stopped() {
                 track.set(gap.from, Condition::Absent, self.no_cause.clone());
             }
         }

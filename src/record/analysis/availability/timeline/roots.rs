@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Cause, Condition, Origin, TimelineBuilder, new_cause, shared};
 use crate::record::events::fact::FactLine;
 use crate::record::events::meaning::{BLAME_DELAY, Opened};
+use crate::record::format::is_within;
 
 impl TimelineBuilder {
     /// Notes that a child is down because of the child that its cause names, unless that is the child itself.
@@ -30,24 +31,33 @@ impl TimelineBuilder {
         });
     }
 
-    /// Remembers the outages at and below `top`, which a shutdown excuses only until the next start.
-    pub(super) fn interrupt_outages(&mut self, top: &str) {
-        for path in self.tracked_within(top) {
-            let Some(track) = self.tracks.get(&path) else { continue };
-            if track.condition == Condition::Down && !track.exited_normally && !self.jobs.contains(&path) {
-                self.interrupted
-                    .entry(track.cause.path.clone())
-                    .or_default()
-                    .push((path, track.cause.clone()));
+    /// Remembers the outages in a tree, which its shutdown excuses only until the next start.
+    pub(super) fn interrupt_outages(&mut self, tree: &str) {
+        for (path, track) in self.tracks.iter().filter(|(path, _)| is_within(path, tree)) {
+            if track.condition == Condition::Down && !track.exited_normally {
+                self.interrupted.insert(path.clone(), track.cause.clone());
             }
         }
     }
 
-    /// Continues the interrupted outage of a root cause that is being started.
-    pub(super) fn continue_outage(&mut self, root: &str) {
-        for (path, cause) in self.interrupted.remove(root).unwrap_or_default() {
+    /// Continues the outages that a shutdown or a power loss has interrupted, because their tree starts.
+    pub(super) fn continue_outages(&mut self, tree: &str) {
+        for path in self.tracked_within(tree) {
             let Some(track) = self.tracks.get_mut(&path) else { continue };
-            if track.condition == Condition::Planned && !self.saved_stops.contains(&path) {
+            let mut cause = self.interrupted.remove(&path);
+            if let Some(gap) = self.gap
+                && gap.rebooted
+                && !track.mentioned
+                && track.condition == Condition::Down
+                && !track.exited_normally
+            {
+                cause = Some(track.cause.clone());
+                track.set(gap.from, Condition::Planned, new_cause("", "the host was down"));
+            }
+
+            if let Some(cause) = cause
+                && !self.saved_stops.contains(&path)
+            {
                 track.set(self.at, Condition::Down, cause);
                 track.is_presumed_down = true;
                 self.follow(&path);
@@ -122,11 +132,12 @@ impl TimelineBuilder {
         }
     }
 
-    /// Stops counting the children that only the problem of `root` has named. A job has no event when it
+    /// Stops counting the children that only the problem of `root` has kept down. A job has no event when it
     /// stops waiting, so it would otherwise stay down until its first run.
     pub(super) fn forget_unstarted_followers(&mut self, root: &str) {
-        for path in self.followers.get(root).into_iter().flatten() {
-            if let Some(track) = self.tracks.get_mut(path).filter(|track| track.generation == 0) {
+        for path in self.followers.get(root).into_iter().flatten().map(String::as_str).chain([root]) {
+            let Some(track) = self.tracks.get_mut(path) else { continue };
+            if track.generation == 0 && path != root || track.is_presumed_down && !track.mentioned {
                 track.set(self.at, Condition::Absent, self.no_cause.clone());
             }
         }
