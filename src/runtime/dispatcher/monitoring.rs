@@ -34,9 +34,9 @@ fn previous_run(annotation: Option<&Annotation>) -> PreviousRun {
     let Some(annotation) = annotation else { return PreviousRun::Fine };
 
     match annotation.cause.as_deref() {
-        _ if annotation.has_failed_by_itself => PreviousRun::Failed,
-        Some(Cause::DependencyDown { .. }) => PreviousRun::Excused,
+        // A failure that a dependency explains is not among the failed runs.
         _ if annotation.failed_runs.is_some() => PreviousRun::Failed,
+        Some(Cause::DependencyDown { .. }) => PreviousRun::Excused,
         _ => PreviousRun::Fine,
     }
 }

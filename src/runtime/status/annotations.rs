@@ -189,12 +189,8 @@ impl Annotations {
     pub(in crate::runtime) fn blame(&mut self, blame: &Blame, engine: &Engine, now: Time) -> bool {
         let path = engine.path(blame.path);
         let dependency = engine.path(blame.dependency);
-        let missing = engine.row(blame.dependency).filter(|row| row.state != State::Up);
-        // Each retry of the dependency begins a new state, but not a new outage.
-        let outage = self.get(&dependency).and_then(|it| it.outage.as_deref());
-        let down_since = missing.map(|row| outage.map_or(row.since, |outage| outage.since.min(row.since)));
-        let since = down_since.into_iter().chain(engine.failing_since(blame.dependency)).min();
-        let missing_for = since.map(|since| now.since(since)).unwrap_or_default();
+        let missing_for =
+            engine.down_since(blame.dependency).map(|since| now.since(since)).unwrap_or_default();
 
         let annotation = self.get_or_insert(&path);
         let worked_alone =

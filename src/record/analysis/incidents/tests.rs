@@ -168,7 +168,7 @@ fn a_crash_loop_that_a_shutdown_interrupts_is_one_incident_and_has_not_recovered
     let failures = |events| -> Vec<_> {
         all(events).iter().filter(|it| it.kind == Kind::Failure).map(|it| (it.outcome, it.ended)).collect()
     };
-    let mut events: Vec<FactLine> = crash(1000, "t/a").into();
+    let mut events: Vec<FactLine> = [crash(500, "t/a"), crash(1000, "t/a")].concat();
     events.extend([
         event(2000, 0, "t/a", 0, "problem_opened").with("problem", "restart").with("since", 1000),
         event(3000, 7, "t", 1, "asked"),

@@ -58,6 +58,8 @@ struct Draft {
     last_summary: Option<String>,
     /// Its last escalation is an exceeded limit that parks a child.
     is_parking: bool,
+    /// When one of its services last failed.
+    last_failed: u64,
 }
 
 impl Draft {
@@ -166,6 +168,7 @@ impl Builder {
             Meaning::StopRequest { .. }
                 if parent(&fact.path).is_none() && !self.by_number.contains_key(&fact.incident) =>
             {
+                self.close_repaired_problems(&fact.path, fact.at);
                 self.command(&fact, Command::Stop);
                 self.shutting_down.insert(fact.path.clone());
             }
@@ -237,6 +240,7 @@ impl Builder {
             is_plain_apply: false,
             last_summary: None,
             is_parking: false,
+            last_failed: fact.at,
         });
         self.drafts.len() - 1
     }
@@ -337,6 +341,7 @@ impl Builder {
             self.take_down(&fact.path, fact.at, number);
         }
         let draft = &mut self.drafts[number];
+        draft.last_failed = fact.at;
         let incident = &mut draft.incident;
         incident.failures += u32::from(!is_counted);
         let lines = fact.last_lines();

@@ -12,7 +12,7 @@ use crate::record::analysis::problems::OpenProblem;
 use crate::record::events::fact::FactLine;
 use crate::record::events::meaning::{Command, Opened};
 use crate::record::events::typed::{Event, ProblemEntry};
-use crate::record::format::is_within;
+use crate::record::format::{is_within, range_within};
 use crate::record::state::Cause;
 
 impl Builder {
@@ -157,6 +157,24 @@ impl Builder {
         } else {
             draft.settle_one(at, outcome);
         }
+    }
+
+    /// Closes the problems that a shutdown finds recovering: their services are back after a single failure, or
+    /// after an operator's repair.
+    pub(super) fn close_repaired_problems(&mut self, tree: &str, at: u64) {
+        let is_repaired = |Draft { incident, down, last_failed, .. }: &Draft| {
+            let has_command = incident
+                .actions
+                .iter()
+                .any(|it| it.at >= *last_failed && it.action != Command::Silence.name());
+            *down == 1 && (incident.failures == 1 || incident.failures > 1 && has_command)
+        };
+
+        let paths: Vec<String> = range_within(&self.problems, tree)
+            .filter(|(path, number)| is_within(path, tree) && is_repaired(&self.drafts[**number]))
+            .map(|(path, _)| path.clone())
+            .collect();
+        paths.iter().for_each(|path| self.close_problem(path, at, Outcome::Recovered));
     }
 
     pub(super) fn close_problems_within(&mut self, top: &str, at: u64, outcome: Outcome) {
