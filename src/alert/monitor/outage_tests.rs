@@ -157,8 +157,11 @@ fn judge(interval: u64, pair: [&'static str; 2]) {
             assert!(truth.alerts.is_empty(), "{path} in {pair:?}: {truth:?}");
             continue;
         }
+
+        // The recorder cannot start after the boot, which the acknowledgement of the broker does not cover.
+        let has_spread = path == BROKER && pair[1] == BROKER;
         assert!(
-            truth.alerts.len() <= 2 && truth.alerts.iter().all(|at| *at <= shutdown),
+            truth.alerts.len() <= 2 && truth.alerts.iter().all(|at| *at <= shutdown || has_spread),
             "{path}: {truth:?}"
         );
         assert!(

@@ -254,7 +254,8 @@ impl Problem {
             self.affected_before.extend(self.fault.affected.iter().cloned());
         }
 
-        let needs_work = fault.needs_work || self.inherited_uptime > 0 && self.fault.needs_work;
+        let needs_work = fault.needs_work
+            || self.fault.needs_work && (self.inherited_uptime > 0 || fault.uptime_needed == 0);
         // A fault that only events report does not know the uptime.
         let uptime_needed =
             if fault.uptime_needed == 0 { self.fault.uptime_needed } else { fault.uptime_needed };

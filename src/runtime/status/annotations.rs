@@ -379,7 +379,12 @@ impl Annotations {
 
         let before = annotation.failed_runs.as_deref().copied();
         let after = match (end, fact.what) {
-            (Some(_), _) if before.is_some_and(|runs| runs.generation == fact.generation.0) => before,
+            // The stop of a hung run looks orderly, and its length proves nothing.
+            (Some(_), _) | (None, What::Ended { .. })
+                if before.is_some_and(|runs| runs.generation == fact.generation.0) =>
+            {
+                before
+            }
             (Some(end), _) => Some(before.unwrap_or_default().add(fact.generation.0, known.now, length, end)),
             (None, What::Done | What::Declined) => None,
             (None, What::Ended { .. }) => {
