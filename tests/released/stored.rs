@@ -255,11 +255,7 @@ fn units_installed_by_a_release_are_recognized_as_generated() {
         return;
     }
     for release in releases() {
-        let put = || {
-            for (name, file) in files(&release.join("units")) {
-                fs::copy(file, units.join(name)).expect("a unit can be put back");
-            }
-        };
+        let put = || restore_units(&release, &units);
         put();
         let (code, text) = does("install", &install);
         assert!(code == Some(0) && !text.contains("edited manually"), "{}: install: {text}", name(&release));
@@ -270,6 +266,17 @@ fn units_installed_by_a_release_are_recognized_as_generated() {
         let (code, text) = does("remove", &["t"]);
         assert_eq!(code, Some(0), "{}: remove: {text}", name(&release));
         assert_eq!(files(&units), BTreeMap::new(), "{}: what is left: {text}", name(&release));
+    }
+}
+
+/// Copies the units of a release. The record has no links, so each child is enabled again beside its hidden marker.
+fn restore_units(release: &Path, into: &Path) {
+    for (name, file) in files(&release.join("units")) {
+        super::write(&into.join(&name), &read(&file));
+
+        if let Some((wants, child)) = name.to_string_lossy().split_once("/.") {
+            std::os::unix::fs::symlink(format!("../{child}"), into.join(wants).join(child)).expect("a link");
+        }
     }
 }
 
@@ -348,11 +355,7 @@ fn running_units_of_a_release_survive_installing_the_current_ones() {
         return;
     }
     for release in releases() {
-        let bed = Systemd::with(TREE, |_, into| {
-            for (name, file) in files(&release.join("units")) {
-                fs::copy(file, into.join(name)).expect("a unit can be put back");
-            }
-        });
+        let bed = Systemd::with(TREE, |_, into| restore_units(&release, into));
         // The exit status of `is-active` would be 0 as soon as one of the units is active.
         let all_up =
             "[ $(systemctl is-active t t-web t-stopped t-held t-pair t-pair-first | grep -cx active) = 6 ]";
