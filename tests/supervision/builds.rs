@@ -129,6 +129,25 @@ fn a_rollback_names_a_skipped_step_whose_output_is_unknown() {
 }
 
 #[test]
+fn the_output_of_an_incremental_build_is_never_served_with_an_earlier_source() {
+    let bed = start(&TREE.replace(
+        "rm -rf dist; cp -r src dist;",
+        "mkdir dist && touch dist/a dist/b dist/c; cp src/name dist;",
+    ));
+    deploy(&bed, "v2", 0);
+    for name in ["bad", "unmigratable"] {
+        deploy(&bed, name, 1);
+        sh(&bed, "echo v2 >1/src/name");
+        let refusal = bed.client(&["rollback"]).stderr;
+        assert_eq!(String::from_utf8_lossy(&refusal).contains("restore or rebuild"), name == "bad");
+
+        apply(&bed, &[], 0);
+        assert_serves(&bed, "v2");
+    }
+    bed.stop();
+}
+
+#[test]
 fn a_service_follows_its_link_even_if_its_files_are_the_same() {
     let bed = start(TREE);
     let db = bed.pid("t/db");

@@ -364,6 +364,12 @@ impl Applier<'_> {
                 (None, summary) => summary,
             };
 
+            let stored = self.runtime.revisions().stored();
+            let is_rebuilt = !proposal.builds.is_empty() && !batch.terms.keeps_environment;
+            let restored = source.and_then(|number| stored.revision(&tree, number));
+            let continues =
+                if is_rebuilt { restored.map(|it| it.configuration.release().to_owned()) } else { None };
+
             let configuration = Configuration {
                 identity: snapshot.identity(),
                 cause: batch.cause,
@@ -371,7 +377,7 @@ impl Applier<'_> {
                 changed_variables: earlier.map(|it| snapshot.differing_environment(&it)).unwrap_or_default(),
                 summary,
                 skipped_steps: proposal.skipped_steps.clone(),
-                continues: None,
+                continues,
             };
             trees.push((tree, Candidate::Configure { configuration, differs, retries }));
             snapshots.push(snapshot);

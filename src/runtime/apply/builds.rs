@@ -2,7 +2,7 @@
 //!
 //! A step is a *build* if it has replaced most files of a path that another service names. A build runs again
 //! whenever its output was made from another release, even in a rollback. Every other step may be a
-//! migration, which must not meet a newer schema.
+//! migration, which must not meet a newer schema. If it may be an incremental build too, the rollback is refused.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::plan::WorkerPlan;
 use crate::runtime::Who;
 use crate::runtime::changes::machine::{Build, Event, Machine, Phase};
 use crate::runtime::changes::store::Snapshot;
-use crate::tree::named_files::Recorded;
+use crate::tree::named_files::{ChangedPath, Recorded};
 use crate::tree::{self, Files, Options};
 use crate::util::input;
 use crate::util::task::spawn_blocking;
@@ -61,16 +61,59 @@ impl Proposal {
 
     /// Looks up which of its steps are builds. It blocks on the file system.
     pub(super) fn find_builds(&mut self, machine: &Machine) {
-        for (path, build) in machine.ledgers.get(&self.source.id).iter().flat_map(|ledger| &ledger.builds) {
+        let Some(ledger) = machine.ledgers.get(&self.source.id) else { return };
+        for (path, build) in &ledger.builds {
             let Some(input) = self.steps().find(|step| step.path == *path).map(input_of) else { continue };
             let mut outputs: Vec<PathBuf> = self.named().digests().into_keys().map(to_path).collect();
+            // An apply must not deploy what the step has written for a refused release.
+            let has_left_files = self.is_from_disk
+                && ledger.kept_by_refusal().is_some()
+                && outputs.iter().any(|root| build.touched.contains(&without_links(root)));
             outputs.retain(|root| build.outputs.contains(&without_links(root)));
 
-            if !outputs.is_empty() {
+            if !outputs.is_empty() || has_left_files {
                 self.builds
                     .insert(path.clone(), KnownBuild { outputs, is_stale: build.input != Some(input) });
             }
         }
+    }
+
+    /// Returns the steps that going back skips, although their files were replaced in place.
+    pub(super) fn steps_to_skip(&self, running: &Recorded) -> Vec<&WorkerPlan> {
+        let recorded = self.named();
+        let is_replaced =
+            |step: &WorkerPlan| step.files.iter().any(|it| recorded.differs_in_place(running, &it.path));
+        self.steps().filter(|step| !self.builds.contains_key(&step.path) && is_replaced(step)).collect()
+    }
+
+    /// Returns whether a `changed` path seems to have the later output of a step that going back skips. It
+    /// blocks on the file system.
+    pub(super) fn has_later_output(
+        &self,
+        changed: &ChangedPath,
+        running: &Recorded,
+        machine: &Machine,
+    ) -> bool {
+        let root = &changed.root;
+        let Some((own, theirs)) = self.named().files(root).zip(running.files(root)) else { return false };
+        if changed.has_only_new_files() && !own.is_empty() {
+            return false;
+        }
+
+        let differing: HashSet<&PathBuf> = changed.files.iter().map(|file| &file.name).collect();
+        let is_partly_restored = own
+            .iter()
+            .any(|(name, sum)| theirs.get(name).is_some_and(|it| it != sum) && !differing.contains(name));
+        let is_as_left = changed.files.iter().all(|file| file.now == theirs.get(&file.name).copied());
+
+        let has_written = |step: &WorkerPlan| {
+            match machine.ledgers.get(&self.source.id).and_then(|ledger| ledger.builds.get(&step.path)) {
+                Some(run) => is_as_left && run.touched.contains(&without_links(root)),
+                // Nothing is known about a step that only a cold start or release 0.6 has run.
+                None => !own.is_empty() && !step.files.iter().any(|it| it.path.starts_with(root)),
+            }
+        };
+        !is_partly_restored && self.steps_to_skip(running).into_iter().any(has_written)
     }
 
     /// Returns the files that a step may be about to build. A path that contains its source is no output.
@@ -136,7 +179,11 @@ impl Applier<'_> {
         let read = spawn_blocking(move || {
             // If the next deploy has begun, it may have written the files, and the steps must still run for it.
             let is_overtaken = is_followed || sources.iter().any(|root| new.named().has_moved(root));
+            let mut touched: Vec<String> = Vec::new();
             for (root, files) in after {
+                if before.get(&root) != Some(&files) {
+                    touched.push(without_links(&root));
+                }
                 let is_output = before.get(&root).is_some_and(|before| is_rewritten(before, &files));
                 if is_output && !is_overtaken && !outputs.contains(&root) {
                     outputs.push(root);
@@ -144,15 +191,16 @@ impl Applier<'_> {
             }
 
             let has_changed = new.rehash(if is_overtaken { &sources[..] } else { &[] });
-            (new, has_changed, outputs.iter().map(|root| without_links(root)).collect::<Vec<_>>())
+            (new, has_changed, touched, outputs.iter().map(|root| without_links(root)).collect::<Vec<_>>())
         });
-        let (new, has_changed, outputs) = read.await.map_err(|_| Refused::Closed)?;
+        let (new, has_changed, touched, outputs) = read.await.map_err(|_| Refused::Closed)?;
         *proposal = new;
 
-        if !outputs.is_empty() {
+        // A step that fails before it has written anything leaves its earlier output intact.
+        if has_succeeded || !touched.is_empty() {
             let input = proposal.steps().find(|it| has_succeeded && it.path == step).map(input_of);
             let tree = proposal.source.id.clone();
-            self.changes.feed(Event::Built { tree, step, build: Build { input, outputs } }).await;
+            self.changes.feed(Event::Built { tree, step, build: Build { input, outputs, touched } }).await;
         }
         if has_changed && let Some(revision) = &mut proposal.revision {
             let snapshot = Snapshot::new(proposal.source.clone(), proposal.options.files.used());

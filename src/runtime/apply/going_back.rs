@@ -76,6 +76,12 @@ fn check_named_files(
     }
 
     let mut other_code = recorded.with_other_code(&changed, &later_releases(revisions, snapshot, number));
+    other_code.iter_mut().for_each(|path| path.files.retain(|file| file.before.is_some()));
+    for path in changed.iter().filter(|path| proposal.has_later_output(path, running, &revisions.stored())) {
+        if other_code.iter().all(|it| it.root != path.root) {
+            other_code.push(path.clone());
+        }
+    }
     for build in proposal.builds.values() {
         other_code.retain(|path| !build.outputs.contains(&path.root));
         changed.retain(|path| !build.is_stale || !build.outputs.contains(&path.root));
@@ -92,7 +98,6 @@ fn check_named_files(
         return Ok((!changed.is_empty()).then(|| notice(id, text)));
     }
 
-    other_code.iter_mut().for_each(|path| path.files.retain(|file| file.before.is_some()));
     let message = format!(
         "cannot roll back {id}: the files of revision {number} are no longer on disk at {}, so nothing was changed",
         list(&other_code)
@@ -103,7 +108,7 @@ fn check_named_files(
         |it| format!("restore the files with `{it}`"),
     );
     let hint = format!(
-        "{restore}\n  then run woodward rollback {id} --to {number}\n  or, if the code on disk is right, run `{apply}`"
+        "{restore}\n  then run woodward rollback {id} --to {number}\n  or, if the source on disk is right, run `{apply}`"
     );
     Err(Failure::new(Code::Failed, message).hint(hint))
 }
@@ -112,7 +117,7 @@ fn check_named_files(
 pub(super) fn note_on_skipped_steps(tree: &str, steps: &[String]) -> Option<FactLine> {
     let names = shell_quote(steps);
     let text = format!(
-        "going back does not run {names}; if that is a build, the services still have its later output: run woodward restart {names}, restart them too, and name the output in their `files`"
+        "going back does not run {names}; if that is a build, the services still have its later output: run woodward restart {names}, and then restart them too"
     );
     (!steps.is_empty()).then(|| notice(tree, text))
 }
@@ -294,11 +299,8 @@ impl Batch {
         let (_, running_files) = self.earlier.named_files(tree).unwrap_or_default();
         self.notices.extend(check_named_files(revisions, &as_stored, number, &proposal, &running_files)?);
         if proposal.builds.is_empty() {
-            let recorded = proposal.named();
-            let skipped = proposal.steps().filter(|step| {
-                step.files.iter().any(|it| recorded.differs_in_place(&running_files, &it.path))
-            });
-            proposal.skipped_steps = skipped.map(|step| step.path.clone()).collect();
+            proposal.skipped_steps =
+                proposal.steps_to_skip(&running_files).into_iter().map(|step| step.path.clone()).collect();
             self.notices.extend(note_on_skipped_steps(tree, &proposal.skipped_steps));
         }
 

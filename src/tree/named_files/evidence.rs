@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use super::index::ChangedFile;
 use super::origin::Origin;
 use super::{ChangedPath, Recorded};
-use crate::plan::files::has_data_name;
 use crate::util::values::encoding::{from_path, to_path};
 
 /// A revision after the target of a rollback.
@@ -84,8 +83,7 @@ impl Recorded {
             let differing: HashSet<&PathBuf> = here.map(|file| &file.name).collect();
             // A new file that has gone again may have been an upload, and data is never compared.
             let is_put_back = |file: &ChangedFile| {
-                let is_data =
-                    has_data_name(&file.name) || data.iter().any(|it| root.join(&file.name).starts_with(it));
+                let is_data = data.iter().any(|it| root.join(&file.name).starts_with(it));
                 file.before.is_some() && !differing.contains(&file.name) && (file.now.is_some() || !is_data)
             };
 

@@ -194,7 +194,9 @@ impl Recorded {
 
     /// Returns how the files at `root` differ from those in an `earlier` record, if both have their names.
     pub(crate) fn changed_since(&self, earlier: &Recorded, root: &Path) -> Option<ChangedPath> {
-        Some(ChangedPath::between(root.to_owned(), &earlier.files(root)?, &self.files(root)?))
+        let mut changed = ChangedPath::between(root.to_owned(), &earlier.files(root)?, &self.files(root)?);
+        changed.files.retain(|file| !has_data_name(&file.name));
+        Some(changed)
     }
 
     /// Returns whether a link above `root`, or its commit, is another one now. It blocks on the file system.

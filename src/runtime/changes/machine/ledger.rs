@@ -83,8 +83,8 @@ pub(crate) struct Configuration {
     /// The `apply_first` steps that going back has skipped, although their files were replaced in place.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped_steps: Vec<String>,
-    /// For a cold start, the earlier identity that had the same tree files, links and commit. Data among the
-    /// named files gives each boot an identity of its own.
+    /// The earlier identity of the same release. Data among the named files gives each cold start an identity
+    /// of its own, and a build does that for a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continues: Option<String>,
 }
@@ -152,13 +152,16 @@ impl Revision {
     }
 }
 
-/// The last run of an `apply_first` step that writes the code of other services.
+/// The last run of an `apply_first` step, which may write the code of other services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Build {
     /// A digest of its command and its files. It is `None` after a failure, which may leave half an output.
     pub input: Option<u64>,
-    /// The named paths that it writes, without symbolic links.
+    /// The named paths that it rewrites, without symbolic links. A migration has none.
     pub outputs: Vec<String>,
+    /// The named paths in which any file was written meanwhile, by an incremental build or by a service.
+    #[serde(default)]
+    pub touched: Vec<String>,
 }
 
 /// The revisions of a tree, oldest first.
@@ -168,10 +171,10 @@ pub(crate) struct RevisionLedger {
     /// removed.
     pub in_effect: Option<u64>,
     pub revisions: Vec<Revision>,
-    /// Whether the last apply was refused. Not every refusal has a revision.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_last_apply_refused: bool,
-    /// The builds, by the path of their step.
+    /// Whether the last apply was refused. Not every refusal has a revision. Release 0.6 does not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_last_apply_refused: Option<bool>,
+    /// The last run of each `apply_first` step, by its path.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<String, Build>,
 }
@@ -250,7 +253,11 @@ impl RevisionLedger {
     /// Returns the revision in effect if it works and the last apply has not replaced it, so that a rollback
     /// has nothing to undo.
     pub(crate) fn kept_by_refusal(&self) -> Option<&Revision> {
-        self.current().filter(|current| self.is_last_apply_refused && current.has_served())
+        let is_refused_apply =
+            |it: &Revision| it.stage == Stage::Refused && it.configuration.cause == Cause::Apply;
+        let is_refused =
+            self.is_last_apply_refused.unwrap_or_else(|| self.revisions.last().is_some_and(is_refused_apply));
+        self.current().filter(|current| is_refused && current.has_served())
     }
 
     /// Returns the revision that `woodward rollback` restores. After a successful rollback it is the same one

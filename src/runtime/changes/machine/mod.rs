@@ -166,7 +166,7 @@ pub(crate) enum Event {
         number: u64,
         identity: String,
     },
-    /// The build at the path `step` has run.
+    /// The `apply_first` step at the path `step` has run.
     Built {
         tree: String,
         step: String,
@@ -406,7 +406,7 @@ impl Machine {
 
     fn note_refused_apply(&mut self, tree: &str) {
         if let Some(ledger) = self.ledgers.get_mut(tree) {
-            ledger.is_last_apply_refused = true;
+            ledger.is_last_apply_refused = Some(true);
         }
     }
 
@@ -441,7 +441,7 @@ impl Machine {
             Candidate::Configure { configuration, differs, retries } => {
                 let ledger = self.ledgers.entry(tree.clone()).or_default();
                 if configuration.cause == Cause::Apply {
-                    ledger.is_last_apply_refused = false;
+                    ledger.is_last_apply_refused = Some(false);
                 }
                 let same = ledger
                     .current()
@@ -514,7 +514,7 @@ impl Machine {
             (new.stage, new.fallback) = (Stage::Switching, fallback);
             // An apply has done this when it was checked, and another one may have been refused since.
             if new.configuration.cause != Cause::Apply {
-                ledger.is_last_apply_refused = false;
+                ledger.is_last_apply_refused = Some(false);
             }
         }
         match earlier.and_then(|earlier| ledger.get_mut(earlier)) {

@@ -469,3 +469,13 @@ fn a_rollback_goes_to_the_last_revision_that_served_and_was_not_rolled_back() {
         }
     }
 }
+
+#[test]
+fn a_refusal_that_an_earlier_release_has_stored_keeps_the_running_revision() {
+    let mut ledger = ledger_after("v1");
+    let refused = ledger.add(configuration("v2", Cause::Apply, None), Origin::default());
+    ledger.get_mut(refused).unwrap().stage = Stage::Refused;
+    ledger.is_last_apply_refused = None;
+
+    assert_eq!(ledger.rollback_target(), ledger.current());
+}
