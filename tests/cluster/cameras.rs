@@ -162,7 +162,15 @@ fn a_provider_waits_for_cameras_on_other_hosts_unless_it_crashes_or_is_told_not_
         expect_result(client, false);
         antenna.wait("the camera to be resumed", |bed| !bed.path().join("drained").exists());
 
+        // Ctrl-C on a drain leaves the move of another operator alone.
         let (client, _) = begin_waiting(first, &["cluster", "move", "acs"], 2);
+        let (drain, _) = begin_waiting(first, &["cluster", "drain", "gas01"], 2);
+        first.wait("the drain to be stored", |bed| {
+            String::from_utf8_lossy(&bed.client(&["cluster", "status"]).stdout).contains("drained")
+        });
+        kill(drain.id().cast_signed(), libc::SIGINT);
+        expect_result(drain, false);
+        first.client_ok(&["cluster", "undrain", "gas01"]);
         site.end_long_exposures();
         expect_result(client, true);
         site.wait_until_working();
