@@ -11,6 +11,9 @@ use crate::util::mounts::{self, Mount};
 
 /// How many bytes of a script are searched.
 const SCRIPT_SIZE: usize = 32 << 10;
+/// Programs that make a disk appear, or that mount it without `mount`.
+const STORAGE_TOOLS: &str =
+    "systemctl cryptsetup iscsiadm drbdadm vgchange lvchange mdadm losetup rbd zpool sshfs s3fs";
 /// Directories that every user may enter, and in which not even root can create a file.
 const EMPTY_DIRECTORIES: [&str; 2] = ["/proc/tty/ldisc", "/proc/fs/nfsd"];
 
@@ -90,11 +93,18 @@ impl MountCheck {
 /// The words of a command and of the scripts that it names, with the values of the variables among them.
 pub(crate) struct Words(Vec<String>);
 
-fn split(text: &str) -> impl Iterator<Item = String> {
+/// Returns the words of shell code, without comments and without the text of messages.
+fn split(text: &str) -> Vec<String> {
+    let text = text.replace("}/", "/");
     let code = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let words =
-        code.flat_map(|line| line.split(|c: char| c.is_whitespace() || "\"'`;&|<>()[]{}$=,".contains(c)));
-    words.filter(|word| !word.is_empty()).map(str::to_owned)
+
+    let mut words = Vec::new();
+    for command in code.flat_map(|line| line.split([';', '&', '|', '(', '`', '>'])) {
+        let all = command.split(|c: char| c.is_whitespace() || "\"'<)[]{}$=,".contains(c));
+        let before_message = all.take_while(|word| !["echo", "printf", "logger"].contains(word));
+        words.extend(before_message.filter(|word| !word.is_empty()).map(str::to_owned));
+    }
+    words
 }
 
 fn read_script(path: &Path) -> Option<String> {
@@ -128,8 +138,11 @@ impl Words {
             named.chain(command.first().and_then(search)).filter_map(|path| read_script(&path)).collect();
         words.extend(scripts.iter().flat_map(|script| split(script)));
 
-        let values: Vec<String> =
-            words.iter().filter_map(|word| variable(word.split('/').next()?)).map(str::to_owned).collect();
+        let expand = |word: &String| {
+            let (name, rest) = word.split_at(word.find('/').unwrap_or(word.len()));
+            Some(format!("{}{rest}", variable(name)?))
+        };
+        let values: Vec<String> = words.iter().filter_map(expand).collect();
         // A path with spaces is an argument of its own.
         let paths = command.iter().filter(|argument| argument.starts_with('/')).cloned();
         words.extend(paths.chain(values));
@@ -152,6 +165,10 @@ impl Words {
     /// Returns whether the command mentions something like `mount`, `mount.nfs` or `srv.mount`.
     pub(crate) fn may_mount(&self) -> bool {
         self.file_names().any(|name| name.split(['.', '-', '_']).any(|part| part == "mount"))
+    }
+
+    pub(crate) fn has_storage_tool(&self) -> bool {
+        self.file_names().any(|name| STORAGE_TOOLS.split(' ').any(|tool| tool == name))
     }
 
     /// Returns whether the command names a path on the file system that belongs on `point`.

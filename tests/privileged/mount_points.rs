@@ -265,3 +265,22 @@ fn neither_a_log_nor_the_directory_of_a_hook_keeps_a_disk_busy() {
         }
     }
 }
+
+#[test]
+fn a_hook_that_does_not_mount_writes_nothing_before_the_mount() {
+    for (options, script) in [
+        ("nofail", "cd ROOT; mkdir share/db || echo 'is the mount there?'"),
+        ("noauto", "mkdir ${BASE}/share/db"),
+        ("noauto", "mkdir db"),
+    ] {
+        let share = Share::new(options);
+        write_program(&share.join("hook"), &share.fill(&format!("#!/bin/sh\n{script}\n")));
+        let keys = "working_directory = 'ROOT/share'\nenvironment.BASE = 'ROOT'\nbefore_start = 'ROOT/hook'";
+        let bed = start("", &tree(&share, keys));
+        wait_for_the_wait(&bed);
+        assert!(share.is_untouched(), "{script}");
+
+        share.sh("mount ROOT/share");
+        bed.wait("the hook to run on the disk", |_| share.join("disk/db").exists());
+    }
+}

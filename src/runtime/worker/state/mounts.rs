@@ -1,7 +1,7 @@
 //! Holds a start back while a directory of the service is below a bare mount point, and closes the log files on
 //! a disk that an `after_stop` hook unmounts.
 //!
-//! A `before_start` hook may be what mounts the file system, so the hooks run first. If the mount point is
+//! A `before_start` hook may be what mounts the file system, so such hooks run first. If the mount point is
 //! still bare afterwards, they run again after the wait.
 
 use std::sync::Arc;
@@ -60,7 +60,11 @@ impl WorkerState {
 
         let point = first_bare(plan.awaited_directories())?;
         let may_prepare_mount = match plan.before_start.get(next) {
-            Some(hook) => !Words::of(hook, plan).uses(&point),
+            // The system does not mount a `noauto` disk, so any hook may be what does.
+            Some(hook) => {
+                let words = Words::of(hook, plan);
+                (point.is_noauto || words.has_storage_tool()) && !words.uses(&point)
+            }
             // A one-shot may unlock a disk that another child mounts, and have inherited directories on it.
             None => {
                 plan.is_step()
@@ -80,9 +84,12 @@ impl WorkerState {
         plan.workers_within(tree).any(|worker| worker.path != self.child.plan.path && may_mount(worker, 0))
     }
 
-    /// Returns whether the system has yet to mount a file system of the service, which explains a failed hook.
-    pub(super) fn lacks_automatic_mount(&self) -> bool {
-        first_bare(self.child.plan.awaited_directories()).is_some_and(|point| !point.is_noauto)
+    /// Returns whether a hook has probably failed for lack of a mount, and not in its own attempt to mount.
+    pub(super) fn is_mount_to_blame(&self) -> bool {
+        let plan = &self.child.plan;
+        let lacks_directory = || first_bare(plan.working_directory.as_deref().into_iter()).is_some();
+        first_bare(plan.awaited_directories())
+            .is_some_and(|point| !point.is_noauto || lacks_directory() && !may_mount(plan, 0))
     }
 
     /// Returns whether the hook with index `next`, or else the main process, has to wait for a mount. The worker is

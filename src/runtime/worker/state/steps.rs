@@ -112,7 +112,7 @@ impl WorkerState {
             (Helper::Finished(end), hook) => match hook_result("before_start", hook, end) {
                 Ok(()) => Some(Step::BeforeStartHook(n + 1)),
                 Err(why)
-                    if self.lacks_automatic_mount()
+                    if self.is_mount_to_blame()
                         && self.must_wait_for_mount(self.child.plan.before_start.len()) =>
                 {
                     self.report(WorkerEvent::Note("hook_failed", why.text));
