@@ -61,7 +61,7 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
         options: text(options),
         file_system: text(fields.next()?),
         source: unescape(fields.next().unwrap_or_default()),
-        super_options: text(fields.last().unwrap_or_default()),
+        super_options: text(fields.next_back().unwrap_or_default()),
     })
 }
 

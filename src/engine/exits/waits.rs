@@ -37,7 +37,9 @@ impl Engine {
             None => {}
             Some(_) if is_independent => {}
             Some(dependency) if self.is_direct_dependency(child_index, dependency) => {
-                if self.child[dependency].failing_since().is_some() {
+                // A dependency that is not running holds the start back by itself.
+                let is_unhealthy = self.child[dependency].failing_since().is_some();
+                if is_unhealthy {
                     return self.wait_for_dependency(child_index, dependency, None);
                 }
             }
