@@ -92,6 +92,8 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
         assert!(share.is_untouched());
     }
 
+    wait_for_text(&standby, &["cluster", "status"], "cleanup has failed on n0");
+
     for command in ["stop", "start"] {
         let output = owner.client(&["cluster", command, "g"]);
         assert!(String::from_utf8_lossy(&output.stderr).contains("after_stop sh: exit 1"), "{output:?}");

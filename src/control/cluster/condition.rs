@@ -5,8 +5,8 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use woodward_engine::cluster::Name;
 use woodward_engine::cluster::failsafe::Status;
+use woodward_engine::cluster::{Name, Register};
 
 use super::sheet::{Part, Seen, Sheet};
 use crate::cluster::starts::Start;
@@ -201,6 +201,11 @@ impl TryFrom<Value> for ClusterReport {
         }
         Ok(report)
     }
+}
+
+pub(super) fn failed_cleanup(register: &Register, group: &str) -> Option<RowCondition> {
+    let (node, failure) = register.failed_cleanups(&Name::from(group)).into_iter().next()?;
+    Some(RowCondition::new(Degraded, format!("Its cleanup has failed on {node}: {failure}.")))
 }
 
 pub(super) fn in_failsafe_mode(node: &str) -> RowCondition {

@@ -49,8 +49,12 @@ pub(super) async fn show<H: DaemonApi>(
     let sheet =
         Sheet::of(&handle.view(), &server.cluster_name(), handle.members(), clock::lasting(), clock::wall());
     let sheet = Sheet { agents: handle.looks(), ..sheet };
-    let report =
-        ClusterReport::assess(sheet, |group| handle.link_trouble(group).or_else(|| handle.trouble(group)));
+    let report = ClusterReport::assess(sheet, |group| {
+        handle
+            .link_trouble(group)
+            .or_else(|| handle.trouble(group))
+            .or_else(|| condition::failed_cleanup(&handle.view().register, group))
+    });
     let assessments = Evidence { view: &handle.view(), etcd: &handle.etcd_state() }.assess();
     let report = report.with_failsafe(&handle.failsafe()).with_survival(&assessments);
     let report = report.with_starts(|group| handle.start(group));

@@ -347,8 +347,11 @@ fn check_not_returned(action: &str, before: &Part, part: &Part) -> Result<(), Fa
                 "find the output of a failed hook with `woodward logs {}` on {node}, fix the cause, and repeat this command",
                 part.group
             );
-            Err(Failure::new(Code::Failed, format!("cannot {action}: {}", describe_departure(part)))
-                .hint(hint))
+            Err(Failure::new(
+                Code::Failed,
+                format!("cannot {action}: {} has started again on {node} ({})", part.group, part.why),
+            )
+            .hint(hint))
         }
         Some(target) => Err(failure_on(action, part, target, &describe_departure(part))),
         None => Ok(()),
