@@ -116,9 +116,11 @@ impl Writer<'_> {
 
         let mut paths: Vec<String> = Vec::new();
         for directory in self.plan.data_directories().map(crate::plan::files::normalize) {
-            // systemd adds this dependency for the working directory by itself.
+            // systemd adds this dependency for the working directory by itself, unless that may be missing.
+            let is_implied = self.plan.working_directory.as_ref() == Some(&directory)
+                && !overlaps_directories(&self.plan.directories, &directory);
             let is_needed = directory.is_absolute()
-                && self.plan.working_directory.as_ref() != Some(&directory)
+                && !is_implied
                 && !on_demand.iter().any(|point| directory.starts_with(&point.path));
             let path = directory.display().to_string();
             if is_needed && !paths.contains(&path) {

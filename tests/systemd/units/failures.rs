@@ -201,7 +201,7 @@ fn a_service_whose_mount_has_failed_is_a_problem_and_starts_with_the_mount() {
     let mut bed = Bed::with_options(&[], &["-g", "/lib/systemd/system-generators/systemd-fstab-generator"]);
     let tree = [
         "id = 't'\nintensity = 0\n",
-        &service("db", "directories = ['/srv/my-share/db']"),
+        &service("db", "directories = ['/srv/my-share/db']\nworking_directory = '/srv/my-share/db'"),
         &service("stopped", "working_directory = '/srv/my-share'"),
         &service("other", ""),
     ];
