@@ -93,7 +93,7 @@ fn a_web_stack_runs_without_woodward() {
     }
     bed.sh("systemctl kill -s KILL site-cache");
     bed.wait("systemctl -q is-failed site-cache");
-    assert_eq!(bed.sh("systemctl start site-backup 2>/dev/null; echo $?"), "1");
+    assert_eq!(bed.sh("systemctl start site-backup 2>/dev/null; systemctl is-active site-backup"), "failed");
 
     bed.sh("systemctl stop site.target");
     bed.wait(&format!("{AT_REST} && ! systemctl -q is-active 'site*'"));

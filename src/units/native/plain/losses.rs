@@ -31,7 +31,10 @@ pub(crate) fn find(plan: &Plan, options: &Options) -> Vec<Loss> {
         let is_counted = !node.has_restart_type(Restart::Temporary) && !spec.is_external();
         let is_alone = layout.nodes.len() == 2 && plan.tree.root.exhausted != Exhausted::Reboot;
         if is_counted && !is_alone && node.limit().is_none_or(|limit| limit.exhausted != Exhausted::Park) {
-            add("no-escalation", "services share no restart limit, and no failure escalates to a supervisor");
+            add(
+                "no-escalation",
+                "no failure escalates, and each unit has its own start limit, which also counts manual starts until systemctl reset-failed",
+            );
         }
         if is_counted && start_limit(&layout, at).is_none() {
             add(

@@ -176,12 +176,11 @@ fn add_relations(layout: &Layout<'_>, at: NodeIndex, target: &str, options: &Opt
 
     let network = if options.scope == Scope::System { "network-online.target" } else { "" };
     set(unit, Section::Unit, "After", format!("{network} {}", layout.unit_names(earlier)).trim());
-    set(
-        unit,
-        Section::Unit,
-        if node.is_job() { "Requisite" } else { "Requires" },
-        layout.unit_names(required),
-    );
+    if node.is_job() {
+        required.into_iter().for_each(|other| add_check(&layout.nodes[other].unit, options, unit));
+    } else {
+        set(unit, Section::Unit, "Requires", layout.unit_names(required));
+    }
 
     let group = layout.unit_names(leaders(layout, at));
     if node.is_job() {
@@ -192,6 +191,15 @@ fn add_relations(layout: &Layout<'_>, at: NodeIndex, target: &str, options: &Opt
     } else {
         set(unit, Section::Unit, "PartOf", format!("{target} {group}").trim());
     }
+}
+
+/// Makes the run of a job fail while `other` is down. `Requisite=` would leave the job inactive.
+fn add_check(other: &str, options: &Options, job: &mut Unit) {
+    let (prefix, scope) = if options.scope == Scope::System { ("+", "") } else { ("", " --user") };
+    // The status of systemctl itself could be in the job's `SuccessExitStatus=`.
+    let script = format!("/bin/systemctl{scope} is-active {} || exit 255", escape::shell(other));
+
+    set(job, Section::Service, "ExecStartPre", escape::command(prefix, &["/bin/sh", "-c", script.as_str()]));
 }
 
 /// Returns the restarts that a unit's start limit allows, and their period in seconds.
