@@ -123,13 +123,8 @@ fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
 impl Annotations {
     /// Updates the annotation of `path` for a fact.
     pub(in crate::runtime) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
-        // An unhealthy service exits only after its failure has been charged to a dependency.
-        let is_settled = matches!(fact.what, What::Ended { reason: Reason::Sick, .. })
-            && matches!(self.cause(path), Some(Cause::DependencyDown { .. }));
-        if !is_settled {
-            self.follow_runs(path, fact, known);
-            self.follow_outage(path, fact, known);
-        }
+        self.follow_runs(path, fact, known);
+        self.follow_outage(path, fact, known);
 
         let is_stuck = || self.cause(path) == Some(&Cause::Unkillable);
         match fact.what {
