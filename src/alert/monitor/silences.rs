@@ -14,6 +14,9 @@ use crate::record::analysis::condition::RowFault;
 use crate::record::analysis::problems::Silence;
 use crate::record::format::is_within;
 
+/// How long after a boot services may wait for a silenced problem before it counts as having spread to them.
+const START_WITHIN: u64 = 120_000;
+
 /// A silence ends as soon as either clock says so. Setting the wall clock back therefore cannot extend it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Timed {
@@ -24,6 +27,9 @@ struct Timed {
     /// The problems that were open when it was set, by their keys, each with the paths that it kept down.
     #[serde(default)]
     known: BTreeMap<String, BTreeSet<String>>,
+    /// The end of [`START_WITHIN`], until that has passed.
+    #[serde(skip)]
+    starting_until: Option<u64>,
 }
 
 /// The silences by path.
@@ -49,8 +55,18 @@ impl Silences {
         }
 
         let deadline = now + silence.until.saturating_sub(silence.since);
-        self.0.insert(silence.path.clone(), Timed { silence: silence.clone(), deadline, known });
+        self.0.insert(
+            silence.path.clone(),
+            Timed { silence: silence.clone(), deadline, known, starting_until: None },
+        );
         silence
+    }
+
+    /// Prepares stored silences for a new daemon, whose services may all have to start.
+    pub(super) fn resume(&mut self, now: u64) {
+        for timed in self.0.values_mut().filter(|timed| !timed.known.is_empty()) {
+            timed.starting_until = Some(now + START_WITHIN);
+        }
     }
 
     /// Forgets the problems that are over. Removes and returns the acknowledgements that have none left.
@@ -70,6 +86,10 @@ impl Silences {
 
     /// Removes and returns the silences whose time is up.
     pub(super) fn expire(&mut self, now: u64, wall: u64) -> Vec<Silence> {
+        for timed in self.0.values_mut() {
+            timed.starting_until.take_if(|until| now >= *until);
+        }
+
         self.remove(|timed| now >= timed.deadline || wall >= timed.silence.until)
     }
 
@@ -98,7 +118,7 @@ impl Silences {
         let longest = own().max_by_key(|timed| timed.deadline)?;
         let is_contained =
             fault.affected.iter().all(|path| self.above(path).next().is_some() || is_known(path));
-        is_contained.then_some(&longest.silence)
+        (is_contained || longest.starting_until.is_some()).then_some(&longest.silence)
     }
 
     /// Yields the silences at and above `path`.

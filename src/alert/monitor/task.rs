@@ -126,6 +126,7 @@ impl Task {
         let mut state = state.unwrap_or_default();
         let now = state.now + clock::wall().saturating_sub(state.wall);
         state.tracker.resume(now);
+        state.silences.resume(now);
 
         let open = state.tracker.problems.iter().filter(|(_, problem)| problem.is_open());
         Task {

@@ -144,6 +144,7 @@ impl Night {
 
         self.state = serde_json::from_str(&stored).expect("it can be read");
         self.state.tracker.resume(self.now);
+        self.state.silences.resume(self.now);
         self.ledger().repeat_every = repeat_every;
     }
 
@@ -942,6 +943,21 @@ fn an_acknowledgement_of_a_recovering_problem_does_not_hide_the_next() {
     night.pass(MINUTE, &[parked("t/a")]);
 
     assert_eq!(night.kinds(), ["parked", "ready", "parked"]);
+}
+
+#[test]
+fn after_a_boot_an_acknowledged_problem_spreads_only_to_a_client_that_stays_down() {
+    for (waits_for, count) in [(MINUTE, 1), (3 * MINUTE, 2)] {
+        let mut night = Night::default();
+        night.pass(MINUTE, &[parked("t/a")]);
+        night.silence("t/a", 8 * HOUR);
+        night.restart_daemon();
+        night.pass(SECOND, &[parked("t/a")]);
+        night.pass(waits_for, &[RowFault { affected: vec!["t/b".to_owned()], ..parked("t/a") }]);
+        night.pass(HOUR, &[parked("t/a")]);
+
+        assert_eq!(night.sent.len(), count);
+    }
 }
 
 #[test]
