@@ -62,6 +62,8 @@ fn native_units_answer_status_and_is_up_and_the_hints_work() {
     follow_hint(&bed, "restart web", 69);
     let second = bed.pid("t/web");
     assert_ne!(second, first);
+    // A failure in the first second after a manual start would park the service.
+    bed.wait(&format!("[ $(ps -o etimes= -p {second}) -ge 3 ]"));
     follow_hint(&bed, "signal web KILL", 69);
     bed.wait_for_successor("t/web", second);
     assert!(follow_hint(&bed, "why web", 69).contains("t-web.service"));

@@ -111,6 +111,8 @@ fn an_apply_that_follows_an_interrupted_one_waits_for_the_member_on_trial() {
     interrupt();
     let output = host.exits(1, "{ sleep 3; touch /run/go; } & woodward units apply t.toml");
     assert!(output.contains("cannot start t-w0.service"), "{output}");
+    // Until the member is parked, an apply of the same release only awaits that attempt.
+    host.0.wait("systemctl is-failed t-w0");
 
     // The member has exited, and is about to be parked.
     interrupt();
