@@ -54,8 +54,9 @@ fn simultaneous_starts_and_hooks_stay_within_the_descriptor_limit_as_root() {
     bed.run_with(&[file], |command| with_descriptors(command, 2048));
     bed.wait_until_up();
     bed.client_ok(&["shutdown"]);
-    assert!(bed.wait_for_exit().success());
+    let status = bed.wait_for_exit();
     let (ran, output) = (bed.read("ran"), bed.output());
+    assert!(status.success(), "{status}: {:#?}", output.lines().rev().take(10).collect::<Vec<_>>());
     let counts = ["before", "stop", "after"].map(|what| ran.lines().filter(|line| *line == what).count());
     assert_eq!(counts, [SERVICES; 3]);
     let wrong = output.lines().find(|line| line.contains("failed") || line.contains("descriptors"));

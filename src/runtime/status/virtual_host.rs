@@ -2,6 +2,7 @@
 //! rows are real. The processes, their checks and the schedule are simulated.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,7 +76,7 @@ impl VirtualHost {
             "limit = {{ intensity = 3, period = '5m', exhausted = 'park', retry_after = '{retry}s' }}"
         );
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
-        std::fs::write(file.path(), TREE.replace("LIMIT", &limit)).expect("it can be written");
+        file.as_file().write_all(TREE.replace("LIMIT", &limit).as_bytes()).expect("it can be written");
         let plan = crate::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
 
         let mut host = VirtualHost { interval, ..VirtualHost::default() };
