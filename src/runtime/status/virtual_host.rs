@@ -113,6 +113,8 @@ impl VirtualHost {
 
         if self.now >= self.next_run {
             self.next_run = self.now + self.interval;
+            let due = typed::Event::JobDue { due: None };
+            self.record(FactLine::new(self.now, 0, UPLOAD, 0, due, String::new()));
             self.feed(Input::RunJob(UPLOAD.into()));
         }
     }

@@ -589,7 +589,8 @@ impl TimelineBuilder {
 
         for (path, track) in &mut self.tracks {
             let is_stopped = || ChildPath::new(path).with_ancestors().any(|it| self.saved_stops.contains(it));
-            let may_wait = track.is_presumed_down && has_outage;
+            // A job has no event until its next run.
+            let may_wait = track.is_presumed_down && (has_outage || self.jobs.contains(path));
             if !track.mentioned && !may_wait && is_within(path, root) && !is_stopped() {
                 track.set(gap.from, Condition::Absent, self.no_cause.clone());
             }
