@@ -436,9 +436,10 @@ impl WorkerState {
             return Some(Step::KillingLeftovers);
         }
 
+        let has_capacity = self.context.os.start_capacity() > 0;
         let next = match (helper, hook) {
             (_, None) => Some(Step::KillingLeftovers),
-            (Helper::Idle, Some(command)) if is_late && self.context.os.start_capacity() == 0 => {
+            (Helper::Idle, Some(command)) if is_late && !has_capacity => {
                 let text = format!(
                     "after_stop {}: skipped, because time ran out and too many other processes were being started",
                     command[0]
@@ -454,7 +455,8 @@ impl WorkerState {
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), _) => None,
-            (Helper::Idle, Some(command)) if !self.close_logs_for(n, command) => None,
+            // Reading the scripts of every queued hook at once would keep the daemon from answering the keeper.
+            (Helper::Idle, Some(command)) if has_capacity && !self.close_logs_for(n, command) => None,
             (Helper::Idle, Some(command)) => {
                 let progress = self.lock();
                 let additions = progress.outcome.as_ref().map(|end| {
