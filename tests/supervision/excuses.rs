@@ -376,6 +376,26 @@ fn a_stopped_dependency_does_not_excuse_a_bug() {
 }
 
 #[test]
+fn a_crash_after_work_without_the_dependency_keeps_its_cause() {
+    let lamp = "[[child]]\nid = 'lamp'\ncommand = 'sleep 1000'\n";
+    let writer = "[[child]]\nid = 'writer'\ncommand = 'sleep 1000'\nafter = ['lamp']\n";
+    let bed = Bed::up(&format!("id = 't'\norder = 'dependencies'\n{lamp}{writer}"));
+    let planned = |bed: &Bed| availability(bed, "t/lamp")["planned_ms"].as_u64().unwrap_or(0);
+
+    bed.client_ok(&["stop", "lamp"]);
+    let before = planned(&bed);
+    bed.wait("steady work without the lamp", |bed| planned(bed) > before + 11_000);
+    kill(bed.pid("t/writer"), libc::SIGILL);
+    bed.wait("the crash", |bed| bed.state("t/writer") == "waiting");
+
+    bed.client_ok(&["start", "lamp"]);
+    bed.wait("the restart", |bed| bed.state("t/writer") == "up");
+    let row = bed.row("t/writer");
+    assert!(row["reason"].to_string().contains("SIGILL"), "{row}");
+    bed.stop();
+}
+
+#[test]
 fn a_saved_stop_is_planned_time_after_the_next_start_too() {
     let mut bed = Bed::up(
         "id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n[[child]]\nid = 'lamp'\ncommand = 'sleep 1000'\n",

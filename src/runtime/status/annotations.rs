@@ -203,10 +203,10 @@ impl Annotations {
         annotation.failed_by_itself_at = has_failed_by_itself.then_some(now);
         if !is_own {
             annotation.failed_runs = None;
+            self.set_cause(&path, Some(Cause::DependencyDown { path: dependency }));
         }
 
         self.changed.push(path.as_str().into());
-        self.set_cause(&path, Some(Cause::DependencyDown { path: dependency }));
         is_own
     }
 
