@@ -822,6 +822,26 @@ fn a_full_disk_is_one_alert_and_one_recovery() {
 }
 
 #[test]
+fn a_service_that_shows_work_does_not_have_to_outlive_its_hangs() {
+    for needs_work in [true, false] {
+        let restarts = degraded("t/a", ProblemKind::CrashLoop);
+        let faults =
+            [RowFault { needs_work, is_failure: true, uptime_needed: 10 * SECOND, ..restarts.clone() }];
+        let mut night = Night { unproven: vec!["t/a"], ..Night::default() };
+        for _ in 0..4 {
+            night.pass(2 * MINUTE, &faults);
+            night.state.tracker.note_crash(night.now, restarts.clone().into());
+        }
+        night.pass(15 * SECOND, &[]);
+        assert!(night.state.tracker.is_open("t/a"));
+
+        night.unproven.clear();
+        night.pass(15 * SECOND, &[]);
+        assert_eq!(night.state.tracker.is_open("t/a"), !needs_work);
+    }
+}
+
+#[test]
 fn services_that_crash_on_a_full_disk_share_its_alert_and_its_recovery() {
     for (lacks_space, expected) in [(true, 2), (false, 5)] {
         let faults = [

@@ -519,6 +519,17 @@ impl Tracker {
             }
             signs.reported.take_if(|(_, until)| now >= *until);
 
+            // The time between the restarts of hung runs is mostly the hang, which no run has to outlive.
+            let has_shown_work = self.problems.get(key).is_some_and(|problem| {
+                problem.is_open()
+                    && problem.fault.needs_work
+                    && !survey.unproven.contains(&problem.fault.culprit)
+            });
+            if has_shown_work && survey.conditions.get(key) == Some(&Condition::Healthy) {
+                signs.crashes.clear();
+                signs.reported.take_if(|(fault, _)| fault.kind == ProblemKind::CrashLoop);
+            }
+
             if let Some((reported, _)) = &signs.reported {
                 let found = faults.entry(key.clone()).or_insert_with(|| reported.clone());
                 found.fault.is_failure |= reported.is_failure;
