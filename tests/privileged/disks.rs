@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::supervision::problems::{message, start};
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::kill_the_daemon;
 
@@ -359,6 +360,19 @@ fn mount_run_state(disk: &Disk, bed: &Bed) -> String {
     let run = bed.path().join("run").display().to_string();
     disk.must(&format!("mkdir {run} && mount -t tmpfs -o size=4m,mode=755 run {run}"));
     run
+}
+
+#[test]
+fn the_subject_of_an_alert_names_the_full_disk() {
+    let disk = Disk::new();
+    let _filler = disk.fill();
+    let command = format!("['sh', '-c', 'cat /dev/zero >{}']", disk.join("data").display());
+    let bed =
+        start("", &format!("id = 't'\n[[child]]\nid = 'writer'\ncommand = {command}\nlimit.intensity = 0\n"));
+
+    let subject = message(&bed, "no space left on")["subject"].to_string();
+    assert!(subject.contains(&format!("{}/disk", disk.0.path().display())), "{subject}");
+    bed.stop();
 }
 
 #[test]

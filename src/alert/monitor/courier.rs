@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use super::full_disk::full_mount_points;
 use super::ledger::Item;
 use super::message;
 use super::state::State;
@@ -12,7 +13,6 @@ use super::{Attachment, Options};
 use crate::alert::Alerter;
 use crate::alert::transport::DeliveryError;
 use crate::os::clock;
-use crate::record::analysis::condition::RowFault;
 use crate::record::format::{is_within, printable};
 use crate::record::{EXCERPT_WINDOW, excerpt};
 use crate::runtime::Handle;
@@ -20,7 +20,7 @@ use crate::util::secrets::hide;
 use crate::util::task::boxed;
 
 /// The number of output lines that a message quotes for a problem.
-const QUOTED_LINES: usize = 5;
+pub(super) const QUOTED_LINES: usize = 5;
 /// The longest pause that a receiver can ask for.
 const MAX_PAUSE: Duration = Duration::from_secs(3600);
 
@@ -97,6 +97,8 @@ impl Courier {
             let Some(items) = ledger.begin(now, &state.tracker, &state.silences, is_last) else { continue };
 
             let runbooks = runtime.map(Handle::runbooks).unwrap_or_default();
+            let lacks_space = items.iter().any(|item| item.problem.fault.lacks_space);
+            let full_disks = if lacks_space { full_mount_points() } else { Vec::new() };
             let context = message::Context {
                 node: &self.post.settings.node,
                 cluster: &self.post.settings.cluster,
@@ -105,6 +107,7 @@ impl Courier {
                     runtime.map_or_else(|| self.attachment.lines.clone(), |it| last_lines(it, path))
                 },
                 runbook: &|path| runbooks.get(path).or(self.attachment.runbook.as_ref()).cloned(),
+                full_disks: &full_disks,
             };
             let mut notification = message::write(&items, now, &context);
             let lost = ledger.lost;
@@ -165,15 +168,4 @@ fn last_lines(runtime: &Handle, path: &str) -> Vec<String> {
         plans.iter().find(|plan| is_within(path, &plan.tree.id)).map_or(&[][..], |plan| &plan.secrets);
     let lines = excerpt(&runtime.record().lines(&[path.to_owned()], EXCERPT_WINDOW), QUOTED_LINES);
     lines.iter().map(|line| printable(&hide(secrets, &line.text)).into_owned()).collect()
-}
-
-/// Returns whether the cause of a fault, or the lines that a message would quote for it, have the system's text
-/// for a full disk.
-pub(super) fn reports_full_disk(runtime: &Handle, fault: &RowFault) -> bool {
-    let is_report = |text: &str| text.to_lowercase().contains("no space left on device");
-    let lines = || runtime.record().lines(std::slice::from_ref(&fault.culprit), EXCERPT_WINDOW);
-
-    is_report(&fault.cause)
-        || !fault.culprit.is_empty()
-            && excerpt(&lines(), QUOTED_LINES).iter().any(|line| is_report(&line.text))
 }

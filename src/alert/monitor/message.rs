@@ -34,15 +34,21 @@ pub(super) struct Context<'a> {
     /// Returns the last lines of output at or below a path.
     pub lines: &'a dyn Fn(&str) -> Vec<String>,
     pub runbook: &'a dyn Fn(&str) -> Option<String>,
+    /// The mount points of the file systems that are known to be full.
+    pub full_disks: &'a [String],
 }
 
 /// Returns the headline of a problem as it is now, and the kind of event that corresponds to it.
-fn headline(item: &Item) -> (String, String) {
+fn headline(item: &Item, context: &Context<'_>) -> (String, String) {
     let problem = &item.problem;
     let fault = &problem.fault;
     let Some((_, condition)) = problem.resolution() else {
         let prefix = if item.occasion == Occasion::Reminder { "Still open: " } else { "" };
-        let suffix = if fault.lacks_space { ": no space left on a disk" } else { "" };
+        let suffix = match context.full_disks {
+            _ if !fault.lacks_space => String::new(),
+            [] => ": no space left on a disk".to_owned(),
+            points => format!(": no space left on {}", points.join(", ")),
+        };
         return (format!("{prefix}{}{suffix}", problem.summary()), problem.label.current_kind().to_string());
     };
 
@@ -217,12 +223,12 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
         if at > 0 {
             let more = more.iter().map(|(name, text)| format!("\n{name}: {}", text.replace('\n', "\n     ")));
             let name = if is_resolved(item) { "Over" } else { "Also" };
-            rows.push((name, headline(item).0 + &more.collect::<String>()));
+            rows.push((name, headline(item, context).0 + &more.collect::<String>()));
             continue;
         }
 
         // All news precede any detail, because a chat cuts off the end of a long message.
-        let news = listed.iter().filter(|item| item.is_news()).map(|item| headline(item).0);
+        let news = listed.iter().filter(|item| item.is_news()).map(|item| headline(item, context).0);
         let news: Vec<String> = news.collect();
         rows.extend((news.len() > 1).then(|| ("News", news.join("\n"))));
 
@@ -236,7 +242,7 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
             "No action is needed.".to_owned()
         };
 
-        rows.push(("What", headline(item).0));
+        rows.push(("What", headline(item, context).0));
         rows.extend(
             more.into_iter().filter(|(name, text)| *name != "See" || !advice.contains(text.as_str())),
         );
@@ -269,7 +275,7 @@ pub(super) fn write(items: &[Item], now: u64, context: &Context<'_>) -> Notifica
     }
 
     let sender = if fault.cluster.is_some() { context.cluster } else { context.node };
-    let (subject, kind) = headline(first);
+    let (subject, kind) = headline(first, context);
     let others = count_others(first, shown.get(1..).unwrap_or_default());
     Notification {
         subject: one_line(&format!("[woodward {sender}] {subject}{others}")),

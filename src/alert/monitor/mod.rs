@@ -13,6 +13,7 @@ mod courier;
 mod events;
 mod failed_release;
 pub(crate) mod finding;
+mod full_disk;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod ledger;

@@ -9,9 +9,10 @@ use std::time::Duration;
 use tokio::sync::{broadcast, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::courier::{Attempt, Courier, reports_full_disk};
+use super::courier::{Attempt, Courier};
 use super::events::EventReader;
 use super::finding::{Finding, Survey};
+use super::full_disk::reports_full_disk;
 use super::ledger::AlertLedger;
 use super::state::State;
 use super::store::Store;

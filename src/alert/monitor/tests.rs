@@ -89,7 +89,14 @@ impl Night {
         let ledger = self.state.ledgers.entry(CHANNEL.to_owned()).or_default();
         let items = ledger.begin(self.now, &self.state.tracker, &self.state.silences, false)?;
         let lines = |_: &str| vec!["x".repeat(200); 5];
-        let context = Context { node: "h", cluster: "h", wall: &|at| at, lines: &lines, runbook: &|_| None };
+        let context = Context {
+            node: "h",
+            cluster: "h",
+            wall: &|at| at,
+            lines: &lines,
+            runbook: &|_| None,
+            full_disks: &[],
+        };
         let message = write(&items, self.now, &context);
         if self.is_down || message.kind == self.rejected {
             ledger.refuse(self.now, 0, "it is down".to_owned());
