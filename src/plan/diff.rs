@@ -408,6 +408,7 @@ impl ChangeList {
             retry_after,
             manual,
             contains_failures,
+            stops_in_turn: _,
             restart_with: _,
             children: _,
         } = old;

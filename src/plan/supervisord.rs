@@ -15,6 +15,8 @@
 //! | `stop.kill` reaches further than the main process | all processes of the service | its process group |
 //! | Ignored signals | none | SIGPIPE, SIGXFSZ, and those that supervisord has inherited |
 //! | A failed start is retried | later children of the supervisors above wait | nothing waits |
+//! | Independent siblings at a shutdown | stop together | stop one group after the other |
+//! | The locale is `C`, or is not installed | is unchanged | gets `LC_CTYPE=C.UTF-8` from Python |
 //! | A second stop signal | kills the services | is ignored |
 //! | SIGHUP and SIGUSR2 | apply the files; are forwarded | restart all programs; reopen the logs |
 //! | Changes of state | are events on standard error | go to the activity log and to event listeners |

@@ -77,6 +77,8 @@ pub fn spec(
         retry_after,
         manual: settings.get("autostart") == Some(&TypedValue::Boolean(false)),
         contains_failures: !otp,
+        // The children of a converted file's root are its priorities, whose groups supervisord stops in turn.
+        stops_in_turn: !vars.programs.is_empty() && path.matches('/').count() == 1,
         children: spec::Children::List(Vec::new()),
     }
 }

@@ -46,6 +46,10 @@ pub struct Supervisor {
     /// worker that crashes right after an operator has started it is parked. A child that hangs in its start or
     /// stop does not delay its independent siblings.
     pub contains_failures: bool,
+    /// *Beyond OTP*, with [`Order::Dependencies`]. When the supervisor stops, its children stop one at a time, in
+    /// reverse list order as far as `after` allows.
+    #[doc(hidden)]
+    pub stops_in_turn: bool,
     /// *Beyond OTP.* See [`Child::restart_with`].
     pub restart_with: Vec<Box<str>>,
     /// The children, in start order, or the template of `simple_one_for_one`.
@@ -65,6 +69,7 @@ impl Default for Supervisor {
             retry_after: None,
             manual: false,
             contains_failures: false,
+            stops_in_turn: false,
             restart_with: Vec::new(),
             children: Children::List(Vec::new()),
         }

@@ -64,6 +64,11 @@ impl Engine {
             ChildStatus::Ended { reason, .. } if child.mark => {
                 self.current_incident = child.incident;
                 self.check_shutdown_error(child_index, reason);
+                if self.is_stopping_in_turn(node_index) {
+                    // Otherwise each later stop would search through all the children that are down.
+                    self.keep_stop_order(child_index);
+                    self.unlink_edges(child_index);
+                }
                 self.settle_stopped_child(child_index);
             }
             ChildStatus::Up { .. } | ChildStatus::Starting if child.mark && self.may_stop(child_index) => {
@@ -383,6 +388,36 @@ impl Engine {
         let dependencies = edges.stop_later();
         for dependent in edges.stop_earlier() {
             dependencies.iter().for_each(|&dependency| self.link_indirectly(dependent, dependency));
+        }
+    }
+
+    fn is_stopping_in_turn(&self, node_index: NodeIndex) -> bool {
+        let node = &self.nodes[node_index];
+        node.sup.stops_in_turn && node.by_dependencies() && node.is_ending()
+    }
+
+    /// Chains the stops of the running children under [`crate::spec::Supervisor::stops_in_turn`]. Each child
+    /// joins the chain after its dependencies, so that no cycle arises.
+    pub(crate) fn link_stops_in_turn(&mut self, node_index: NodeIndex) {
+        if !self.is_stopping_in_turn(node_index) {
+            return;
+        }
+
+        let mut open: Vec<ChildIndex> = self.children(node_index).rev().collect();
+        let mut expanded = HashSet::new();
+        let mut placed = HashSet::new();
+        let mut last = None;
+        while let Some(child_index) = open.pop() {
+            let child = &self.child[child_index];
+            if expanded.insert(child_index) {
+                open.push(child_index);
+                open.extend(child.edges.as_deref().map(Edges::stop_later).unwrap_or_default());
+            } else if child.state.is_live()
+                && placed.insert(child_index)
+                && let Some(previous) = last.replace(child_index)
+            {
+                self.link_indirectly(child_index, previous);
+            }
         }
     }
 

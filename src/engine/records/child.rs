@@ -134,7 +134,7 @@ pub(crate) struct Edges {
     pub followed: Vec<ChildIndex>,
     /// The part of `dependents` that names the child in `restart_with`.
     pub followers: Vec<ChildIndex>,
-    /// The children that this child depended on through a removed sibling. They only affect the stop order.
+    /// The children that only stop after this child, such as its dependencies through a removed sibling.
     pub indirect_after: BTreeSet<ChildIndex>,
     /// The reverse of `indirect_after`.
     pub indirect_dependents: BTreeSet<ChildIndex>,

@@ -167,6 +167,7 @@ impl Engine {
                 self.set_state(child_index, ChildStatus::Down);
             }
         }
+        self.link_stops_in_turn(node_index);
         self.distribute_stop_deadline(node_index);
         if self.nodes[node_index].by_dependencies() {
             self.mark_all_to_stop(node_index)

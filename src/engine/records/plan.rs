@@ -57,6 +57,7 @@ pub(crate) struct SupervisorSpec {
     pub retry_after: Option<Duration>,
     pub manual: bool,
     pub contains_failures: bool,
+    pub stops_in_turn: bool,
     pub restart_with: Vec<Box<str>>,
     /// The children in start order. Under `simple_one_for_one`, this is the single template.
     pub items: Vec<Arc<ChildSpec>>,
@@ -176,6 +177,7 @@ impl SupervisorSpec {
             retry_after: supervisor.retry_after,
             manual: supervisor.manual,
             contains_failures: supervisor.contains_failures,
+            stops_in_turn: supervisor.stops_in_turn,
             restart_with: supervisor.restart_with,
             items,
             valid,

@@ -225,6 +225,9 @@ fn write_supervisor(
     if sup.manual {
         keys += " manual";
     }
+    if sup.stops_in_turn {
+        keys += " stops_in_turn";
+    }
     if sup.contains_failures {
         keys += " contains_failures";
     }

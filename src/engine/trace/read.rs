@@ -264,6 +264,7 @@ fn read_supervisor(
         retry_after: keys.time("retry_after")?,
         manual: keys.flag("manual"),
         contains_failures: keys.flag("contains_failures"),
+        stops_in_turn: keys.flag("stops_in_turn"),
         restart_with: keys.list("restart_with").into_iter().map(Into::into).collect(),
         children: match strategy {
             Strategy::SimpleOneForOne if children.len() == 1 => {

@@ -124,7 +124,8 @@ impl Programs {
         self.details.extend(other.details.into_iter().filter(|(path, _)| is_added(path)));
         self.groups.push((group, node));
         self.programs.extend(other.programs.into_iter().filter(|(_, program)| program.group == name));
-        self.groups.stable_sort_by(|(a, _), (b, _)| (a.priority, &a.name).cmp(&(b.priority, &b.name)));
+        // supervisord stops an added group before the other groups of its priority, whatever its name.
+        self.groups.stable_sort_by_key(|(group, _)| group.priority);
         true
     }
 

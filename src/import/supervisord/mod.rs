@@ -124,6 +124,10 @@ impl<'a> Importer<'a> {
             stages.entry(priority).or_default().push(Node { id: ids.allocate(&child.id), ..child });
         }
 
+        if stages.values().any(|stage| stage.len() > 1) {
+            let why = "programs of one priority stop together, where supervisord stops them in reverse order of their names; add `after` to a service that needs another while it stops";
+            self.note(&asked.file.display().to_string(), "priority", why);
+        }
         if stages.len() > 1 {
             let why = "each priority became a supervisor; if a program cannot be executed at all, later priorities start only when it is parked";
             self.note(&asked.file.display().to_string(), "priority", why);

@@ -69,6 +69,7 @@ fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) ->
         order,
         manual: false,
         restart_with: Vec::new(),
+        stops_in_turn: false,
         contains_failures: beyond && random.chance(60),
         initial_start: if beyond && random.chance(50) { InitialStart::Retry } else { InitialStart::Fail },
         exhausted: if beyond && random.chance(20) { Exhausted::Park } else { Exhausted::Escalate },

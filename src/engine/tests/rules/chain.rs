@@ -126,6 +126,22 @@ fn the_stop_order_outlasts_several_removed_children() {
     }
 }
 
+#[test]
+fn children_that_stop_in_turn_still_stop_before_their_dependencies() {
+    for (keys, order) in [("", ["c", "b", "a"]), ("after=c", ["b", "a", "c"])] {
+        let tree = format!("{ROOT} stops_in_turn\nworker t/a {keys}\nworker t/b\nworker t/c");
+        let mut stage = ScriptRunner::new(&tree);
+        stage.input("boot");
+        stage.take_output();
+
+        stage.input("t: stop_tree");
+        for child in order {
+            assert_eq!(stage.take_output(), format!("ask {child} 5000"));
+            stage.input(&format!("{child} exit 0"));
+        }
+    }
+}
+
 /// Returns the shapes, and one with a direct dependency.
 fn all_shapes() -> Vec<Shape> {
     let direct =
