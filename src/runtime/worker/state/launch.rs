@@ -10,6 +10,7 @@ use woodward_engine::Exit;
 
 use super::{Helper, MainProcess, Step, WorkerState};
 use crate::os::channels::notify::Notice;
+use crate::os::own_process::locale;
 use crate::os::{Hook, Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
 use crate::plan::container::{OUT_OF_MEMORY, PULLING};
 use crate::plan::mounts::{directory_after_stop, directory_before_mount};
@@ -107,7 +108,9 @@ impl WorkerState {
             Arc::make_mut(&mut program).working_directory = directory_before_mount(plan);
         }
         if plan.supervisord.is_some() {
-            Arc::make_mut(&mut program).identity.ignored_signals = self.context.supervisord.ignored_signals();
+            let program = Arc::make_mut(&mut program);
+            program.identity.ignored_signals = self.context.supervisord.ignored_signals();
+            locale::coerce(&mut program.environment);
         }
 
         self.lock().main = MainProcess::Launched;
