@@ -15,6 +15,8 @@ use crate::sys;
 /// The maximum number of `/proc` scans for one signal. A process that is forked during one scan is found by
 /// the next. Zombies are reaped between scans, because a fork bomb would otherwise fill the process table.
 const MAX_SCANS: usize = 8;
+/// How long [`await_entered`] waits, in nanoseconds.
+const ENTERED_TIMEOUT: u64 = 2_000_000_000;
 /// The process flag that marks kernel threads.
 const KTHREAD: u64 = 0x0020_0000;
 
@@ -109,6 +111,18 @@ pub(crate) fn any_left() -> bool {
     unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
         libc::waitid(libc::P_ALL, 0, &mut info, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT) == 0
+    }
+}
+
+/// As PID 1, waits briefly for the processes that have entered the container, as with `docker exec`. Such a
+/// process may have requested the shutdown, and must be able to report the result.
+pub(crate) fn await_entered() {
+    let until = sys::now() + ENTERED_TIMEOUT;
+    // A parent in another PID namespace has the PID 0.
+    let has_entered = || list_descendants().unwrap_or_default().iter().any(|process| process.parent == 0);
+
+    while std::process::id() == 1 && has_entered() && sys::now() < until {
+        sys::sleep(Duration::from_millis(20));
     }
 }
 

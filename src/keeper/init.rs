@@ -164,6 +164,8 @@ fn supervise_with(command: Command, tree: Option<Tree>, may_start: &dyn Fn() -> 
 /// Cleans up before an init exits: sends SIGTERM to all remaining processes, and SIGKILL after five seconds.
 /// Returns `code`.
 pub(crate) fn terminate_remaining(code: u8) -> u8 {
+    descendants::await_entered();
+
     let command = Command {
         arguments: Vec::new(),
         rewrite: Vec::new(),
@@ -184,6 +186,8 @@ pub(crate) fn terminate_remaining(code: u8) -> u8 {
 /// stop handler behind a shell may depend on that time, so PID 1 waits for them that long.
 pub(crate) fn leave_remaining(code: u8) -> u8 {
     let until = sys::now() + 1_000_000_000;
+    descendants::await_entered();
+
     // SAFETY: the status pointer may be null.
     let has_children = || unsafe { libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) } >= 0;
 
@@ -288,6 +292,9 @@ impl Init {
     /// Sends SIGTERM to the remaining processes, except those that already received it together with the
     /// command.
     fn terminate_leftovers(&mut self, code: u8) {
+        if self.tree.is_some() {
+            descendants::await_entered();
+        }
         if self.command.reach != Reach::Process {
             self.descendants.signal_new(libc::SIGTERM, orphan_reaper(&self.command, self.pid));
         }

@@ -67,9 +67,13 @@ pub(crate) fn shut_down_with_progress(
     let no_wait = request.no_wait;
     let trees = endpoint.daemon.trees.join(", ");
     let daemon = i32::try_from(endpoint.daemon.pid).unwrap_or(0);
-    let keeper = keeper_of(daemon);
+    // The exit of PID 1 would kill this command, so its daemon stands in for it.
+    let is_in_container = keeper_of(daemon) == 1;
+    let keeper = if is_in_container { daemon } else { keeper_of(daemon) };
     let unit = restarting_unit(daemon);
     let started = clock::started(keeper);
+    // A daemon that has crashed leaves its socket to its successor.
+    let has_exited = || !(is_running(keeper, started) || is_in_container && endpoint.socket.exists());
 
     // If the daemon does not answer, the shutdown request reports that.
     let rows = client.status(endpoint, "").unwrap_or_default().rows;
@@ -136,7 +140,8 @@ pub(crate) fn shut_down_with_progress(
     // The stream may break off when the daemon exits. An error before the first message is a refusal, unless
     // woodward has exited because there was nothing to stop.
     if let (Err(problem), false) = (streamed, begun)
-        && !(problem.code == Code::TryAgain.number() && keeper_exits_soon(keeper, started))
+        && !(problem.code == Code::TryAgain.number()
+            && attempts(POLL_INTERVAL, KEEPER_EXIT_TIMEOUT).any(|()| has_exited()))
     {
         let failure = Failure::from(problem);
         let Some((unit, _)) = unit.filter(|_| failure.code == Code::NotPermitted && geteuid().is_root())
@@ -151,7 +156,7 @@ pub(crate) fn shut_down_with_progress(
         return Ok(());
     }
 
-    while is_running(keeper, started) {
+    while !has_exited() {
         Client::pause(POLL_INTERVAL);
     }
     let mut stopped_unit = None;
@@ -160,7 +165,9 @@ pub(crate) fn shut_down_with_progress(
         stopped_unit = wait_for_unit_stop(&unit, restarts)?.then_some(unit);
     }
 
-    require_exited(&trees, &services)?;
+    if !is_in_container {
+        require_exited(&trees, &services)?;
+    }
     request.print(&format!("{trees}: stopped; woodward has exited\n"));
     if let Some(unit) = stopped_unit {
         request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
@@ -238,11 +245,6 @@ fn require_exited(trees: &str, services: &Processes) -> Result<(), Failure> {
     );
     Err(Failure::new(Code::Failed, message)
         .hint("stop them with woodward sweep FILE, where FILE is the tree file"))
-}
-
-/// Returns whether the keeper exits within a short time. It keeps running if only the daemon has died.
-fn keeper_exits_soon(keeper: i32, started: u64) -> bool {
-    attempts(POLL_INTERVAL, KEEPER_EXIT_TIMEOUT).any(|()| !is_running(keeper, started))
 }
 
 /// Returns the unit that systemd would restart when this daemon's keeper exits, and its restart count so far.
