@@ -18,11 +18,14 @@ use super::api::DaemonApi;
 use super::backend::Backend;
 use super::message::{Dropped, Problem};
 use super::params::Params;
+use super::rpc::logs::{Cursor, NOT_A_FILE, POLL_INTERVAL};
 pub(crate) use super::server::json_lines_response;
 use super::server::{Response, ServerState, State, json, resolve_recorded};
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::format::is_within;
+use crate::record::output::stores::StoredFile;
+use crate::util::report::Code;
 use crate::util::task::spawn;
 
 /// The size in bytes at which a batch is sent.
@@ -56,7 +59,7 @@ pub(super) async fn events<H: DaemonApi>(
     Ok(stream(facts, receiver, wanted, server.dropped))
 }
 
-/// `GET /v1/logs?path=A,B&n=&follow=`. The default for `n` is 10.
+/// `GET /v1/logs?path=A,B&n=&follow=&file=`. The default for `n` is 10.
 pub(super) async fn logs<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
@@ -64,10 +67,22 @@ pub(super) async fn logs<H: DaemonApi>(
     let asked = params.take("path").unwrap_or_default();
     let n = params.parsed("n", "a number", |text| text.parse::<usize>().ok())?.unwrap_or(10);
     let follow = params.flag("follow")?;
+    let is_stream = |text: &str| matches!(text, "stdout" | "stderr").then(|| text.to_owned());
+    let file = params.parsed("file", "stdout or stderr", is_stream)?;
     params.finish()?;
     let tops = full_paths(&server.daemon, &asked)?;
     let record = &server.daemon;
     record.read_out(&tops).await;
+    if file.is_some() {
+        // A store has no stream if both streams go to the same place.
+        let mut stores = record.log_stores(&tops).await;
+        stores.retain(|store| {
+            tops == [store.path.as_str()] && (store.stream == file || store.stream.is_none())
+        });
+        let store = stores.into_iter().max_by_key(|store| store.stream.is_some());
+        return stream_file(store.and_then(|store| store.file), n as u64, follow).await;
+    }
+
     let receiver = record.follow_lines();
     let lines = record.lines(&tops, n);
     if !follow {
@@ -81,6 +96,32 @@ pub(super) async fn logs<H: DaemonApi>(
             && shown.get(&of(line)).is_none_or(|last| comes_after(line, last))
     };
     Ok(stream(lines, receiver, wanted, server.dropped))
+}
+
+/// Returns a response of JSON strings: the last `length` bytes of a log file and, if it `follows`, everything
+/// that is added.
+async fn stream_file(file: Option<StoredFile>, length: u64, follows: bool) -> Result<Response, Problem> {
+    let no_file =
+        || Problem::with_code(Code::Usage, "cannot read the log: the output does not go to one file");
+    let opened = Cursor::open(file.ok_or_else(no_file)?.name, length).await;
+    let (mut bytes, mut cursor) = opened.map_err(|error| match error.kind() {
+        NOT_A_FILE => no_file(),
+        // These are the words of supervisorctl.
+        std::io::ErrorKind::NotFound => Problem::with_code(Code::Failed, "no log file"),
+        _ => Problem::with_code(Code::Failed, format!("cannot read the log: {error}")),
+    })?;
+
+    let (sender, response) = json_lines_response();
+    spawn(async move {
+        while sender.send(json_line(&String::from_utf8_lossy(&bytes))).await.is_ok() && follows {
+            bytes = cursor.advance().await;
+            while bytes.is_empty() && !sender.is_closed() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                bytes = cursor.advance().await;
+            }
+        }
+    });
+    Ok(response)
 }
 
 /// `GET /v1/logs/stores?path=A,B`: returns where the output of these services is stored.

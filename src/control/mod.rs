@@ -21,7 +21,7 @@
 //! | `GET /v1/find?path=` | The full paths that match a PATH argument |
 //! | `GET /v1/why?path=` | The explanation of a child's state |
 //! | `GET /v1/events?path=&since=&n=&follow=` | An array of events, or JSON lines with `follow` |
-//! | `GET /v1/logs?path=A,B&n=&follow=` | An array of output lines, or JSON lines with `follow` |
+//! | `GET /v1/logs?path=A,B&n=&follow=&file=` | An array of output lines, or JSON lines with `follow` or `file` |
 //! | `GET /v1/logs/stores?path=A,B` | Where the output of each service is stored |
 //! | `GET /v1/up?path=` | Whether everything is up, and which paths are not |
 //! | `GET /v1/wait?path=` | JSON lines until everything is up, or something will not come up |

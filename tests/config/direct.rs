@@ -122,6 +122,65 @@ fn supervisorctl_removes_and_updates_a_program_that_a_layer_names() {
 }
 
 #[test]
+fn groups_of_one_priority_stop_in_turn_and_before_their_dependencies() {
+    let mut bed = Bed::new();
+    bed.write(
+        "program",
+        "trap 'echo $1 >> stops; until [ -e go ]; do sleep 0.05; done; echo $1 >> stops; exit' TERM
+         echo >> started; while :; do sleep 0.05; done",
+    );
+    let sections = ["d", "b", "a", "c"]
+        .map(|name| format!("[program:{name}]\ncommand=sh program {name}\nstopwaitsecs=600\n"));
+    bed.write("site.conf", &sections.concat());
+    std::fs::create_dir(bed.path().join("site.d")).expect("a directory can be made");
+    bed.write(
+        "site.d/after.toml",
+        "[[child]]\nid = 'priority-999'\n[[child.child]]\nid = 'a'\nafter = ['b']\n",
+    );
+    bed.run(&["site.conf"]);
+    bed.wait("the handlers", |bed| bed.read("started").len() == 4);
+
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait("the first stop", |bed| !bed.read("stops").is_empty() && row(bed, "d")["state"] == "stopping");
+    bed.write("go", "");
+    assert!(bed.wait_for_exit().success(), "{}", bed.output());
+    assert_eq!(bed.read("stops").replace('\n', ""), "ddccaabb");
+}
+
+#[test]
+fn supervisorctl_tail_reads_the_log_file_and_otherwise_the_memory() {
+    let mut bed = Bed::new();
+    let earlier = "\x1b[1mearlier\x1b[0m\n";
+    bed.write("web.log", earlier);
+    bed.write(
+        "site.conf",
+        "[program:web]\ncommand=sh -c 'echo out; echo error >&2; exec sleep 1000'\n\
+         stdout_logfile=%(here)s/web.log\nstderr_logfile=/dev/stdout\n",
+    );
+    bed.run(&["site.conf"]);
+    bed.wait_until_up();
+
+    let tail = |stream: &str| {
+        let output = under_name(&bed, "supervisorctl").args(["tail", "web", stream]).output();
+        String::from_utf8_lossy(&output.expect("it starts").stdout).into_owned()
+    };
+    wait::until("the file", || tail("stdout") == format!("{earlier}out\n\n"));
+    wait::until("the memory", || tail("stderr") == "error\n\n");
+
+    let followed = std::fs::File::create(bed.path().join("followed")).expect("a file can be made");
+    let mut follower = under_name(&bed, "supervisorctl")
+        .args(["tail", "-f", "web"])
+        .stdout(followed)
+        .spawn()
+        .expect("it starts");
+    bed.wait("the end of the file", |bed| bed.read("followed").ends_with("out\n"));
+    bed.write("web.log", "new\n");
+    bed.wait("the new contents", |bed| bed.read("followed").ends_with("out\nnew\n"));
+    bed.stop();
+    follower.wait().expect("it exits with the daemon");
+}
+
+#[test]
 fn supervisord_continues_the_rotation_of_its_predecessor_without_further_files() {
     let mut bed = Bed::new();
     std::fs::create_dir(bed.path().join("logs")).expect("a directory can be made");

@@ -8,11 +8,11 @@ use serde_json::Value;
 use super::connection::Connection;
 use super::print_line;
 use super::processes::{or_all, select, usage_error};
-use crate::control::client::{Client, routes};
+use crate::control::client::{Client, MISSING, routes};
 use crate::control::message::Problem;
 use crate::control::rpc::RpcFault;
 use crate::record::Line;
-use crate::util::report;
+use crate::util::report::{self, Code};
 
 /// The number of bytes that `tail` and `maintail` print by default.
 const TAIL_BYTES: usize = 1600;
@@ -133,10 +133,34 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
         return Ok(1);
     };
 
+    let follows = option == Some("f");
+    if follows {
+        print_line("==> Press Ctrl-C to exit <==");
+    }
+
+    let bytes = if bytes == 0 { usize::MAX } else { bytes };
+    let route = routes::logs(path).with("file", &stream).with("n", bytes).flag("follow", follows);
+    let from_file = local.client.follow(&local.endpoint, route.read_as(), |json| {
+        print_output(&serde_json::from_str::<String>(json).unwrap_or_default());
+        report::exit_if_output_closed();
+        Ok(())
+    });
+    match from_file {
+        Ok(()) => {
+            print_line("");
+            return Ok(0);
+        }
+        // Output such as that to `/dev/stdout` is only in memory, and a file may appear only with the first start.
+        Err(problem) if problem.code == MISSING || follows && problem.code == Code::Failed.number() => {}
+        Err(problem) => {
+            print_line(format_args!("{name}: ERROR ({})", problem.error));
+            return Ok(1);
+        }
+    }
+
     // Lines have no stream if both streams go to the same place.
     let text_of = |line: Line| line.stream.is_none_or(|own| own == stream).then(|| line.text + "\n");
-    if option == Some("f") {
-        print_line("==> Press Ctrl-C to exit <==");
+    if follows {
         local.client.follow(&local.endpoint, routes::logs(path).following(), |json| {
             print_output(&serde_json::from_str(json).ok().and_then(text_of).unwrap_or_default());
             report::exit_if_output_closed();
@@ -144,10 +168,6 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
         })?;
         return Ok(0);
     }
-
-    // The lines in memory outlast `clear` and a rotation, so the file limits how many of them are shown.
-    let in_file = read(from_end(bytes)).ok().and_then(Result::ok);
-    let bytes = in_file.as_ref().and_then(Value::as_str).map_or(bytes, |text| text.len().min(bytes));
 
     let lines = local.client.call(&local.endpoint, routes::logs(path).with("n", u32::MAX))?;
     let text: String = lines.into_iter().filter_map(text_of).collect();

@@ -18,17 +18,23 @@ use crate::util::input::hang;
 use crate::util::input::limits::RPC_RESPONSE;
 
 /// The time between two reads of a log that is followed.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(in crate::control) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of existing bytes that a follower gets.
 const FOLLOW_FROM: u64 = 1024;
 /// The most bytes that a follower gets at once.
 const MAX_CHUNK: u64 = 256 << 10;
 
-/// Finds a log. One such as `/dev/stdout` counts as missing, because it is the daemon's own output.
+/// The error for a log such as `/dev/stdout`, which is the daemon's own output and cannot be read.
+pub(in crate::control) const NOT_A_FILE: io::ErrorKind = io::ErrorKind::NotSeekable;
+
+fn is_missing(error: &io::Error) -> bool {
+    [io::ErrorKind::NotFound, NOT_A_FILE].contains(&error.kind())
+}
+
 fn find(path: &Path) -> io::Result<Entry> {
     let entry = safe_path::resolve(path)?;
     let is_file = !entry.is_descriptor() && entry.metadata()?.is_file();
-    if is_file { Ok(entry) } else { Err(io::ErrorKind::NotFound.into()) }
+    if is_file { Ok(entry) } else { Err(NOT_A_FILE.into()) }
 }
 
 /// The size and the inode number of a log, and a part of its contents.
@@ -55,7 +61,7 @@ async fn read_part(
 }
 
 fn fault(error: &io::Error) -> RpcFault {
-    if error.kind() == io::ErrorKind::NotFound { NO_FILE.into() } else { FAILED.with(error) }
+    if is_missing(error) { NO_FILE.into() } else { FAILED.with(error) }
 }
 
 /// Reads `length` bytes from `offset`. A length of 0 means the rest, and a negative offset counts from the end.
@@ -89,7 +95,7 @@ pub(super) async fn tail(file: Option<PathBuf>, offset: i64, length: i64) -> Res
     };
     let (size, has_overflow, bytes) = match part {
         Ok((size, _, bytes)) => (size, overflows(size), bytes),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => (0, false, Vec::new()),
+        Err(error) if is_missing(&error) => (0, false, Vec::new()),
         Err(error) => return Err(fault(&error)),
     };
     Ok(Value::Array(vec![String::from_utf8_lossy(&bytes).into(), size.into(), has_overflow.into()]))
@@ -101,36 +107,56 @@ pub(super) async fn clear(path: PathBuf) -> Result<(), RpcFault> {
     let clear = move || find(&own)?.open_to_append(Accept::Regular)?.set_len(0);
 
     match hang::in_background("log", &[&path], clear).await {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(fault(&error)),
+        Err(error) if !is_missing(&error) => Err(fault(&error)),
         _ => Ok(()),
+    }
+}
+
+/// A position in a log that is followed.
+pub(in crate::control) struct Cursor {
+    file: PathBuf,
+    inode: u64,
+    offset: u64,
+}
+
+impl Cursor {
+    /// Returns the last `length` bytes of a log, and the position after them.
+    pub(in crate::control) async fn open(file: PathBuf, length: u64) -> io::Result<(Vec<u8>, Cursor)> {
+        let range = move |size: u64, _| (size.saturating_sub(length), size);
+        let (offset, inode, bytes) = read_part(file.clone(), range).await?;
+        Ok((bytes, Cursor { file, inode, offset }))
+    }
+
+    /// Returns the bytes that have been added. A file that was rotated or cleared is read from its beginning.
+    pub(in crate::control) async fn advance(&mut self) -> Vec<u8> {
+        let (inode, offset) = (self.inode, self.offset);
+        let start = move |size: u64, now: u64| if now == inode && size >= offset { offset } else { 0 };
+        let range = move |size, now| (start(size, now), start(size, now) + MAX_CHUNK);
+        let Ok((size, now, mut bytes)) = read_part(self.file.clone(), range).await else { return Vec::new() };
+
+        // A character that is cut off is left for the next read.
+        let cut = bytes.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+        bytes.truncate(bytes.len() - cut);
+        (self.offset, self.inode) = (start(size, now) + bytes.len() as u64, now);
+        bytes
     }
 }
 
 /// Sends the end of a log and everything that is added to it, until the client disconnects.
 pub(super) async fn follow(stream: &mut dyn Stream, file: Option<PathBuf>) -> Result<(), StatusCode> {
     let file = file.ok_or(StatusCode::NOT_FOUND)?;
-    let (size, mut inode, _) =
-        read_part(file.clone(), |_, _| (0, 0)).await.map_err(|_| StatusCode::NOT_FOUND)?;
-    let mut offset = size.saturating_sub(FOLLOW_FROM);
+    let (mut bytes, mut cursor) = Cursor::open(file, FOLLOW_FROM).await.map_err(|_| StatusCode::NOT_FOUND)?;
 
     let head =
         "HTTP/1.1 200 OK\r\nContent-Type: text/plain;charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n";
     let mut is_connected = send(stream, head.as_bytes()).await;
     while is_connected {
-        // A file that was rotated or cleared is read from its beginning.
-        let start = move |size: u64, now: u64| if now == inode && size >= offset { offset } else { 0 };
-        let range = move |size, now| (start(size, now), start(size, now) + MAX_CHUNK);
-        let mut bytes = Vec::new();
-        if let Ok((size, now, part)) = read_part(file.clone(), range).await {
-            (offset, inode) = (start(size, now) + part.len() as u64, now);
-            bytes = part;
-        }
-
         is_connected = if bytes.is_empty() {
             !matches!(timeout(POLL_INTERVAL, stream.read(&mut [0; 256])).await, Ok(Ok(0) | Err(_)))
         } else {
             send(stream, &[format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n"].concat()).await
         };
+        bytes = cursor.advance().await;
     }
     Ok(())
 }

@@ -13,7 +13,7 @@
 mod client;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(crate) mod fuzz;
-mod logs;
+pub(super) mod logs;
 mod methods;
 mod processes;
 mod xml;

@@ -57,7 +57,7 @@ fn is_for_supervisorctl(tree: &str, endpoint: &str, params: &Params) -> bool {
     let allowed: &[&str] = match endpoint {
         "/v1" => &[],
         "/v1/programs" => &["tree", "from_file", "action", "group"],
-        "/v1/logs" => &["path", "n", "follow"],
+        "/v1/logs" => &["path", "n", "follow", "file"],
         "/v1/start" | "/v1/stop" => &["path"],
         "/v1/signal" => &["path", "signal"],
         _ if endpoint.strip_prefix("/v1/status/").is_some_and(|path| is_within(path, tree)) => &["compact"],
