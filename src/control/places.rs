@@ -261,9 +261,10 @@ impl Host {
     fn sockets_in(&self, directories: &[PathBuf]) -> Vec<PathBuf> {
         let mut found = Vec::new();
         for dir in directories {
-            if !self.is_shared_location(dir) {
+            let is_of_init = self.uid == 0 && dir != Path::new(SYSTEM) && self.others.contains(dir);
+            if !self.is_shared_location(dir) && !is_of_init {
                 found.extend(sockets(dir));
-            } else if self.owns(dir) {
+            } else if is_of_init || self.owns(dir) {
                 let linked =
                     entries(dir).into_iter().filter_map(|run| fs::read_link(run.join(SOCKET_LINK)).ok());
                 // A link matters only if it leads to the directory of a session that this process knows

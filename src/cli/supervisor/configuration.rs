@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::daemon::drop_in::sections::{Sections, start_keys};
 use crate::daemon::trees::absolute;
-use crate::import::supervisord::own::{OwnSettings, own_status, umask};
+use crate::import::supervisord::own::{OwnSettings, expand_home, own_status, umask};
 use crate::plan::supervisord::{DropIn, Level};
 
 /// The most rotated files of the activity log.
@@ -29,7 +29,7 @@ impl Configuration {
     }
 
     pub fn path(&self, key: &str) -> Result<Option<PathBuf>, String> {
-        Ok(self.get(key)?.map(|path| absolute(Path::new(&path))))
+        Ok(self.get(key)?.map(|path| absolute(&expand_home(&path))))
     }
 
     pub fn number(&self, key: &str) -> Result<Option<u32>, String> {

@@ -18,8 +18,9 @@ use crate::control::processes::{CommandError, full_name};
 use crate::control::rpc::{self, Address, RpcFault};
 use crate::daemon::existing::keeper_of;
 use crate::daemon::trees::absolute;
-use crate::import::supervisord::own::OwnSettings;
+use crate::import::supervisord::own::{OwnSettings, expand_home};
 use crate::plan::supervisord::Port;
+use crate::util::report::Code;
 
 /// A process and its present state.
 pub(super) struct Process {
@@ -74,7 +75,7 @@ impl Server {
     ) -> Result<Server, String> {
         let (file, settings) = file.unzip();
         let get = |section: &str, key: &str| settings.map_or(Ok(None), |it| it.get(section, key));
-        let own_socket = get("unix_http_server", "file").ok().flatten().map(PathBuf::from);
+        let own_socket = get("unix_http_server", "file").ok().flatten().as_deref().map(expand_home);
         let own_port =
             get("inet_http_server", "port").ok().flatten().and_then(|port| Port::parse(&port).ok());
 
@@ -102,7 +103,13 @@ impl Server {
         match &self.address {
             None => local(None, !self.is_file_given),
             Some(Address::Socket(socket)) if self.is_own_address && !socket.exists() => local(None, false),
-            Some(Address::Socket(socket)) => local(Some(socket), true),
+            Some(address @ Address::Socket(socket)) => match local(Some(socket), true) {
+                // A real supervisord does not have the control API. Only a woodward that is in trouble has a hint.
+                Err(problem) if problem.code == Code::TryAgain.number() && problem.hint.is_none() => {
+                    Remote::open(address).map(Connection::Remote)
+                }
+                connection => connection,
+            },
             Some(port @ Address::Port(..)) => {
                 if self.is_own_address
                     && let Ok(connection) = local(None, false)
@@ -110,9 +117,7 @@ impl Server {
                     return Ok(connection);
                 }
 
-                let remote = Remote(port.clone());
-                remote.ask("getVersion", &[])?;
-                Ok(Connection::Remote(remote))
+                Remote::open(port).map(Connection::Remote)
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Sends the requests of `supervisorctl` through XML-RPC, to the port of a woodward or a real supervisord.
+//! Sends the requests of `supervisorctl` through XML-RPC, to the port of a woodward or to a real supervisord.
 
 use serde_json::Value;
 
@@ -38,6 +38,13 @@ fn command_error(fault: RpcFault) -> Option<CommandError> {
 }
 
 impl Remote {
+    /// Fails unless a supervisord answers at this address.
+    pub fn open(address: &Address) -> Result<Remote, Problem> {
+        let remote = Remote(address.clone());
+        remote.ask("getVersion", &[])?;
+        Ok(remote)
+    }
+
     /// Calls a method of the namespace `supervisor`, and turns a fault into an error.
     pub fn ask(&self, method: &str, arguments: &[Value]) -> Result<Value, Problem> {
         rpc::call(&self.0, &format!("supervisor.{method}"), arguments)?

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::{RpcFault, WRONG_PASSWORD, xml};
 use crate::control::message::Problem;
+use crate::import::supervisord::own::expand_home;
 use crate::util::input::limits::RPC_RESPONSE;
 use crate::util::report::Code;
 
@@ -46,7 +47,7 @@ pub(crate) enum Address {
 impl Address {
     pub(crate) fn parse(url: &str) -> Result<Address, String> {
         if let Some(socket) = url.strip_prefix("unix://") {
-            return Ok(Address::Socket(socket.into()));
+            return Ok(Address::Socket(expand_home(socket)));
         }
 
         let uri = url.parse::<http::Uri>().ok().filter(|uri| uri.scheme_str() == Some("http"));

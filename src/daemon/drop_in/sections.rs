@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::daemon::trees::absolute;
-use crate::import::supervisord::own::OwnSettings;
+use crate::import::supervisord::own::{OwnSettings, expand_home};
 use crate::os::{group_number, user_numbers};
 use crate::plan::supervisord::{Login, Port, Socket};
 
@@ -67,7 +67,7 @@ pub(crate) fn socket(file: &OwnSettings, directory: &Path) -> Result<Option<Sock
     let Some(path) = get("file")? else { return Ok(None) };
     let login = login(file, SOCKET)?;
     let mut socket = Socket {
-        file: absolute(&directory.join(path)),
+        file: absolute(&directory.join(expand_home(&path))),
         mode: get("chmod")?.map_or(Ok(0o700), |text| OwnSettings::mode(&text))?,
         has_password: login.is_some(),
         login,

@@ -80,6 +80,7 @@ impl<'a> Importer<'a> {
         let file = self.source.section("unix_http_server").and_then(|section| self.take(section, "file"));
         if let Some(entry) = file {
             let file = self.expand_for_run(entry, &Names::default());
+            let file = super::own::expand_home(&file).display().to_string();
             self.daemon.server_url = Some(format!("unix://{}", self.resolve_path(entry, &file)));
         } else if let Some(section) = self.source.section("inet_http_server") {
             let url = |text: &str| Some(Port::parse(text).ok().map(|port| port.url()));

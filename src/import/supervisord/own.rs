@@ -1,7 +1,9 @@
 //! Reads the keys of a `supervisord.conf` that configure `supervisord` and `supervisorctl` themselves.
 
+use std::path::PathBuf;
+
 use super::source::Source;
-use super::values::{parse_bool, parse_size, parse_umask};
+use super::values::{home_of, parse_bool, parse_size, parse_umask};
 use crate::import::size::Totals;
 use crate::import::{Asked, expansion};
 
@@ -14,6 +16,16 @@ pub(crate) fn umask() -> Option<u32> {
 pub(crate) fn own_status(field: &str) -> Option<String> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     status.lines().find_map(|line| Some(line.strip_prefix(field)?.trim().to_owned()))
+}
+
+/// Expands a leading `~` or `~user`. As in Python, the path stays unchanged if that home is unknown.
+pub(crate) fn expand_home(path: &str) -> PathBuf {
+    let (first, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
+    let home = match first.strip_prefix('~') {
+        Some("") => std::env::home_dir().map(|home| home.display().to_string()),
+        user => user.and_then(home_of),
+    };
+    PathBuf::from(home.unwrap_or_else(|| first.to_owned()) + rest)
 }
 
 /// A configuration file. Errors in other keys are reported when it is converted.

@@ -202,7 +202,7 @@ pub(super) fn substitute(asked: &Asked, text: &str) -> Option<String> {
     Some(out)
 }
 
-fn home_of(user: &str) -> Option<String> {
+pub(super) fn home_of(user: &str) -> Option<String> {
     Some(accounts::login(accounts::user(user).ok()??.uid).ok()??.home)
 }
 
