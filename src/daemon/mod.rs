@@ -58,7 +58,7 @@ use crate::runtime::faults::Faults;
 use crate::runtime::systemd::own_unit::OwnUnit;
 use crate::runtime::{self, Ends, KernelConfig};
 use crate::settings::{self, Chaos, Flag, Loaded, Refused, Setting, Settings};
-use crate::util::report::{Code, Failure, background, print_stderr};
+use crate::util::report::{Code, Failure, MESSAGE_FORMAT, background, print_stderr};
 use crate::util::task::spawn;
 use member::{Joined, Member};
 use signals::handle_signals;
@@ -179,6 +179,10 @@ async fn supervise(
     let running = trees_running.get();
     let signals = os.signals();
     let read = settings::load(&args.set);
+    if read.as_ref().is_ok_and(|loaded| loaded.settings.format == settings::Format::Json) {
+        let _ = MESSAGE_FORMAT.set(crate::record::destinations::console::json_message);
+    }
+
     let InitialTrees { plans, warnings, applied, is_successor, saved } =
         load_initial_trees(&args, read.as_ref().ok().map(|loaded| &loaded.settings), running).await?;
     if !running {

@@ -24,6 +24,9 @@ static OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
 /// The text of [`show_progress`] that the terminal shows now.
 static PROGRESS: Mutex<String> = Mutex::new(String::new());
 
+/// Formats the messages on standard error, in a daemon whose console does not use plain text.
+pub(crate) static MESSAGE_FORMAT: std::sync::OnceLock<fn(&str) -> String> = std::sync::OnceLock::new();
+
 /// Selects JSON or text for the failures that this process reports.
 pub(crate) fn use_json(json: bool) {
     JSON.store(json, Ordering::Relaxed);
@@ -216,7 +219,11 @@ pub(crate) fn print_stderr(text: impl fmt::Display) {
 
 /// Like [`print_stderr`], but without the trailing newline.
 pub(crate) fn print_stderr_raw(text: impl fmt::Display) {
-    print_stderr_unfiltered(&without_controls(&text.to_string(), &[]));
+    let mut text = text.to_string();
+    if let Some(format) = MESSAGE_FORMAT.get() {
+        text = format(&text);
+    }
+    print_stderr_unfiltered(&without_controls(&text, &[]));
 }
 
 /// Like [`print_stderr_raw`], but keeps control characters, such as the carriage return that a raw terminal needs.

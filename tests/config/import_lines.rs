@@ -176,6 +176,13 @@ fn every_line_of_a_crontab_changes_the_tree_or_the_report() {
 }
 
 #[test]
+fn a_note_that_applies_to_several_services_is_printed_once() {
+    let service = "{ image: redis, logging: { driver: local } }";
+    let (_, output) = import(&Bed::new(), "compose", &format!("services:\n  a: {service}\n  b: {service}\n"));
+    assert!(output.contains("services.a.logging, services.b.logging: "), "{output}");
+}
+
+#[test]
 fn what_supervisord_ignores_is_only_a_note() {
     let text = "[group:g]\n[programs:x]\n[program:a]\ncommand=sleep 1\nauto_restart=true\n[DEFAULT]\ncommand=unused\n";
     let (code, output) = import(&Bed::new(), "supervisord", text);

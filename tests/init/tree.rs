@@ -215,6 +215,59 @@ fn a_process_that_entered_the_container_also_gets_sigterm() {
 }
 
 #[test]
+fn a_hook_that_requests_the_shutdown_gets_its_answer() {
+    for start in
+        ["\"$0\" run site.conf", "\"$0\" run site.conf -- sleep 1000", "./supervisord -n -c site.conf"]
+    {
+        let before = format!(
+            "printf '[program:web]\\ncommand=sleep 1000\\n' > site.conf; ln -s \"$0\" supervisord; ln -s \"$0\" supervisorctl
+             export TMPDIR=$D WOODWARD_SOCKET=$D/sock WOODWARD_RUNTIME_DIRECTORY=$D/run WOODWARD_STATE_DIRECTORY=$D/state
+             exec {start}"
+        );
+        let mut init = Init::shell(InitMode::Pid1, directory(), &before, &[]);
+        assert!(client(&init, &["is-up", "--wait", "60s"]).status.success(), "{}", init.output());
+
+        // The small build has only the command of supervisorctl.
+        let script = "if \"$0\" --version | grep -q small; then $D/supervisorctl shutdown; else \"$0\" shutdown; fi && echo answered";
+        let mut hook = Command::new("nsenter");
+        hook.args(["-t", &init.pid().to_string(), "-m", "-p", "sh", "-c", script]).arg(bed::program());
+        hook.env("D", init.path()).env("WOODWARD_SOCKET", init.path().join("sock"));
+        let out = hook.output().expect("nsenter can be started");
+        assert!(out.status.success() && out.stdout.ends_with(b"answered\n"), "{start}: {out:?}");
+        init.exit_code();
+    }
+}
+
+#[test]
+fn with_the_json_format_warnings_and_results_are_json_too() {
+    let dir = directory();
+    let endless = tree("echo service is up; exec sleep 1000").replace("shutdown = \"50s\"\n", "");
+    fs::write(dir.path().join("tree.toml"), endless).expect("a file can be written");
+    let args = ["run", "tree.toml", "--socket", "sock", "--state", "state", "--set", "format=json"];
+    let mut init = Init::run_in(InitMode::Pid1, dir, &args);
+    init.wait_for_output("box has no `shutdown`");
+    init.wait_for_output("\"service is up\"");
+
+    init.signal(libc::SIGHUP);
+    init.wait_for_output("applied box");
+    init.signal(libc::SIGTERM);
+    init.exit_code();
+    for line in init.output().lines() {
+        assert!(
+            serde_json::from_str::<serde_json::Value>(line).is_ok_and(|it| it["text"].is_string()),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn an_entry_point_without_a_command_names_the_option_that_needs_one() {
+    let mut init = Init::run(InitMode::Process, &["run", "tree.toml", "--signals", "process", "--"]);
+    assert_eq!(init.exit_code(), 64);
+    assert!(init.output().contains("remove --signals"), "{}", init.output());
+}
+
+#[test]
 fn a_root_without_shutdown_causes_a_warning_as_pid_1() {
     let endless = tree("exit 0").replace("shutdown = \"50s\"\n", "");
     let mut init = run(InitMode::Pid1, &endless);
@@ -256,13 +309,18 @@ fn on_a_read_only_root_the_socket_is_in_dev_shm() {
 
 #[test]
 fn root_finds_an_init_that_runs_as_another_user() {
+    assert_root_finds_init("", "woodward-4711/box.sock");
+    assert_root_finds_init("/tmp", "woodward/box.sock");
+}
+
+fn assert_root_finds_init(session: &str, socket: &str) {
     let dir = directory();
     fs::write(dir.path().join("tree.toml"), "id = 'box'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n")
         .expect("a file can be written");
     let before = "chmod 1777 . && touch w && mount --bind \"$0\" w && mount --rbind \"$D\" /tmp && mount -t tmpfs run /run && cd /tmp || exit 99
-        exec setpriv --reuid 4711 --regid 4711 --clear-groups env -i PATH=/usr/bin:/bin /tmp/w run tree.toml";
-    let init = Init::shell(InitMode::Pid1, dir, before, &[]);
-    until("the socket", || init.path().join("woodward-4711/box.sock").exists().then_some(()));
+        exec setpriv --reuid 4711 --regid 4711 --clear-groups env -i PATH=/usr/bin:/bin ${1:+XDG_RUNTIME_DIR=$1} /tmp/w run tree.toml";
+    let init = Init::shell(InitMode::Pid1, dir, before, &[session]);
+    until("the socket", || init.path().join(socket).exists().then_some(()));
     let mut inside = Command::new("nsenter");
     inside.args(["-t", &init.pid().to_string(), "-m", "-p", "env", "-i", "/tmp/w", "status"]);
     let out = inside.output().expect("nsenter can be started");

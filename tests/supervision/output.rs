@@ -114,6 +114,30 @@ fn an_unfinished_line_reaches_each_destination_and_leaves_other_lines_whole() {
 }
 
 #[test]
+fn a_line_that_is_interrupted_before_its_newline_adds_no_empty_line() {
+    let bed = Bed::new();
+    bed.write("both", "printf \"$1\"; printf \"$1\" >&2");
+    bed.write(
+        "a",
+        "sh both one; until [ -e end ]; do sleep 0.1; done; sh both '\\nthree\\n'; exec sleep 1000",
+    );
+    bed.write("b", "until [ -e other ]; do sleep 0.1; done; sh both 'two\\n'; exec sleep 1000");
+    bed.write(
+        "tree.toml",
+        "id = 't'\ndefaults = { output = 'raw', stderr = { file = 'shared.log' } }
+         child = [{ id = 'a', command = 'sh a' }, { id = 'b', command = 'sh b' }]",
+    );
+    let run = Run::start(bed);
+
+    for (step, text) in [("begin", "one"), ("other", "one\ntwo\n"), ("end", "one\ntwo\nthree\n")] {
+        run.bed.write(step, "");
+        wait::until(step, || {
+            ["out", "shared.log"].iter().all(|name| run.bed.read(name).trim_end() == text.trim_end())
+        });
+    }
+}
+
+#[test]
 fn a_line_of_json_stays_whole_while_its_service_pauses() {
     let bed = Bed::new();
     let wait_for = "await() { until [ -e $1 ]; do sleep 0.1; done; }";

@@ -64,12 +64,18 @@ pub(in crate::cli) struct Args {
 }
 
 impl Args {
-    /// Returns whether one of these options was given without a command.
-    pub fn has_options_without_command(&self) -> bool {
+    /// Returns one of these options if it was given without a command.
+    pub fn option_without_command(&self) -> Option<&'static str> {
         let Args { command, signals, rewrite, success, grace, parent_death, verbose } = self;
-        let lists = rewrite.is_empty() && success.is_empty();
-        let given = signals.is_some() || grace.is_some() || parent_death.is_some() || *verbose || !lists;
-        command.is_empty() && given
+        let options = [
+            ("--signals", signals.is_some()),
+            ("--rewrite", !rewrite.is_empty()),
+            ("--success", !success.is_empty()),
+            ("--grace", grace.is_some()),
+            ("--parent-death", parent_death.is_some()),
+            ("--verbose", *verbose),
+        ];
+        options.into_iter().find(|(_, is_given)| *is_given && command.is_empty()).map(|(name, _)| name)
     }
 
     /// Returns whether a command was given.

@@ -26,13 +26,14 @@ use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id};
 use crate::daemon::{left_out, lost_state};
 use crate::os;
+use crate::record::destinations::console::json_message;
 use crate::runtime::recovery::applied::Applied;
-use crate::settings::{self, Flag, Settings};
+use crate::settings::{self, Flag, Format, Settings};
 #[cfg(feature = "full")]
 use crate::tools::systemd::claim::Claims;
 use crate::tree::Options;
 use crate::tree::syntax::head;
-use crate::util::report::{Code, Failure, end, print_stderr};
+use crate::util::report::{Code, Failure, end, print_stderr, print_stderr_raw};
 
 /// Start trees and supervise their services
 #[cfg_attr(feature = "full", derive(clap::Args))]
@@ -83,10 +84,12 @@ impl Args {
 
 /// Runs the command.
 pub fn run(mut args: Args) -> ExitCode {
-    if args.command.has_options_without_command() {
-        let message =
-            "cannot read the command line: one of the given options is only valid together with -- COMMAND";
-        return Failure::usage(message).hint("see woodward run --help").report();
+    if let Some(option) = args.command.option_without_command() {
+        return Failure::usage(format!(
+            "cannot read the command line: {option} is only valid together with -- COMMAND"
+        ))
+        .hint(format!("add a command after --, such as an image's CMD, or remove {option}"))
+        .report();
     }
     if args.command.has_command() {
         return run_command(args);
@@ -176,7 +179,8 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
         && !host.runtime.iter().take(1).any(|first| places.socket.starts_with(first))
         && args.socket.is_none()
     {
-        print_stderr(format_args!("woodward: the socket is {}", places.socket.display()));
+        let text = format!("woodward: the socket is {}\n", places.socket.display());
+        print_stderr_raw(if settings.format == Format::Json { json_message(&text) } else { text });
     }
 
     ensure_socket_is_free(&places.socket).map_err(|failure| match check_available(&places.socket) {

@@ -241,6 +241,10 @@ impl Console {
                 if batch.is_stalled {
                     text.append(&mut self.raw.release(line.1));
                 }
+                // A line that other text has interrupted got its newline then.
+                if batch.offset > 0 && self.open_line.get() != Some(line) && text.starts_with(b"\n") {
+                    text.remove(0);
+                }
                 let Some(&last) = text.last() else { return };
 
                 if batch.offset > 0 && self.open_line.get() == Some(line) {
@@ -262,6 +266,9 @@ impl Console {
                 }
                 self.write(StdStream::Error, &text);
             }
+            Job::Diagnostic(text) if self.format == Format::Json => {
+                self.write(StdStream::Error, json_message(&inert(text)).as_bytes());
+            }
             Job::Diagnostic(text) => {
                 self.write(
                     StdStream::Error,
@@ -278,6 +285,12 @@ pub(in crate::record) fn is_one_stream() -> bool {
     let output = std::io::stdout();
     let errors = std::io::stderr();
     identity(output.as_fd()) == identity(errors.as_fd())
+}
+
+/// Returns a message that is neither an event nor a service's output as a line of JSON.
+pub(crate) fn json_message(text: &str) -> String {
+    serde_json::json!({ "at": crate::os::clock::wall(), "path": "", "text": text.trim_end() }).to_string()
+        + "\n"
 }
 
 fn push_json_line(text: &mut Vec<u8>, value: &impl serde::Serialize) {

@@ -229,13 +229,22 @@ impl LogFileHandle {
             writer.partial_line = written.map(|written| PartialLine { token, written, is_replayed: true });
         }
 
+        // A line that another service has interrupted got its newline then.
+        let has_newline = batch.offset > 0
+            && batch.bytes.starts_with(b"\n")
+            && writer.postponed.is_empty()
+            && writer.partial_line.is_none_or(|line| line.token != token);
+        if has_newline && batch.bytes.len() == 1 {
+            return AppendOutcome::Written;
+        }
+
         let long = writer.partial_line.take().filter(|long| {
             long.token == token
                 && if long.is_replayed { batch.offset <= long.written } else { batch.offset == long.written }
         });
         let end = memchr::memchr(b'\n', &batch.bytes).unwrap_or(batch.bytes.len());
         let there = long.map_or(0, |long| long.written - batch.offset);
-        let skip = usize::try_from(there).unwrap_or(end).min(end);
+        let skip = if has_newline { 1 } else { usize::try_from(there).unwrap_or(end).min(end) };
         let mut bytes = self.with_prefixes(batch, skip, long.is_some());
 
         let postponed = std::mem::take(&mut writer.postponed);

@@ -134,7 +134,20 @@ pub fn compose(args: &Compose) -> Result<Code, Failure> {
     let is_here = |program: &&&str| std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
     let here = ["docker", "podman"].iter().find(is_here).copied().unwrap_or("docker");
     let engine = args.engine.as_deref().unwrap_or(here);
-    write_and_report(&args.file, &args.common, import::compose::import(&asked, engine))
+    write_and_report(&args.file, &args.common, import::compose::import(&asked, engine).map(merge_notes))
+}
+
+/// Merges the notes that have the same explanation, because services often share their settings.
+fn merge_notes(mut imported: Imported) -> Imported {
+    let mut positions = BTreeMap::new();
+    for note in std::mem::take(&mut imported.notes) {
+        let at = *positions.entry(note.why.clone()).or_insert(imported.notes.len());
+        match imported.notes.get_mut(at) {
+            Some(first) => first.what += &format!(", {}", note.what),
+            None => imported.notes.push(note),
+        }
+    }
+    imported
 }
 
 fn import_request(file: &Path, common: &Common) -> Asked {
