@@ -1,7 +1,13 @@
 #!/usr/bin/python3 -B
-"""Runs generated files under supervisord or honcho, and their imported trees under woodward, and prints the differences.
+"""Runs generated files under supervisord or honcho and under woodward, and prints the differences. It needs root.
 
-Every program is probe.py. The comparison leaves out only what the import reports as different. It needs root.
+Every program is probe.py. woodward runs the imported tree and, under the name supervisord, the file itself. The comparison leaves out:
+
+* the directory of each run, PIDs and the random names of the AUTO logs;
+* the WOODWARD_ variables, which woodward adds;
+* the order of starts, and of the signals within a group, because these processes record them concurrently;
+* the signal of a process with a short stop timeout, which a busy host may kill before it has recorded the signal;
+* for an import, the differences that docs/guides/migrating.md lists.
 """
 
 import argparse
@@ -45,7 +51,7 @@ class Run:
         (directory / "events").touch()
         (directory / "events").chmod(0o666)
         self.environment = {
-            "PATH": "/usr/bin:/bin", "LC_ALL": "C.UTF-8", "HOME": f"{directory}/home", "LOGS": f"{directory}/logs",
+            "PATH": "/usr/bin:/bin", "HOME": f"{directory}/home", "LOGS": f"{directory}/logs",
             "WOODWARD_SOCKET": f"{directory}/socket", "WOODWARD_SETTINGS": "/dev/null", "WOODWARD_JOURNAL": "off",
         }  # fmt: skip
 
@@ -95,7 +101,7 @@ class Run:
             child.kill()
             child.wait()
 
-    def seen(self, start: Event, ignored: str) -> Any:
+    def seen(self, start: Event, ignored: str = "") -> Any:
         seen = json.loads(json.dumps(start["seen"]).replace(str(self.directory), "DIRECTORY"))
         environment = seen.pop("environment")
         return seen | {f"${name}": value for name, value in environment.items() if not re.fullmatch(f"WOODWARD_.*|{ignored}", name)}
@@ -178,17 +184,14 @@ class Supervised(Run):
         os.kill(self.events("start", "other")[0]["pid"], signal.SIGKILL)
         self.until("a restart during the slow stop", lambda: len(self.events("start", "other")) == 2)
         self.shut_down(running)
-        # On a busy host, a process with a short stop timeout may be killed before it records its signal.
         patient = {process.name: process for process in running if process.keys["stopwaitsecs"] != "1"}
         stopped = [patient[event["name"]] for event in self.events("signal")[1:] if event["name"] in patient]
-        result: dict[str, Any] = {"stop order": [process.priority for process in stopped], "running": [one.name for one in running]}
+        result: dict[str, Any] = {"stop order": [process.group for process in stopped], "running": [one.name for one in running]}
         for process in self.site.processes:
             starts = self.events("start", process.name)
             result[f"{process.name}: runs"] = [start["step"] for start in starts]
-            ignored = "SUPERVISOR_SERVER_URL" + ("|USER|LOGNAME|SHELL" if "user" in process.keys else "")
-            ignored += "|HOME" if "user" in process.keys and "HOME=" not in process.keys.get("environment", "") else ""
             for run, start in enumerate(starts):
-                result |= {f"{process.name}: run {run}: {key}": value for key, value in self.seen(start, ignored).items()}
+                result |= {f"{process.name}: run {run}: {key}": value for key, value in self.seen(start).items()}
             for kind in ["signal", "helper"] if process.name in patient else []:
                 result[f"{process.name}: {kind}"] = [event["signal"] for event in self.events(kind, process.name)]
         return result | self.streams()
@@ -224,6 +227,17 @@ class Supervisord(Supervised):
         self.request("stopProcess", name, False)
 
 
+class DropIn(Supervisord):
+    def start(self) -> None:
+        self.environment |= {
+            "WOODWARD_SOCKET": f"{self.directory}/own-socket",
+            "WOODWARD_RUNTIME_DIRECTORY": f"{self.directory}/run",
+            "WOODWARD_STATE_DIRECTORY": f"{self.directory}/state",
+        }
+        (self.directory / "supervisord").symlink_to(self.woodward)
+        self.spawn(self.directory / "supervisord", "-c", self.directory / "site.conf")
+
+
 class Imported(Supervised):
     def start(self) -> None:
         self.run_imported("supervisord", "site.conf")
@@ -246,6 +260,22 @@ class Imported(Supervised):
         self.spawn(self.woodward, "stop", name, prefix="client-")
 
 
+def kept_by_import(site: Site, observed: dict[str, Any]) -> dict[str, Any]:
+    """Leaves out the documented differences between supervisord and an imported tree."""
+    priorities = {process.group: process.priority for process in site.processes}
+    kept = observed | {"stop order": [priorities[group] for group in observed["stop order"]]}
+    for process in site.processes:
+        ignored = "SUPERVISOR_SERVER_URL|LC_CTYPE" + ("|USER|LOGNAME|SHELL" if "user" in process.keys else "")
+        ignored += "|HOME" if "user" in process.keys and "HOME=" not in process.keys.get("environment", "") else ""
+        kept = {key: value for key, value in kept.items() if not re.fullmatch(rf"{process.name}: run \d+: \$({ignored})", key)}
+    return kept
+
+
+def differences(theirs: dict[str, Any], ours: dict[str, Any], how: str) -> list[str]:
+    keys = sorted(key for key in theirs.keys() | ours.keys() if theirs.get(key) != ours.get(key))
+    return [f"  {key}: {theirs.get(key)!r}, but {how} {ours.get(key)!r}" for key in keys]
+
+
 def observe_procfile(run: Run, is_imported: bool) -> dict[str, Any]:
     if is_imported:
         run.run_imported("procfile", "--formation", run.site.formation)
@@ -255,8 +285,9 @@ def observe_procfile(run: Run, is_imported: bool) -> dict[str, Any]:
     output = [run.directory / "stdout", run.directory / "stderr"]
     lines = [f"<{stream} {process.name} 0>" for process in run.site.processes for stream in ("out", "err")]
     run.until("both streams of all processes", lambda: all(line in "".join(map(Path.read_text, output)) for line in lines))
-    # The shell adds PWD, and the import leaves out the shell where a command does not need one.
-    seen = {start["name"]: run.seen(start, "PS|HONCHO_PROCESS_NAME|PWD") for start in run.events("start")}
+    # The shell adds PWD, and the import leaves out the shell where a command does not need one. The import follows foreman,
+    # which sets PS instead of HONCHO_PROCESS_NAME, and has no Python to set LC_CTYPE.
+    seen = {start["name"]: run.seen(start, "PS|HONCHO_PROCESS_NAME|PWD|LC_CTYPE") for start in run.events("start")}
     return {f"{name}: {key}": value for name, values in seen.items() for key, value in values.items()}
 
 
@@ -272,17 +303,21 @@ def compare(arguments: argparse.Namespace, seed: int) -> bool:
     is_procfile = arguments.kind == "procfile"
     site = generate.procfile(seed) if is_procfile else generate.supervisord(seed, mixed=arguments.files > 10)
 
-    def observe(directory: Path, is_imported: bool) -> dict[str, Any]:
-        kind = Run if is_procfile else Imported if is_imported else Supervisord
+    def observe(directory: Path) -> dict[str, Any]:
+        kind = Run if is_procfile else {"peer": Supervisord, "tree": Imported, "drop-in": DropIn}[directory.name]
         with contextlib.closing(kind(site, directory, arguments.timeout, os.path.abspath(arguments.woodward))) as run:
-            return run.observe() if isinstance(run, Supervised) else observe_procfile(run, is_imported)
+            return run.observe() if isinstance(run, Supervised) else observe_procfile(run, directory.name == "tree")
 
     try:
         with kept_on_failure() as directory, ThreadPoolExecutor() as pool:
-            theirs, ours = pool.map(observe, [directory / "peer", directory / "tree"], [False, True])
-            keys = sorted(key for key in theirs.keys() | ours.keys() if theirs.get(key) != ours.get(key))
-            if keys:
-                lines = [f"  {key}: {theirs.get(key)!r}, but imported {ours.get(key)!r}" for key in keys]
+            if is_procfile:
+                theirs, imported = pool.map(observe, [directory / "peer", directory / "tree"])
+                lines = differences(theirs, imported, "imported")
+            else:
+                theirs, imported, drop_in = pool.map(observe, [directory / "peer", directory / "tree", directory / "drop-in"])
+                lines = differences(kept_by_import(site, theirs), kept_by_import(site, imported), "imported")
+                lines += differences(theirs, drop_in, "in its place")
+            if lines:
                 raise RuntimeError("\n".join([f"differences in {directory}:", *lines]))
     except RuntimeError as error:
         print(f"{arguments.kind}, seed {seed}: {error}", flush=True)
@@ -300,7 +335,7 @@ def main() -> None:
     parser.add_argument("--timeout", type=float, default=60)
     arguments = parser.parse_args()
     os.umask(0o022)
-    with ThreadPoolExecutor(3) as pool:
+    with ThreadPoolExecutor(2) as pool:
         results = list(pool.map(lambda seed: compare(arguments, seed), range(arguments.seed, arguments.seed + arguments.files)))
     sys.exit(0 if all(results) else 1)
 

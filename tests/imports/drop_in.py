@@ -80,7 +80,7 @@ class Side:
         for name in ("supervisord", "supervisorctl"):
             (directory / "bin" / name).symlink_to(woodward or ROOT / "target/imports/bin" / name)
         self.environment = {
-            "PATH": f"{directory}/bin:/usr/bin:/bin", "LC_ALL": "C.UTF-8", "HOME": str(directory), "WOODWARD_JOURNAL": "off",
+            "PATH": f"{directory}/bin:/usr/bin:/bin", "HOME": str(directory), "WOODWARD_JOURNAL": "off",
             "WOODWARD_SETTINGS": "/dev/null", "WOODWARD_SOCKET": f"{directory}/woodward.sock",
             "WOODWARD_RUNTIME_DIRECTORY": f"{directory}/run", "WOODWARD_STATE_DIRECTORY": f"{directory}/state",
         }  # fmt: skip
@@ -190,6 +190,7 @@ class Side:
         signals = {file.stem: len(self.runs(file.name)) for file in (self.directory / "runs").glob("*.signals")}
         result = self.call("supervisorctl", "-c", "supervisord.conf", *line.split())
         output = re.sub(r"pid \d+, uptime \d+:\d\d:\d\d", "pid N, uptime T", result.stdout)
+        # woodward shows no time for a program with autorestart=false that has exited successfully.
         output = re.sub(r"(?m)(EXITED|STOPPED) +(\w{3} \d\d \d\d:\d\d [AP]M)?$", r"\1", output)
         output = re.sub(r"(?m)^[1-9]\d*$", "PID", output)
         lines = output.splitlines()
@@ -310,6 +311,8 @@ def ansible(side: Side) -> None:
         side.note(f"{name} {state}: {outcome[1]}")
         side.settle()
 
+    # Ansible refuses to run without a UTF-8 locale.
+    side.environment["LC_ALL"] = "C.UTF-8"
     # As after the installation of Debian's package, there are no programs at first.
     side.write("")
     side.start("-c", "supervisord.conf")

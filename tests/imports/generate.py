@@ -12,6 +12,10 @@ ASSIGNMENTS = [
     "A=1", 'B="x, y=z"', "C='it is'", "D=/usr/bin:/bin", 'E="%(ENV_WORD)s"', "F=%(process_num)d", 'G=""',
     'H="$HOME ${x}"', "SITE=south", 'HOME="%(here)s"', 'I="5%%"', "WORD=own",
 ]  # fmt: skip
+LOCALES = [
+    {"LANG": "C.UTF-8"}, {}, {"LANG": "xx_XX.UTF-8"}, {"LC_ALL": "C"}, {"LANG": "C.UTF-8", "LC_CTYPE": "POSIX"},
+    {"PYTHONCOERCECLOCALE": "0"}, {"LC_ALL": "", "LANG": "C"},
+]  # fmt: skip
 LOG_FILES = [
     "AUTO", "NONE", "/dev/null", "/dev/stdout", "/dev/stderr", "/dev/fd/1", "logs/{}.log", "%(here)s/{}.log", "~/{}.log",
     "%(ENV_LOGS)s/{}.log", "logs/shared.log",
@@ -94,7 +98,7 @@ def program(random: Random, name: str) -> dict[str, str]:
 
 def supervisord(seed: int, mixed: bool) -> Site:
     random = Random(seed)
-    site = Site(at_import=variables(random), at_run=variables(random))
+    site = Site(at_import=variables(random), at_run=variables(random) | LOCALES[seed % len(LOCALES)])
     site.files["site.conf"] = (
         "[supervisord]\nnodaemon=true ; a comment\nsilent=true\nchildlogdir=auto\numask=077\ndirectory=/\nenvironment=SITE=north\n"
         "[unix_http_server]\nfile=%(here)s/socket\n[include]\nfiles=conf.d/*.conf\n"

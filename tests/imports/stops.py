@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from drop_in import Side, compare
+from drop_in import HEAD, Side, compare, program
 
 # A process notes each stop signal, and only a main process may exit after it. The handler of SIGWINCH runs after those of
 # earlier signals, so its answer shows that the notes are complete.
@@ -101,6 +101,29 @@ def stops(seed: int, side: Side) -> None:
                 os.kill(int(read(side, f"{member}.pid")), signal.SIGKILL)
 
 
+def order(woodward: str, side: Side) -> None:
+    """Compares the order of stops at a reload and a shutdown. Both sides use woodward's supervisorctl, and paths with a tilde."""
+    (side.directory / "bin/supervisorctl").unlink()
+    (side.directory / "bin/supervisorctl").symlink_to(woodward)
+    script = side.directory / "program"
+    script.write_text("trap 'echo $SUPERVISOR_PROCESS_NAME $SUPERVISOR_SERVER_URL >> work/stops; exit' TERM\n" + script.read_text())
+    head = HEAD.replace("%(here)s", "~")
+    sections = "".join(map(program, ["worker", "Zeta", "redis"])) + program("x", priority=1)
+    side.write(sections, head)
+    side.start("-n", "-c", "supervisord.conf")
+
+    side.write(sections + program("added"), head)
+    side.control("update")
+    side.settle()
+    side.control("reload")
+    side.until("the new programs", lambda: len(side.runs("x:x")) == 2)
+    side.settle()
+
+    side.control("shutdown")
+    side.until("the supervisor to exit", side.has_exited)
+    side.note(read(side, "stops"))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("woodward", type=os.path.abspath)
@@ -113,6 +136,7 @@ def main() -> None:
     seeds = range(arguments.seed, arguments.seed + arguments.count)
     with ThreadPoolExecutor(2) as pool:
         results = list(pool.map(lambda seed: compare(f"seed {seed}", partial(stops, seed), arguments.woodward, arguments.timeout), seeds))
+    results.append(compare("order", partial(order, arguments.woodward), arguments.woodward, arguments.timeout))
     sys.exit(0 if all(results) else 1)
 
 
