@@ -159,6 +159,14 @@ fn a_kill_at_the_stop_timeout_names_the_key() {
 }
 
 #[test]
+fn an_intended_kill_gives_no_advice() {
+    let bed = up("echo done", "shutdown = 'brutal_kill'");
+    let output = bed.client_ok(&["stop", "a"]);
+    assert!(output.contains("SIGKILL") && !output.contains("stop timeout"), "{output}");
+    bed.stop();
+}
+
+#[test]
 fn the_excerpt_of_a_node_crash_names_the_missing_module() {
     let bed = up(
         "echo done",

@@ -95,6 +95,8 @@ pub struct Extras<'a> {
     pub program: Option<ProgramError>,
     /// Whether the child stands for a service elsewhere, and so gets no signal.
     pub is_external: bool,
+    /// For `Killed`: whether the child is meant to be killed, because it has no time to stop.
+    pub is_brutal_kill: bool,
 }
 
 impl FactLine {
@@ -378,10 +380,15 @@ impl<'a> FactWriter<'a> {
             What::Killed if self.extras.worker.is_some_and(|worker| worker.task) => {
                 plain(EventKind::Killed, "killed: the task is cancelled")
             }
-            What::Killed if self.extras.worker.is_some_and(|worker| worker.supervisord.is_none()) => plain(
-                EventKind::Killed,
-                "killed: SIGKILL to all its processes; the key `shutdown` sets the stop timeout",
-            ),
+            What::Killed
+                if !self.extras.is_brutal_kill
+                    && self.extras.worker.is_some_and(|worker| worker.supervisord.is_none()) =>
+            {
+                plain(
+                    EventKind::Killed,
+                    "killed: SIGKILL to all its processes; the key `shutdown` sets the stop timeout",
+                )
+            }
             What::Killed => plain(EventKind::Killed, "killed: SIGKILL to all its processes"),
             What::Stuck => plain(EventKind::Stuck, "killed, but has not exited"),
             What::ReportChildTerminated { reason } => (

@@ -189,6 +189,7 @@ impl Dispatcher {
             extras.worker = Some(&entry.plan);
             extras.settle = entry.settle;
             extras.within = entry.within;
+            extras.is_brutal_kill = entry.shutdown.is_some_and(|time| time.is_zero());
             extras.is_external = row.is_some() && entry.plan.external().is_some();
         }
         if fact.what == What::Started {
