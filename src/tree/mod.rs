@@ -63,7 +63,7 @@ pub use syntax::written_keys::WrittenKey as Said;
 pub(crate) use syntax::written_keys::{ChildKeys, TreeKeys};
 
 #[cfg(feature = "full")]
-pub(crate) use service::environment::is_secret_name;
+pub(crate) use service::environment::{is_secret_name, secrets_among};
 
 use crate::util::secrets::{hide, names_a_secret};
 use crate::util::sort::CollectMap;
@@ -278,7 +278,11 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
 
     let keys = TreeKeys { children: child_keys.unwrap_or_default(), sources, secrets: secrets.clone() };
     if let Some(plan) = &mut plan {
-        secrets.extend(environments.secrets());
+        if options.is_for_units {
+            environments.select_secrets_for_units(&mut secrets, &options.environment);
+        } else {
+            secrets.extend(environments.secrets());
+        }
         plan.secrets = secrets;
     }
     (Reading { plan, diagnostics, said: written, variables: known }, keys)

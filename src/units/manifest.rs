@@ -4,7 +4,7 @@
 //! file from an outdated one. The manifest next to the files lists them by tree, so that files that a tree no
 //! longer generates can be found. Drop-ins (`NAME.d/`) belong to the operator and are never touched.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 
 use serde::{Deserialize, Serialize};
@@ -92,8 +92,8 @@ pub struct File {
     pub path: String,
     /// The complete text.
     pub text: String,
-    /// The permissions: 0600 if the text contains a secret, such as a value from an environment file, and
-    /// 0644 otherwise.
+    /// The permissions: 0600 if the text contains a secret, such as a value from a private environment file,
+    /// and 0644 otherwise.
     pub mode: u32,
 }
 
@@ -158,19 +158,16 @@ impl HandsOff {
 
 /// Returns the files of a rendering, with their headers, hashes and permissions.
 pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File> {
-    let secrets = plan
-        .workers
-        .iter()
-        .flat_map(|worker| {
-            let secret = |name: &String| worker.secret_names.contains(name);
-            worker.environment.iter().filter(move |(name, _)| secret(name)).map(|(_, value)| value.as_str())
-        })
-        .chain(plan.secrets.iter().map(String::as_str))
-        // Shorter values would match almost any text, and are too short to be secret.
-        .filter(|value| value.len() >= 4);
+    // Shorter values would match almost any text, and are too short to be secret.
+    let secrets = plan.secrets.iter().map(String::as_str).filter(|value| value.len() >= 4);
     let secrets = SearchSet::new(
         secrets.flat_map(|secret| [secret.to_owned(), escape::word(secret).trim_matches('"').to_owned()]),
     );
+
+    // The `--secret=NAME` of `woodward ready` has the form of a secret, but only names a variable.
+    let names: HashSet<&str> =
+        plan.workers.iter().flat_map(|it| &it.secret_names).map(String::as_str).collect();
+    let is_name = |word: &str| word.strip_prefix("--secret=").is_some_and(|name| names.contains(name));
 
     rendering
         .units
@@ -178,7 +175,9 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
         .map(|unit| {
             let text = text_with_markers(&plan.tree.id, options, unit);
             let joined = super::wrapping::join(&text);
-            let mode = if secrets.occurs_in(&joined) || crate::util::secrets::are_in(&joined) {
+            let values: String =
+                joined.split_inclusive(' ').filter(|word| !is_name(word.trim_end())).collect();
+            let mode = if secrets.occurs_in(&joined) || crate::util::secrets::are_in(&values) {
                 0o600
             } else {
                 0o644

@@ -19,14 +19,23 @@ const MAX_OUTPUT: usize = 16 << 20;
 /// Runs a command with this process's stdout, stderr and environment, except for [`OURS`]. If it fails, the
 /// error describes its exit status. Dropping the future kills the command's process group.
 pub async fn run(command: &[String]) -> Result<(), String> {
-    run_probe(command, None).await
+    run_probe(command, None, None).await
 }
 
-/// Like [`run`], and sets `MAINPID` to `main_pid` if that is given.
-pub(crate) async fn run_probe(command: &[String], main_pid: Option<i32>) -> Result<(), String> {
-    Running::start(command, [Stdio::null(), Stdio::inherit(), Stdio::inherit()], main_pid)?
-        .wait_for_success()
-        .await
+/// Like [`run`]. If they are given, `main_pid` becomes `MAINPID`, and `output` becomes stdout and stderr.
+pub(crate) async fn run_probe(
+    command: &[String],
+    main_pid: Option<i32>,
+    output: Option<&OwnedFd>,
+) -> Result<(), String> {
+    let stream = || match output {
+        Some(pipe) => {
+            pipe.try_clone().map(Stdio::from).map_err(|error| format!("cannot pass a pipe: {error}"))
+        }
+        None => Ok(Stdio::inherit()),
+    };
+    let mut running = Running::start(command, [Stdio::null(), stream()?, stream()?], main_pid)?;
+    running.wait_for_success().await
 }
 
 /// Like [`run`], but returns the command's output. Output of more than 16 MiB is an error.

@@ -2,4 +2,5 @@
 
 pub(crate) mod busy;
 pub(crate) mod health;
+pub(crate) mod output;
 pub(crate) mod readiness;

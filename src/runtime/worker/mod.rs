@@ -34,7 +34,6 @@ mod before_kill;
 mod commands;
 mod execution;
 mod listening;
-mod probe_output;
 mod probing;
 mod state;
 

@@ -13,7 +13,6 @@ use woodward_engine::Exit;
 
 use super::WorkerEvent;
 use super::commands::ExtraVariables;
-use super::probe_output::ProbeOutput;
 use super::state::WorkerState;
 use crate::os::{ProcessEvent, SpawnError};
 use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
@@ -22,6 +21,7 @@ use crate::record::format;
 use crate::runtime::apply::HOOK_TIMEOUT;
 use crate::runtime::command;
 use crate::runtime::embedding::task::CHECK_PREFIX;
+use crate::runtime::probes::output::ProbeOutput;
 use crate::runtime::probes::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, LastObservation, NotReady, is_resource_shortage,
     poll_until_ready,

@@ -11,7 +11,7 @@
 //! [`crate::plan::step_environment`].
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,6 +28,7 @@ use crate::tree::syntax::decoded::TypedValue;
 use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::source::Span;
+use crate::util::input::{self, hang};
 use crate::util::secrets::{in_value, is_address, is_path, is_quantity, is_setting, names_a_secret};
 use crate::util::sort::CollectMap;
 use crate::util::values::encoding;
@@ -202,15 +203,34 @@ impl Environments {
         to.extend(env_keys.decode(vars, context));
     }
 
-    /// Returns the values from all files that are to be masked. Short values, such as `true` or a port, would
-    /// match unrelated text, so they are masked only if they have the name of a secret.
-    pub fn secrets(&self) -> std::collections::BTreeSet<String> {
-        let pairs = self.files.values().flat_map(|contents| &contents.pairs);
-        let parts = pairs.clone().flat_map(|(_, value)| in_value(value));
-        let secrets = pairs.filter(|(name, value)| {
-            may_be_secret(name, value) && value.len() >= if is_secret_name(name) { 4 } else { 8 }
-        });
-        secrets.map(|(_, value)| value.clone()).chain(parts).collect()
+    /// Returns the values from all files that are to be masked.
+    pub fn secrets(&self) -> BTreeSet<String> {
+        self.files.values().flat_map(|contents| secrets_among(&contents.pairs)).collect()
+    }
+
+    /// Adjusts `secrets` to the values that make a unit private. Such a unit hides its tree from other users, which
+    /// is of no use for a value that they can read in its file. A line without a value takes it from `given`.
+    pub(in crate::tree) fn select_secrets_for_units(
+        &self,
+        secrets: &mut Vec<String>,
+        given: &BTreeMap<String, String>,
+    ) {
+        let mut public = BTreeSet::new();
+        let mut private = Vec::new();
+        for contents in self.files.values() {
+            let is_public = is_readable_by_all(&contents.path);
+            for (name, value) in &contents.pairs {
+                if is_public && given.get(name) != Some(value) {
+                    public.insert(value.as_str());
+                } else if may_be_secret(name, value) {
+                    private.push(value.clone());
+                }
+            }
+        }
+
+        secrets.retain(|secret| !public.contains(secret.as_str()));
+        secrets.extend(private.iter().flat_map(|value| in_value(value)));
+        secrets.extend(private);
     }
 
     /// Returns the variables from the root's `environment_file`. The whole tree depends on them, so a refused
@@ -455,6 +475,23 @@ pub(crate) fn may_be_secret(name: &str, value: &str) -> bool {
     let is_public = [is_path, is_address, is_setting, is_quantity].iter().any(|is_kind| is_kind(name, value));
     // A shorter value would match almost any text.
     value.len() >= 4 && !is_public
+}
+
+/// Returns the values of these variables that are to be masked. Short values, such as `true` or a port, would
+/// match unrelated text, so they are masked only if they have the name of a secret.
+pub(crate) fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
+    let parts = pairs.iter().flat_map(|(_, value)| in_value(value));
+    let secrets = pairs.iter().filter(|(name, value)| {
+        may_be_secret(name, value) && value.len() >= if is_secret_name(name) { 4 } else { 8 }
+    });
+    secrets.map(|(_, value)| value.clone()).chain(parts).collect()
+}
+
+/// Returns whether every user may read a file, and enter the directories above it.
+fn is_readable_by_all(file: &Path) -> bool {
+    let allows = |path: &Path, bit: u32| hang::stat(path).is_ok_and(|it| it.st_mode & bit != 0);
+
+    allows(file, 0o004) && input::resolved(file).ancestors().skip(1).all(|above| allows(above, 0o001))
 }
 
 fn warn_if_world_readable(

@@ -114,3 +114,41 @@ fn an_apply_corrects_the_units_of_an_earlier_release() {
     let output = bed.sh("rm /run/loader/*; woodward units apply --force /proof/t.toml");
     assert_eq!(bed.sh(LOADER_FILES), "/run/loader/a games\n/run/loader/b games", "{output}");
 }
+
+#[test]
+fn only_a_value_that_other_users_cannot_read_makes_a_unit_private() {
+    let tree =
+        "environment_file = '/run/site/env'\n[[child]]\nid = 'a'\ncommand = ['/bin/echo', '${env.SITE}']";
+    let write = r"mkdir /run/site; printf 'GNU_ROOT=/usr\nSITE=x7Kq\n' >/run/site/env";
+    let mut bed = Bed::with_tree(write, tree, "--mode native");
+
+    for (directory, file, modes) in [(755, 644, "644 644"), (755, 640, "644 600"), (750, 644, "644 600")] {
+        let script = format!(
+            "chmod {directory} /run/site; chmod {file} /run/site/env
+            woodward units generate /proof/t.toml --mode native -o /run/out >/dev/null 2>&1
+            stat -c %a /run/out/t.service /run/out/t-a.service | xargs"
+        );
+        assert_eq!(bed.sh(&script), modes, "{directory} {file}");
+    }
+}
+
+#[test]
+fn another_user_sees_why_and_since_when_a_check_fails_but_no_secret() {
+    let tree = "environment_file = ['/run/login.env', '/run/private.env']\n[[child]]\nid = 'a'\ncommand = '/bin/sleep infinity'\n\
+                health = { exec = ['sh', '/run/check1'], action = 'report', every = '500ms', timeout = '1m' }";
+    let write = r#"printf 'GNU_ROOT=/usr\nSHLVL=1\nSITE=woodward\n' >/run/login.env; echo LICENCE=hush7Kq2x >/run/private.env
+        chmod 644 /run/login.env; chmod 600 /run/private.env
+        echo '[ ! -e /run/broken ] || { echo details >&2; echo "CAMERA1 rejects $LICENCE"; false; }' >/run/check1"#;
+    let mut bed = Bed::with_tree(write, tree, "--mode native --now");
+    let as_nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups env HOME=/nonexistent";
+
+    let broken_at = bed.sh("date +%s%3N; touch /run/broken");
+    bed.wait(&format!("{as_nobody} woodward status t | grep -q 'cause: .*CAMERA1 rejects (not shown)'"));
+    bed.wait("journalctl -u t-a -o cat | grep -qx details");
+
+    let since = "date +%s%3N -d $(systemctl show -P StatusText t-a | sed 's/.*failing since //')";
+    let first = bed.sh(since);
+    assert!(first.parse::<u64>().is_ok() && first >= broken_at, "{first} {broken_at}");
+    bed.wait("[ $(journalctl -u t-a -o cat | grep -cx details) -ge 4 ]");
+    assert_eq!(bed.sh(since), first);
+}

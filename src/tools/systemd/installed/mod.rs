@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
+use super::ready::health;
 use super::search_path::unit_directories;
 use super::systemctl::{Manager, UnitProperties, unit_patterns};
 use crate::control::client::{Client, Endpoint};
@@ -154,6 +155,10 @@ impl Installed {
             problem.next_step =
                 format!("journalctl{} -u {}", self.manager().scope_flag(), units.join(" -u "));
             problem.runbook = self.node_of(&problem.root).and_then(|node| self.runbook(node));
+
+            let running = report.rows.iter().find(|row| row.path == problem.path && row.health.is_some());
+            let since = running.and_then(|row| health::failing_since(row.status_text.as_deref()?));
+            problem.since = since.unwrap_or(problem.since);
         }
         list
     }

@@ -31,6 +31,7 @@ use crate::os::cgroups::pressure;
 use crate::os::{clock, sidecar};
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::{Check, Health};
+use crate::record::format::{from_rfc3339, rfc3339};
 use crate::record::view;
 use crate::runtime::probes::health::outage::DependencyOutage;
 use crate::runtime::probes::health::watch::{StepContext, Watch, WatchAction};
@@ -48,15 +49,24 @@ const PING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The prefix of the status text of a service that is failing its health checks.
 const FAILING_PREFIX: &str = "not well: ";
+/// What precedes the time of the first failed check, at the end of that text.
+const SINCE: &str = "; failing since ";
 
 type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), NotReady>> + 'a>>;
 
 /// Returns the results of a service whose status text shows that its last check has failed. systemd keeps no
 /// earlier results.
 pub(crate) fn failing_checks(status: &str) -> Option<view::Health> {
-    let failure = view::Failure { at: String::new(), text: status.strip_prefix(FAILING_PREFIX)?.to_owned() };
+    let text = status.strip_prefix(FAILING_PREFIX)?;
+    let why = text.rsplit_once(SINCE).map_or(text, |(why, _)| why);
+    let failure = view::Failure { at: String::new(), text: why.to_owned() };
 
     Some(view::Health { asked: 1, last_failure: Some(failure), ..view::Health::default() })
+}
+
+/// Returns when the checks of a service with this status text began to fail.
+pub(crate) fn failing_since(status: &str) -> Option<u64> {
+    from_rfc3339(status.strip_prefix(FAILING_PREFIX)?.rsplit_once(SINCE)?.1)
 }
 
 /// Runs health checks until the main process exits.
@@ -76,6 +86,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
     let last_observation = LastObservation::default();
     let mut open: Option<(u32, CheckFuture<'_>)> = None;
     let mut why = String::new();
+    let mut since = String::new();
     let mut suspended = false;
     let dependencies = Dependencies::from_environment();
 
@@ -145,8 +156,11 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                     prober.notify("WATCHDOG=1");
                 }
                 WatchAction::Missed(reason) => {
+                    if why.is_empty() {
+                        since = rfc3339(clock::wall());
+                    }
                     why = hide(&prober.secrets, &describe_failure(health, &reason));
-                    prober.notify(&format!("WATCHDOG=1\nSTATUS={FAILING_PREFIX}{why}"));
+                    prober.notify(&format!("WATCHDOG=1\nSTATUS={FAILING_PREFIX}{why}{SINCE}{since}"));
                 }
                 WatchAction::Starved(figures) => {
                     print_stderr(format_args!("{FAILING_PREFIX}{why}; starved, one grace period: {figures}"))

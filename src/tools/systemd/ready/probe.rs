@@ -10,6 +10,7 @@ use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::Probe;
 use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
 use crate::record::format::span;
+use crate::runtime::probes::output::ProbeOutput;
 use crate::runtime::probes::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, poll_until_ready,
 };
@@ -176,12 +177,29 @@ impl Prober {
 /// Runs a probe once. A command gets `main_pid` as `MAINPID`.
 pub(super) async fn probe_once(probe: ConfiguredProbe<'_>, main_pid: Option<i32>) -> Result<(), NotReady> {
     match probe.kind {
-        Probe::Exec(command) => sidecar::run_probe(command, main_pid).await.map_err(NotReady::new),
+        Probe::Exec(command) => run_command(command, main_pid).await,
         _ => match readiness::try_network_probe(probe).await {
             Some(answer) => answer,
             None => Err(NotReady::new("the probe cannot be run".to_owned())),
         },
     }
+}
+
+/// Runs a probe command. If there is a status text to show it in, the last line of the output becomes part of the
+/// reason for a failure.
+async fn run_command(command: &[String], main_pid: Option<i32>) -> Result<(), NotReady> {
+    let capture = std::env::var_os("NOTIFY_SOCKET").and_then(|_| ProbeOutput::new(None).ok());
+    let Some((mut output, writer)) = capture else {
+        return sidecar::run_probe(command, main_pid, None).await.map_err(NotReady::new);
+    };
+
+    output.logs_to_stderr = true;
+    let Err(why) = output.read_until(sidecar::run_probe(command, main_pid, Some(&*writer))).await else {
+        output.discard();
+        return Ok(());
+    };
+    let line = output.last_line().map(|line| format!(": {}", super::secrets::hide_in_output(&line)));
+    Err(NotReady::new(why + &line.unwrap_or_default()))
 }
 
 /// Searches for a text in output that arrives in arbitrary chunks.

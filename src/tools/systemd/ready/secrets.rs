@@ -5,7 +5,7 @@
 //! the check's arguments. The output of a failed check may repeat them in any form.
 
 use crate::plan::{Check, Health, Probe};
-use crate::tree::is_secret_name;
+use crate::tree::{is_secret_name, secrets_among};
 
 /// Returns the secrets in the arguments of a readiness probe and a health check. `named` lists additional
 /// secret variables.
@@ -15,13 +15,23 @@ pub(super) fn collect(probe: Option<&Probe>, health: Option<&Health>, named: &[S
         Check::Fresh { .. } | Check::Watchdog(_) => None,
     });
     let words: Vec<&str> = [probe, checked].into_iter().flatten().flat_map(probe_arguments).collect();
-    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
-    let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-    let variables = variables.filter(|(name, _)| is_secret_name(name) || named.contains(name));
+    // A shorter value, such as that of `SHLVL`, would match unrelated text.
+    let variables =
+        variables().filter(|(name, value)| is_secret_name(name) || named.contains(name) && value.len() >= 4);
     let mut secrets: Vec<String> = variables.map(|(_, value)| value).collect();
     secrets.retain(|secret| !secret.is_empty() && words.iter().any(|word| word.contains(secret)));
     secrets.extend(crate::util::secrets::in_arguments(&words));
     secrets
+}
+
+/// Masks a line that a check has printed. Any variable may come from an environment file, so all are treated so.
+pub(super) fn hide_in_output(line: &str) -> String {
+    crate::util::secrets::hide(&secrets_among(&variables().collect::<Vec<_>>()), line)
+}
+
+fn variables() -> impl Iterator<Item = (String, String)> {
+    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    std::env::vars_os().map(move |(name, value)| (text(name), text(value)))
 }
 
 fn probe_arguments(probe: &Probe) -> Vec<&str> {

@@ -18,26 +18,28 @@ const MAX_OUTPUT: usize = libc::PIPE_BUF - 1;
 const MAX_QUOTED_CHARS: usize = 200;
 
 /// The output of one run. Dropping it writes the output to the log, so a probe that timed out is logged too.
-pub(super) struct ProbeOutput {
+pub(crate) struct ProbeOutput {
     reader: pipe::Receiver,
     bytes: Vec<u8>,
     log: Option<Arc<OwnedFd>>,
+    /// Whether the standard error of this process is the service's log, as it is in a unit.
+    pub(crate) logs_to_stderr: bool,
 }
 
 impl ProbeOutput {
     /// Returns the capture and the descriptor that the probe writes to. `log` is the service's own output
     /// pipe.
-    pub(super) fn new(log: Option<Arc<OwnedFd>>) -> io::Result<(ProbeOutput, Arc<OwnedFd>)> {
+    pub(crate) fn new(log: Option<Arc<OwnedFd>>) -> io::Result<(ProbeOutput, Arc<OwnedFd>)> {
         let (reader, writer) = io::pipe()?;
         let writer = File::from(OwnedFd::from(writer));
         // A probe that runs as another user must be able to open /dev/stdout.
         let _ = writer.set_permissions(Permissions::from_mode(0o622));
         let reader = pipe::Receiver::from_owned_fd(reader.into())?;
-        Ok((ProbeOutput { reader, bytes: Vec::new(), log }, Arc::new(writer.into())))
+        Ok((ProbeOutput { reader, bytes: Vec::new(), log, logs_to_stderr: false }, Arc::new(writer.into())))
     }
 
     /// Reads the output until `exit` resolves, so that a full pipe never blocks the probe.
-    pub(super) async fn read_until<T>(&mut self, exit: impl Future<Output = T>) -> T {
+    pub(crate) async fn read_until<T>(&mut self, exit: impl Future<Output = T>) -> T {
         let read = async {
             while let Ok(1..) = self.reader.read_buf(&mut self.bytes).await {
                 self.trim();
@@ -52,12 +54,13 @@ impl ProbeOutput {
     }
 
     /// Discards the output of a probe that succeeded.
-    pub(super) fn discard(mut self) {
+    pub(crate) fn discard(mut self) {
         self.log = None;
+        self.logs_to_stderr = false;
     }
 
     /// Returns the last line that is not blank.
-    pub(super) fn last_line(&mut self) -> Option<String> {
+    pub(crate) fn last_line(&mut self) -> Option<String> {
         self.read_rest();
         let text = String::from_utf8_lossy(&self.bytes);
         let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
@@ -77,13 +80,20 @@ impl ProbeOutput {
 
 impl Drop for ProbeOutput {
     fn drop(&mut self) {
-        let Some(log) = self.log.take() else { return };
+        if self.log.is_none() && !self.logs_to_stderr {
+            return;
+        }
         self.read_rest();
         match self.bytes.last() {
             None => return,
             Some(b'\n') => {}
             Some(_) => self.bytes.push(b'\n'),
         }
+
+        let Some(log) = self.log.take() else {
+            let _ = io::stderr().write_all(&self.bytes);
+            return;
+        };
         // The service's descriptor blocks and the daemon must not, so the pipe is opened again. If it is
         // full, the output is lost.
         let name = format!("/proc/self/fd/{}", log.as_raw_fd());
