@@ -51,6 +51,18 @@ def record_file(child_id: str) -> Path:
     return instance_directory() / "containers" / child_id / "record.json"
 
 
+def releases_file(name: str) -> Path:
+    """The file lists the components that an operator has released in this run of the container."""
+    return instance_directory() / "containers" / name.replace("/", ":") / "released"
+
+
+def released_components(name: str) -> list[str]:
+    try:
+        return releases_file(name).read_text().splitlines()
+    except FileNotFoundError:
+        return []
+
+
 def pid_file(name: str) -> Path:
     return instance_directory() / "pids" / f"{name.replace('/', ':')}_PID"
 
@@ -124,6 +136,7 @@ class Container:
     def forget_last_run(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
         remove(self.missed, self.asked, self.adopted, self.monitors, self.ready, self.stopping, self.cleaned_up)
+        remove(releases_file(self.name))
 
     def save(self) -> None:
         self.forget_last_run()

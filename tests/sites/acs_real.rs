@@ -288,8 +288,9 @@ fn startup_components_are_retried_unless_they_were_released_or_their_container_i
     acs.bed.wait("the chain to be active", |_| initializations("aragornContainer") == 1);
 
     // A new process must know what was released. It retries the broken component after the released one.
-    acs.bed.client_ok(&["restart", "components"]);
+    acs.bed.client_ok(&["stop", "components"]);
     fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/break-frodoContainer_supplier")).expect("a file");
+    acs.bed.client_ok(&["start", "components"]);
     acs.bed.wait("the repaired component", |_| initializations("frodoContainer_supplier") == 1);
     acs.wait_for_reason("acs/components", "--all: exit 1: aragornContainer_consumer is not active");
 
@@ -298,6 +299,48 @@ fn startup_components_are_retried_unless_they_were_released_or_their_container_i
     for name in components_of(&["aragornContainer", "frodoContainer"]) {
         assert_eq!(initializations(&name), 1, "{name}");
     }
+    acs.bed.stop();
+}
+
+#[test]
+fn retries_follow_changes_and_respect_releases() {
+    let mut simulation = Command::new(repository("tests/sites/acs-retries"));
+    run(simulation.env("PYTHONPATH", repository("supervisors/acs-scripts")));
+}
+
+#[test]
+fn a_blocked_retry_delays_no_other_and_a_released_component_gets_none() {
+    enter_private_network();
+    let broken @ [blocked, released, repaired] =
+        ["aragornContainer", "aragornContainer_supplier", "frodoContainer"];
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1");
+    for name in broken {
+        acs.choose(&format!("break-{name}"), "");
+    }
+    let acs = acs.boot();
+    let is_active = |name: &str| acs.lines("lifecycle").contains(&format!("{name} initialize"));
+    let undo = |file: String| fs::remove_file(acs.file("tmp/ACS_INSTANCE.0").join(file)).expect("a file");
+    run(acs.command("acs-scripts/acs-components").args(["release", released]));
+
+    // A change of the scripts restarts only the service that retries.
+    let paths = ["acs/components", "acs/manager", "acs/containers/frodoContainer"];
+    let before = paths.map(|path| acs.bed.generation(path));
+    acs.write("acs-scripts/acs-acceptance", "changed");
+    acs.bed.client(&["apply"]);
+    let after = paths.map(|path| acs.bed.generation(path));
+    assert!(after[0] != before[0] && after[1..] == before[1..], "{before:?} {after:?}");
+
+    acs.choose(&format!("block-{blocked}"), "");
+    for name in broken {
+        undo(format!("break-{name}"));
+    }
+    acs.bed.client_ok(&["restart", "bilboContainer"]);
+    acs.bed.wait("the repaired component", |_| is_active(repaired));
+    assert!(!is_active(blocked));
+
+    undo(format!("block-{blocked}"));
+    acs.bed.wait("the blocked component", |_| is_active(blocked));
+    assert!(!is_active(released));
     acs.bed.stop();
 }
 

@@ -69,10 +69,9 @@ pub(super) fn tree_file(placement: &Placement, id: &str, host: &str) -> String {
     if main {
         body += &services_section(placement);
     }
-    if !containers.is_empty() {
-        // The other containers of the database are checked on their own hosts.
-        body += &template_block(COMPONENTS_COMMENT, CONTAINERS_COMMENT).replace(", \"--all\"", "");
-    }
+    // The other containers of the database are checked on their own hosts. A host without containers has this child
+    // too, because it names the scripts in `files`.
+    body += &template_block(COMPONENTS_COMMENT, CONTAINERS_COMMENT).replace(", \"--all\"", "");
     body += &container_groups(placement, containers, main);
     // Commands can find a tree by a literal ID even if its file is invalid.
     let body = body.replacen("\"${name}\"", &quoted(id), 1);
