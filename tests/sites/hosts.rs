@@ -18,6 +18,13 @@ fn the_failover_guide_works_as_printed() {
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&[out.stdout, out.stderr].concat()));
 }
 
+#[test]
+fn the_daily_changes_of_the_acs_guide_restart_only_what_they_say() {
+    let out = Command::new(repository("tests/sites/acs-guide")).arg(program()).output();
+    let out = out.expect("the script can be started");
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&[out.stdout, out.stderr].concat()));
+}
+
 fn ansible(arguments: &[&str]) {
     let out = Command::new(repository("tests/sites/ansible")).arg(program()).args(arguments).output();
     let out = out.expect("the script can be started");
