@@ -52,23 +52,34 @@ class Schedule:
     """Decides when the missing components are requested. It makes no calls and reads no clock."""
 
     def __init__(self) -> None:
-        self.present: set[object] | None = None
-        # The components that were already released at the last change. A later release postpones its attempts.
-        self.released_before: set[str] = set()
+        self.present: Mapping[str, str] = {}
+        self.released: set[str] = set()
+        # What has been present since the last release. Its restart is no reason to risk undoing that release.
+        self.known: set[str] = set()
+        # The run in which each missing component has failed, and the releases that do not postpone its next attempt.
+        self.failed: dict[str, tuple[str, list[str]]] = {}
         # When each missing component last failed or saw a change, and those that were tried since the last change.
         self.since: dict[str, float] = {}
         self.tried: set[str] = set()
 
-    def note(self, now: float, present: set[object], missing: Collection[str], released: set[str]) -> None:
-        """Anything new in `present` is a change."""
-        if self.present is not None and present - self.present:
-            self.since, self.tried, self.released_before = {}, set(), set(released)
-        self.present = present
-        self.since = {name: self.since.get(name, now) for name in missing}
+    def note(self, now: float, present: Mapping[str, str], missing: Mapping[str, str], released: set[str]) -> None:
+        """Any new name or value in `present` is a change. `missing` has the ID of each component's run."""
+        if released - self.released:
+            self.known = {*(self.present or present), *released}
+        if present.keys() - self.known:
+            self.failed = {}
+        if present.items() - self.present.items():
+            self.since, self.tried = {}, set()
 
-    def take_turn(self, now: float, name: str, released: set[str]) -> bool:
-        delay, obstacles = (SLOW_DELAY, released) if name in self.tried else (FIRST_DELAY, released - self.released_before)
-        if obstacles or now < self.since[name] + delay:
+        self.present, self.released = present, released
+        self.known.update(present)
+        self.since = {name: self.since.get(name, now) for name in missing}
+        earlier = {name: names for name, (run_id, names) in self.failed.items() if missing.get(name) == run_id}
+        self.failed = {name: (run_id, sorted(released.intersection(earlier.get(name, released)))) for name, run_id in missing.items()}
+
+    def take_turn(self, now: float, name: str) -> bool:
+        delay, ignored = (SLOW_DELAY, []) if name in self.tried else (FIRST_DELAY, self.failed[name][1])
+        if self.released.difference(ignored) or now < self.since[name] + delay:
             return False
         self.since[name] = now
         self.tried.add(name)
@@ -101,7 +112,7 @@ class Retries:
         self.activated: dict[str, str] = {}
         with suppress(FileNotFoundError, ValueError):
             self.activated = json.loads(file.read_text())
-            self.schedule.released_before = set(json.loads(file.with_suffix(".released").read_text()))
+            self.schedule.failed = json.loads(file.with_suffix(".failed").read_text())
 
         self.runs: Mapping[str, Run] = {}
         self.startup: dict[str, str] = {}
@@ -122,23 +133,23 @@ class Retries:
             return
 
         self.release_lost()
-        released = self.survey()
+        self.survey()
         save(self.file, self.activated)
-        save(self.file.with_suffix(".released"), sorted(self.schedule.released_before))
+        save(self.file.with_suffix(".failed"), self.schedule.failed)
 
         # A container may have begun to stop during those calls.
         for name in self.schedule.since if current_runs() == runs else ():
             if name in self.attempts and self.attempts[name].is_alive():
                 self.schedule.since[name] = time.monotonic()
-            elif self.schedule.take_turn(time.monotonic(), name, released):
+            elif self.schedule.take_turn(time.monotonic(), name):
                 self.attempts[name] = Thread(target=activate, args=(name, self.startup[name]), daemon=True)
                 self.attempts[name].start()
 
     def missing(self) -> dict[str, Run]:
         return {name: self.runs[of] for name, of in self.startup.items() if self.activated.get(name) != self.runs[of].id}
 
-    def survey(self) -> set[str]:
-        """Updates the schedule, and returns the components that have been released in their container's current run."""
+    def survey(self) -> None:
+        """Updates the schedule. An inactive component was released if it has been active in its container's current run."""
         # A login stands for the run of another host's container.
         logged_in = {container: f"{container} {login.handle}" for container, login in logins().items()}
         run_ids = {it: self.runs[it].id if it in self.runs else login for it, login in logged_in.items()}
@@ -158,10 +169,11 @@ class Retries:
 
         current = set(run_ids.values())
         released = {name for name, run_id in self.activated.items() if run_id in current and name not in active}
-        present: set[object] = {*logged_in.values(), *self.startup.items()}
-        present.update(active.keys() & self.activated, (run.id for run in self.runs.values()))
-        self.schedule.note(now, present, [name for name in self.missing() if self.startup[name] in logged_in], released)
-        return released
+        present = {f"container {it}": login for it, login in logged_in.items()}
+        present.update({f"ready {it}": run.id for it, run in self.runs.items()})
+        present.update(dict.fromkeys(active.keys() & self.activated, ""))
+        missing = {name: run.id for name, run in self.missing().items() if self.startup[name] in logged_in}
+        self.schedule.note(now, present, missing, released)
 
     def release_lost(self) -> None:
         """Another client's request can activate a component too soon after a failure. See `FIRST_DELAY`."""

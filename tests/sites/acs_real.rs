@@ -313,7 +313,8 @@ fn a_blocked_retry_delays_no_other_and_a_released_component_gets_none() {
     enter_private_network();
     let broken @ [blocked, released, repaired] =
         ["aragornContainer", "aragornContainer_supplier", "frodoContainer"];
-    let acs = Acs::install(&shipped_tree(), "127.0.0.1");
+    let late = "[[child]]\nid = 'containers'\n[[child.child]]\nid = 'bilboContainer'\nautostart = false";
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(late);
     for name in broken {
         acs.choose(&format!("break-{name}"), "");
     }
@@ -330,17 +331,24 @@ fn a_blocked_retry_delays_no_other_and_a_released_component_gets_none() {
     let after = paths.map(|path| acs.bed.generation(path));
     assert!(after[0] != before[0] && after[1..] == before[1..], "{before:?} {after:?}");
 
+    // The new process must have seen the site without the last container.
+    let record = acs.file("tmp/ACS_INSTANCE.0/activated.failed");
+    acs.bed.wait("the record of the failures", |_| fs::remove_file(&record).is_ok());
+    acs.bed.wait("a new record", |_| record.exists());
+
     acs.choose(&format!("block-{blocked}"), "");
     for name in broken {
         undo(format!("break-{name}"));
     }
-    acs.bed.client_ok(&["restart", "bilboContainer"]);
+    acs.bed.client_ok(&["start", "bilboContainer"]);
     acs.bed.wait("the repaired component", |_| is_active(repaired));
     assert!(!is_active(blocked));
 
     undo(format!("block-{blocked}"));
     acs.bed.wait("the blocked component", |_| is_active(blocked));
     assert!(!is_active(released));
+    run(acs.command("acs-scripts/acs-components").args(["request", released]));
+    assert!(is_active(released));
     acs.bed.stop();
 }
 
