@@ -580,7 +580,7 @@ impl Engine {
     }
 
     /// Links the children of a supervisor in this order.
-    fn relink(&mut self, node_index: NodeIndex, all: &[ChildIndex]) {
+    pub(crate) fn relink(&mut self, node_index: NodeIndex, all: &[ChildIndex]) {
         let mut last = NO_CHILD;
         self.nodes[node_index].first = NO_CHILD;
         for (&child_index, seq) in all.iter().zip(1..) {

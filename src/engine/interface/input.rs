@@ -104,7 +104,8 @@ pub enum Input {
         enabled: bool,
     },
     /// *Beyond OTP.* Sets whether a stopping `one_for_one` supervisor stops its added children together, like
-    /// the instances of a template, unless they are permanent. By default it does not.
+    /// the instances of a template, unless they are permanent. A child that replaces a declared one then stops
+    /// at its position instead, under every strategy. By default neither applies.
     UseJointStops(bool),
     /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's
     /// children.

@@ -171,7 +171,10 @@ impl Engine {
                     (self.paths[path].child.is_none() && self.keeps_row(path)).then_some((at, path, item))
                 });
                 let mut dropped = dropped.peekable();
-                for child_index in self.children(node_index) {
+                let added = &self.nodes[node_index].added;
+                let last: HashSet<&ChildIndex> = added.iter().collect();
+                let first = self.children(node_index).filter(|other| !last.contains(other));
+                for child_index in first.chain(added.iter().copied()) {
                     let place = &self.paths[self.child[child_index].path];
                     while let Some((_, path, item)) =
                         dropped.next_if(|(at, ..)| place.dynamic || *at < place.nth as usize)

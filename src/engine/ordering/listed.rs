@@ -237,6 +237,7 @@ impl Engine {
             && !node.by_dependencies()
             && node.sup.strategy == Strategy::OneForOne
             && self.paths[child.path].is_undeclared
+            && self.paths[child.path].dynamic
             && child.summary.restart != Restart::Permanent
     }
 
@@ -447,6 +448,9 @@ impl Engine {
 
     /// Replaces all operations with one that stops all children and then exits with `reason`.
     pub(crate) fn stop_all_listed(&mut self, node_index: NodeIndex, reason: Reason) {
+        if self.uses_joint_stops {
+            self.restore_declared_order(node_index);
+        }
         let stop: ChildStack = self
             .children(node_index)
             .filter(|&child_index| self.child[child_index].state.is_live())

@@ -155,6 +155,8 @@ pub(crate) struct Node {
     pub last: ChildIndex,
     pub len: u32,
     pub last_seq: u32,
+    /// Under `one_for_all`, the added children, oldest first. The view lists them last, whatever their position.
+    pub added: Vec<ChildIndex>,
     pub mail: VecDeque<Msg>,
     /// In listed order, the unfinished operations. There are several only if one has been set aside.
     pub ops: Vec<Op>,
@@ -207,6 +209,7 @@ impl Node {
             last: NO_CHILD,
             len: 0,
             last_seq: 0,
+            added: Vec::new(),
             mail: VecDeque::new(),
             ops: Vec::new(),
             stall_check: Time(0),
@@ -269,6 +272,7 @@ impl Node {
     /// Removes a dropped child from the work lists.
     pub fn forget(&mut self, child_index: ChildIndex) {
         self.changed.retain(|&other| other != child_index);
+        self.added.retain(|&other| other != child_index);
         self.barred.retain(|&other| other != child_index);
         self.unfinished_step.take_if(|step| *step == child_index);
     }

@@ -74,6 +74,26 @@ impl Engine {
         }
     }
 
+    /// Moves each child that replaces a declared one to that child's position, because the later siblings may
+    /// rely on it. It stays behind the siblings in its own `after`.
+    pub(crate) fn restore_declared_order(&mut self, node_index: NodeIndex) {
+        let mut all: Vec<ChildIndex> = Vec::new();
+        for child_index in self.children(node_index) {
+            let child = &self.child[child_index];
+            let own = &self.paths[child.path];
+            let is_replacement = own.is_undeclared && !own.dynamic;
+            let precedes = |&other: &ChildIndex| {
+                let place = &self.paths[self.child[other].path];
+                !is_replacement
+                    || !place.dynamic && place.nth < own.nth
+                    || child.item.after.iter().any(|id| **id == *place.name)
+            };
+            let at = all.iter().rposition(precedes).map_or(0, |at| at + 1);
+            all.insert(at, child_index);
+        }
+        self.relink(node_index, &all);
+    }
+
     /// Reports that a request has added this child.
     pub(crate) fn announce_added(&mut self, child_index: ChildIndex, request: ReqId) {
         let place = self.child[child_index].path;

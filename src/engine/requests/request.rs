@@ -171,6 +171,13 @@ impl Engine {
         let child_index = self.add_child(node_index, item, place, ChildStatus::Waiting);
         self.link_edges(child_index);
         self.announce_added(child_index, id);
+        // Under `rest_for_one`, another position would change OTP's restart groups.
+        if self.uses_joint_stops && self.nodes[node_index].sup.strategy == Strategy::OneForAll {
+            self.nodes[node_index].added.push(child_index);
+            if !self.paths[place].dynamic {
+                self.restore_declared_order(node_index);
+            }
+        }
         self.add_waiter(child_index, id, WaitKind::StartChild);
         self.bring_up(child_index);
         child_index
