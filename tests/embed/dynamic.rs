@@ -1,11 +1,12 @@
 //! Tests of the children that are added at run time. `otp.rs` has the rules that Erlang/OTP defines.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Barrier, Notify};
+use woodward::embed::details::Order;
 use woodward::embed::{
-    Builder, ChildError, Probe, Restart, Running, Service, Shutdown, State, Strategy, Supervisor, Task,
+    Builder, ChildError, Job, Probe, Restart, Running, Service, Shutdown, State, Strategy, Supervisor, Task,
     TreeEnd,
 };
 
@@ -17,6 +18,9 @@ tests![
     a_dynamic_child_that_is_late_is_not_added_and_not_counted,
     a_dynamic_start_that_cannot_finish_is_an_error,
     a_dynamic_subtree_can_replace_a_declared_one,
+    a_dynamic_child_takes_the_place_of_the_declared_one,
+    dynamic_replacements_stop_in_declared_order_unless_they_depend_on_a_sibling,
+    a_dynamic_job_that_has_ended_is_gone_in_the_history,
     dynamic_children_release_their_functions,
     a_dynamic_child_waits_for_its_dependency_in_list_order_too,
     dynamic_children_that_are_not_permanent_stop_together,
@@ -129,6 +133,103 @@ async fn a_dynamic_subtree_can_replace_a_declared_one() {
     assert_eq!(running.status().row("t/s/work/job").map(|row| (row.state, row.pid)), Some((State::Up, None)));
     running.start_instance("work", &[("code", "7")]).await.expect_err("it is no longer a pool");
     running.stop().await.expect("the tree stops");
+}
+
+async fn a_dynamic_child_takes_the_place_of_the_declared_one() {
+    for (strategy, order, expected) in [
+        (Strategy::OneForOne, Order::Listed, "b b c b a "),
+        (Strategy::RestForOne, Order::Listed, "b b c b a "),
+        (Strategy::OneForAll, Order::Listed, "b c b a c b a "),
+        (Strategy::OneForAll, Order::Dependencies, "b c b a c b a "),
+    ] {
+        let stops = Arc::new(Mutex::new(String::new()));
+        let device = |id: &'static str| {
+            let stops = stops.clone();
+            Task::new(id, move |task| {
+                let stops = stops.clone();
+                async move {
+                    task.stopped().await;
+                    stops.lock().expect("no panic").extend([id, " "]);
+                    Ok(())
+                }
+            })
+        };
+        let after = |task: Task, id: &str| if order == Order::Listed { task } else { task.after([id]) };
+        let tree = Supervisor::new("t").strategy(strategy).order(order).child(device("a"));
+        let running = start(tree.child(after(device("b"), "a")).child(after(device("c"), "b"))).await;
+
+        running.remove_child("b").await.expect("it is removed");
+        running
+            .spawn_child("t", after(device("b"), "a").restart(Restart::Transient))
+            .await
+            .expect("it starts");
+        assert_eq!(paths(&running), ["t", "t/a", "t/c", "t/b"]);
+
+        running.restart("b").await.expect("it restarts");
+        assert!(running.ready().await);
+        finish(running).await;
+        assert_eq!(*stops.lock().expect("no panic"), expected, "{strategy:?}, {order:?}");
+    }
+}
+
+async fn dynamic_replacements_stop_in_declared_order_unless_they_depend_on_a_sibling() {
+    for (first, expected) in [
+        (idle_task("a"), ["t/c", "t/b", "t/a", "t"]),
+        (idle_task("a").after(["b"]), ["t/c", "t/a", "t/b", "t"]),
+    ] {
+        let tree = Supervisor::new("t").child(idle_task("a")).child(idle_task("b")).child(idle_task("c"));
+        let running = start(tree).await;
+        for (id, task) in [("b", idle_task("b")), ("a", first)] {
+            running.remove_child(id).await.expect("it is removed");
+            running.spawn_child("t", task).await.expect("it starts");
+        }
+
+        let mut events = running.events();
+        finish(running).await;
+        let mut ended = Vec::new();
+        while let Some(event) = events.next().await {
+            ended.extend((event.kind == "ended").then(|| event.path.clone()));
+        }
+        assert_eq!(ended, expected);
+    }
+}
+
+async fn a_dynamic_job_that_has_ended_is_gone_in_the_history() {
+    // Without default features, the program has neither command.
+    if !cfg!(feature = "full") {
+        return;
+    }
+    let history = tempfile::tempdir().expect("a directory");
+    let tree = Supervisor::new("t").child(idle_task("mount"));
+    let running = Builder::new(tree).history(history.path()).start().await.expect("the tree starts");
+
+    let fail = |id: &str| running.run_job("t", Job::<()>::new(id, |_| async { Err("clouds".into()) }));
+    let (one, other) = tokio::join!(fail("one"), fail("other"));
+    assert!(one.is_err() && other.is_err());
+    running
+        .spawn_child("t", script("exit 4").ready(Probe::Notify, HOUR))
+        .await
+        .expect_err("it does not start");
+    running.run_job("t", Job::new("good", |_| async { Ok(()) })).await.expect("it succeeds");
+    finish(running).await;
+
+    let query = |verb: &str| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_woodward"));
+        command.args([verb, "--json", "--state"]).arg(history.path());
+        command.env("WOODWARD_SOCKET", history.path().join("none")).env("WOODWARD_SETTINGS", "/dev/null");
+        let output = command.output().expect("woodward runs");
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).expect("JSON")
+    };
+    let incidents = query("incidents");
+    let outcomes: Vec<_> =
+        incidents["incidents"].as_array().expect("a list").iter().map(|it| &it["outcome"]).collect();
+    assert_eq!(outcomes, ["not_restarted", "not_restarted", "not_restarted", "done"], "{incidents}");
+
+    let availability = query("availability");
+    let rows = availability[0]["rows"].as_array().expect("a list");
+    assert!(rows.iter().all(|row| row["down_ms"] == 0), "{availability}");
+    let good = rows.iter().find(|row| row["path"] == "t/good").expect("a row");
+    assert_eq!(good["interruptions"], 0);
 }
 
 async fn dynamic_children_release_their_functions() {

@@ -354,6 +354,17 @@ impl FactLine {
         self.has_kind(EventKind::Ended) && self.part::<External<'_>>().planned
     }
 
+    /// Returns whether the event reports the end of a run.
+    pub(crate) fn ends_run(&self) -> bool {
+        use EventKind::{Declined, Done, Ended, StartFailed};
+        matches!(self.event_kind(), Ended | StartFailed | Done | Declined)
+    }
+
+    /// Returns whether the child no longer exists after this event.
+    pub(crate) fn removes_child(&self) -> bool {
+        self.ends_run() && self.marks().removed
+    }
+
     /// Returns whether the event shows that its child is a scheduled job.
     pub(crate) fn is_of_job(&self) -> bool {
         use EventKind::{JobDue, JobFailed, JobMissed, JobReplaced, JobSkipped};

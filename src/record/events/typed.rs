@@ -140,6 +140,8 @@ parts! {
         up_ms: Option<u64>,
         /// Whether a failure is the service's own, although a dependency keeps it off the restart count.
         own_failure: bool,
+        /// Whether a child that was added at run time leaves the tree with this end of its run.
+        removed: bool,
         /// Whether woodward exits although that data is not written.
         at_exit: bool,
         /// For a loss, the time at which its problem closes.

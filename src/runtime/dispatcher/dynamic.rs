@@ -54,6 +54,10 @@ impl DynamicChildren {
         }
     }
 
+    pub(super) fn is_followed(&self, path: &str) -> bool {
+        self.followed.contains_key(path)
+    }
+
     pub(super) fn note_changes(&mut self, changed: &[PathId]) {
         if !self.followed.is_empty() || !self.requested.is_empty() {
             self.changed.extend(changed);

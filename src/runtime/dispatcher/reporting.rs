@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use woodward_engine::spec::Restart;
 use woodward_engine::view::{Row, State};
 use woodward_engine::{Blame, Exit, Fact, FailedStart, Reason, Time, What};
 
@@ -234,6 +235,14 @@ impl Dispatcher {
         let has_failed = live.is_some_and(|live| is_failed_exit(live, fact.what));
         if let Some(stream) = stream.filter(|_| has_failed) {
             line.keep_last_lines(stream, |text| hide(secrets, text));
+        }
+
+        if self.dynamic.is_followed(&path) && line.ends_run() {
+            // A supervisor that is occupied with another child drops a temporary one only later.
+            let is_temporary = entry.is_some_and(|entry| entry.restart == Restart::Temporary);
+            if row.as_ref().is_none_or(|row| is_temporary && row.state == State::Stopping) {
+                line.add_part(Marks { removed: true, ..Marks::default() });
+            }
         }
 
         let mut budget = entry.and_then(|entry| entry.limit);

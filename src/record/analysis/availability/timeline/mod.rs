@@ -279,6 +279,14 @@ impl TimelineBuilder {
             _ => {}
         }
         self.note_lost_work(fact, meaning);
+
+        if fact.removes_child()
+            && let Some(track) = self.tracks.get_mut(&fact.path)
+        {
+            track.resolve_normal_exit();
+            track.set(self.at, Condition::Absent, self.no_cause.clone());
+            (track.done, track.is_starting, track.is_following) = (false, false, false);
+        }
     }
 
     fn note_saved_stop(&mut self, fact: &FactLine, meaning: Meaning<'_>) {

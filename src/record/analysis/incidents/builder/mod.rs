@@ -140,6 +140,7 @@ impl Builder {
             }
         }
 
+        let removal = fact.removes_child().then(|| (fact.path.clone(), fact.at));
         match fact.meaning() {
             // The service is back only when it passes the check that its earlier runs have failed.
             Meaning::Ready if fact.marks().down_ms.is_some() => {}
@@ -193,6 +194,9 @@ impl Builder {
             | Meaning::WithSibling
             | Meaning::ProviderStopped
             | Meaning::AutoShutdown => {}
+        }
+        if let Some((path, at)) = removal {
+            self.release(&path, at, Outcome::NotRestarted);
         }
     }
 
