@@ -15,7 +15,7 @@ use crate::os::clock;
 
 /// How long a process may take to exit after SIGKILL before the engine reports it as stuck.
 pub(super) const KILL_TIME: Duration = Duration::from_secs(1);
-const GATES: [Gate; 3] = [Gate::Evidence, Gate::Dependents, Gate::Busy];
+const GATES: [Gate; 4] = [Gate::Evidence, Gate::Dependents, Gate::Busy, Gate::Probe];
 
 /// What the engine wants done to a service.
 #[derive(Clone, Copy)]
@@ -34,6 +34,8 @@ pub(super) enum Gate {
     Dependents,
     /// The service, or one that depends on it, is busy. Only this gate also delays the supervisors' deadlines.
     Busy,
+    /// A shutdown probes whether the service is still busy.
+    Probe,
 }
 
 /// The signals that wait at a gate.
@@ -130,6 +132,7 @@ impl Dispatcher {
                 Gate::Evidence => self.collect_evidence_before(generation, ending),
                 Gate::Dependents => self.await_dependents(generation, ending),
                 Gate::Busy => self.await_idle(generation),
+                Gate::Probe => self.await_probe(generation, ending),
             };
             if let Some(until) = closed_until {
                 let ending =

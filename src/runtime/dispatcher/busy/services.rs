@@ -31,7 +31,9 @@ pub(super) struct Watched {
     /// Whether the service was busy when its probe last answered.
     answer: Option<bool>,
     /// When the latest probe began, whether or not it gave an answer.
-    probed_at: Time,
+    pub probed_at: Time,
+    /// When a shutdown has requested a fresh answer.
+    pub requested_at: Time,
     /// Why the latest probe gave no answer.
     pub error: Option<String>,
     /// Whether an apply with `--now` has released it for a rolling restart.
@@ -145,6 +147,7 @@ impl Dispatcher {
             busy,
             answer: None,
             probed_at: Time(0),
+            requested_at: Time(0),
             error: None,
             rolls_now,
             shown: None,

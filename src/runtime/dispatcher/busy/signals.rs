@@ -13,7 +13,7 @@ use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::kinds::EventKind;
 use crate::record::format::is_within;
-use crate::runtime::dispatcher::gates::Gate;
+use crate::runtime::dispatcher::gates::{Ending, Gate};
 use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
 use crate::runtime::probes::busy::wait::{Service, Wait};
 use crate::util::sort::StableSort;
@@ -61,6 +61,29 @@ impl Dispatcher {
         self.busy.held.insert(generation, held);
         self.busy.wake_at(now);
         self.jobs.set_spared(&worker.child.path, true);
+        Some(until)
+    }
+
+    /// Probes a busy service again in a shutdown, because its work often ends with the stop of its clients.
+    /// Returns until when the signal may wait for the answer.
+    pub(in crate::runtime::dispatcher) fn await_probe(
+        &mut self,
+        generation: Gen,
+        ending: Ending,
+    ) -> Option<Time> {
+        let Ending::Stop(within) = ending else { return None };
+        if self.trees.shutdown == ShutdownState::NotRequested || !self.busy_service(generation)?.is_busy {
+            return None;
+        }
+
+        let now = clock::now();
+        let watched = self.busy.services.get_mut(&generation).filter(|it| it.error.is_none())?;
+        watched.prober.as_ref()?.probe_now();
+        watched.requested_at = now;
+
+        // A slow probe must not use up the time that the shutdown has.
+        let until = now + watched.busy.timeout.min(within.unwrap_or(Duration::MAX) / 10);
+        self.busy.wake_at(until);
         Some(until)
     }
 
@@ -172,6 +195,16 @@ impl Dispatcher {
 
     /// Sends the signals that no longer have to wait.
     pub(super) fn advance_held_signals(&mut self, now: Time) {
+        for (generation, until) in self.held_stops.at(Gate::Probe) {
+            let watched = self.busy.services.get(&generation);
+            if now < until && watched.is_some_and(|it| it.probed_at < it.requested_at) {
+                self.busy.wake_at(until);
+            } else {
+                self.open_gate(Gate::Probe, generation);
+                self.collect_effects();
+            }
+        }
+
         if self.busy.held.is_empty() {
             return;
         }
