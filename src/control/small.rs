@@ -155,7 +155,13 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
         ) => commands::handle_command(state, Path((*command).to_owned()), ConnectInfo(peer), params).await,
         _ => {
             let error = format!("cannot handle {method} {path}: this is the small build of woodward");
-            Err(Problem::with_code(Code::Failed, error).hint("run the tree with the full build"))
+            let is_embedded = state.0.upgrades.is_none();
+            let hint = match path.as_str() {
+                "/v1/shutdown" if is_embedded => "stop the program that embeds woodward",
+                "/v1/upgrade" if is_embedded => "restart the embedding program with the new library",
+                _ => "run the tree with the full build",
+            };
+            Err(Problem::with_code(Code::Failed, error).hint(hint))
         }
     }
 }
