@@ -56,8 +56,19 @@ fn write(state: &Path, services: &BTreeMap<String, String>) -> io::Result<()> {
 
 /// Returns a text that covers the parts of a service's definition whose change requires a restart.
 fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
-    let given: Vec<_> = worker.environment.iter().filter(|variable| !own.contains(*variable)).collect();
-    let WorkerPlan { command, identity, working_directory, directories, stdin, sandbox, listen, .. } = worker;
+    // Every field is listed, so that the compiler reports a new one.
+    #[rustfmt::skip]
+    let WorkerPlan {
+        command, identity, working_directory, directories, stdin, sandbox, listen, environment, external,
+        path: _, description: _, runbook: _, oneshot: _, apply_first: _, schedule: _, task: _, unit: _,
+        container: _, command_on_restart: _, files: _, console: _, before_start: _, after_ready: _,
+        after_stop: _, before_kill: _, busy: _, output: _, separate_errors: _, log_file: _, raw_output: _,
+        error_output: _, credentials: _, log_rate_limit: _, log_waits: _, supervisord: _, ready: _,
+        resources: _, lazy: _, calm_ends: _, stop: _, stop_wait: _, health: _, probe_options: _, reload: _,
+        secret_names: _, environment_files: _, environment_refusal: _, step_environment: _, passes: _,
+        failsafe: _, bound: _,
+    } = worker;
+    let given: Vec<_> = environment.iter().filter(|variable| !own.contains(*variable)).collect();
 
     // The text of a released version must stay the same, or an upgrade would restart every service. Newer
     // fields are appended, and only if they are set.
@@ -81,7 +92,7 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
 
     // Released versions had the settings of an external child in its command. It has no provider in an
     // embedded tree.
-    let command = worker.external.as_ref().map_or(command.clone(), |external| {
+    let command = external.as_ref().map_or(command.clone(), |external| {
         [OWN, "external", "", ""].into_iter().chain(external.device.as_deref()).map(str::to_owned).collect()
     });
 
