@@ -282,7 +282,7 @@ async fn a_blocked_task_is_abandoned_without_delaying_supervision() {
 
     let looks_on = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async {
+        let restarted = async {
             let mut statuses = control.statuses();
             let mut before = None;
             loop {
@@ -295,10 +295,11 @@ async fn a_blocked_task_is_abandoned_without_delaying_supervision() {
                     _ => {}
                 }
             }
-        });
+        };
+        runtime.block_on(async { tokio::time::timeout(crate::wait::long_timeout(), restarted).await })
     });
 
-    looks_on.join().unwrap();
+    looks_on.join().unwrap().expect("the task is abandoned, and the service is still restarted");
     running.stop().await.unwrap();
 }
 
