@@ -1,18 +1,17 @@
 //! A controller that supervises a camera's driver and takes exposures until Ctrl-C.
 
+use std::io::{Write, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
-use woodward::embed::details::{InitialStart, JobError};
+use woodward::embed::details::InitialStart;
 use woodward::embed::{Backoff, Builder, Control, Job, Outcome, Service, Shutdown, State, Supervisor, check};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SOCKET: &str = "camera.sock";
 
-/// Exits with 0 after a clean stop, and with 1 if the tree or the driver has failed for good, or a child
-/// did not stop cleanly.
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> ExitCode {
     let Err(error) = run().await else { return ExitCode::SUCCESS };
@@ -33,7 +32,7 @@ async fn run() -> Outcome {
 
     // Children stop in reverse order, so an exposure ends before its driver does.
     let tree = Supervisor::new("site")
-        // Without this, a camera that is off at the start would end the tree.
+        // Without this, a camera that is off at the start would end the tree. Set it on every supervisor.
         .initial_start(InitialStart::Retry)
         .child(driver)
         .child(Supervisor::new("exposures"));
@@ -43,29 +42,29 @@ async fn run() -> Outcome {
     Ok(running.finish_after(observe(&control)).await?)
 }
 
-/// Takes exposures until the tree stops.
+/// Takes exposures while the driver is up, whatever happens to other devices, until the tree stops.
 pub async fn observe(control: &Control) -> Outcome {
-    // `ready` waits while the driver is being retried.
-    while control.ready().await {
-        let exposure = Job::new("exposure", |_| async { Ok(request("expose").await?) })
-            // A stop waits this long for the exposure, and then cancels it. The default is 5 s.
-            .with(|task| task.shutdown(Shutdown::Time(30 * SECOND)));
-
-        // An exposure that is completed during a stop still yields its frame.
-        match control.run_job("exposures", exposure).await.or_else(JobError::into_value) {
-            Ok(frame) => println!("saved {frame}"),
-            Err(error) => {
-                eprintln!("skipping an exposure: {error}");
-                tokio::time::sleep(SECOND).await;
-            }
+    let mut statuses = control.statuses();
+    while let Some(status) = statuses.changed().await {
+        match status.row("site/driver").map(|driver| (driver.state, &driver.next)) {
+            Some((State::Up, _)) => {}
+            Some((State::Parked, None)) | None => Err("the driver is down and will not be retried")?,
+            _ => continue,
+        }
+        // A stop waits for the job until its `shutdown` timeout, so the job also saves the frame.
+        let exposure = Job::new("exposure", |_| async {
+            let frame = request("expose").await?;
+            tokio::fs::write(&frame, "the pixels").await?;
+            // `println!` would panic when Ctrl-C has also ended a `| tee`.
+            let _ = writeln!(stdout(), "saved {frame}");
+            Ok(())
+        });
+        let exposure = exposure.with(|task| task.shutdown(Shutdown::Time(30 * SECOND)));
+        if control.run_job("exposures", exposure).await.is_err() {
+            tokio::time::sleep(SECOND).await; // The console has shown the failure.
         }
     }
-
-    // `ready` returns false during a stop, but also if a child is parked and has no `retry_after`.
-    match control.status().row("site").map(|root| root.state) {
-        Some(State::Starting | State::Up) => Err("the driver is down and will not be retried".into()),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 /// Sends a command to the driver, and returns its answer.

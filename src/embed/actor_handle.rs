@@ -136,9 +136,9 @@ impl<M: Message> ActorHandle<M> {
         self.dropped.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Returns a handle to one instance of a template. `path` is the result of
-    /// [`Control::start_instance`](super::Control::start_instance). The template's own handle refers to any
-    /// instance that is running.
+    /// Returns a handle to one instance of a template. `path` is the path of the child that
+    /// [`Control::spawn_instance`](super::Control::spawn_instance) returns. The template's own handle refers to
+    /// any instance that is running.
     ///
     /// # Examples
     /// ```
@@ -151,7 +151,7 @@ impl<M: Message> ActorHandle<M> {
     /// let template = Task::actor("counter", &counters, |_| (Counter, 0));
     /// let tree = Supervisor::new("site").strategy(Strategy::SimpleOneForOne).child(template);
     /// let running = Builder::new(tree).start().await?;
-    /// let counter = counters.instance(&running.start_instance("site", &[]).await?);
+    /// let counter = counters.instance(running.spawn_instance("site", &[]).await?.path());
     /// assert_eq!(counter.call(Count::Get, TIMEOUT).await?, 0);
     /// # running.stop().await?;
     /// # Ok(()) }
@@ -341,6 +341,9 @@ impl<M: Message> ActorHandle<M> {
     }
 
     async fn running(&self) -> ActorRef<M> {
+        if self.get().is_none() {
+            super::work::note_call().await;
+        }
         let mut changes = self.runs.subscribe();
         loop {
             if let Some(actor) = self.get() {

@@ -12,6 +12,7 @@ use woodward_engine::{Reply, Verb};
 
 use super::events::{Events, supervision_ended};
 use super::last_output::with_output;
+use super::work::note_error;
 use super::{Context, Event, State, View};
 use crate::control::resolve;
 use crate::record::Who;
@@ -315,19 +316,21 @@ impl Control {
     /// # Ok(()) }
     /// ```
     pub async fn remove_child(&self, path: &str) -> Result<(), Refused> {
+        self.note_call().await;
         let path = &self.resolve("remove", path)?;
         let Some((above, id)) = path.rsplit_once('/') else {
             let why = "it is the root supervisor; stop the tree instead".to_owned();
             return Err(Refused { verb: "remove", path: path.clone(), why });
         };
-        let protection = self.wait_until_idle("remove", path, Operation::Remove, false).await?;
+        let protection =
+            self.wait_until_idle("remove", path, Operation::Remove, false).await.inspect_err(note_error)?;
 
         let (control, above, id) = (self.clone(), above.to_owned(), id.to_owned());
         let removal = boxed(async move {
             let _protection = protection;
             control.terminate_and_delete(&above, &id).await
         });
-        self.carry_out("remove", path, removal).await?;
+        self.carry_out("remove", path, removal).await.inspect_err(note_error)?;
 
         self.stops.tasks.disposed(Some(path)).await;
         self.require_returned("remove", path.clone())
@@ -374,6 +377,7 @@ impl Control {
     /// # Ok(()) }
     /// ```
     pub async fn ready(&self) -> bool {
+        self.note_call().await;
         let goal = Goal::all_up(&self.root, Uptimes::default(), Retries::Until(u64::MAX));
         let mut judge = Judge::new(goal, Phase::CarriedOut);
 
@@ -407,6 +411,7 @@ impl Control {
     /// # Ok(()) }
     /// ```
     pub async fn over(&self) {
+        self.note_call().await;
         let mut statuses = self.statuses();
         while let Some(view) = self.next_status(&mut statuses).await {
             if has_terminated(&view) {
@@ -529,7 +534,7 @@ impl Control {
             },
             [first, second, ..] => format!("it matches both {first} and {second}; use a longer path"),
         };
-        Err(Refused { verb, path: path.to_owned(), why })
+        Err(Refused { verb, path: path.to_owned(), why }).inspect_err(note_error)
     }
 
     /// Sends a request to the child that `path` names.
@@ -545,11 +550,12 @@ impl Control {
         what: Verb,
         now: bool,
     ) -> Result<(), Refused> {
+        self.note_call().await;
         let path = self.resolve(verb, path)?;
         let Some(operation) = Operation::of(&what) else {
-            return self.request(verb, &path, what).await;
+            return self.request(verb, &path, what).await.inspect_err(note_error);
         };
-        let protection = self.wait_until_idle(verb, &path, operation, now).await?;
+        let protection = self.wait_until_idle(verb, &path, operation, now).await.inspect_err(note_error)?;
         let impact = match what {
             Verb::Stop { .. } => None,
             _ => Some(self.handle.impact(&path, what.clone()).await),
@@ -563,7 +569,7 @@ impl Control {
                 None => control.stop_and_confirm(&target, what).await,
             }
         });
-        self.carry_out(verb, &path, call).await
+        self.carry_out(verb, &path, call).await.inspect_err(note_error)
     }
 
     async fn start_and_confirm(

@@ -11,6 +11,7 @@ use super::events::supervision_ended;
 use super::job::JobValue;
 use super::last_output::with_output;
 use super::stops::{Role, StopFailure, failure_of_exit};
+use super::work::note_error;
 use super::{AnyChild, BuildError, Control, Event, Refused, Reply, child};
 use crate::record::format::{leaf, span};
 use crate::record::state::Cause;
@@ -139,7 +140,8 @@ impl ChildHandle {
                 let why = with_output(cause, &run.last_lines());
                 Err(ChildError::Failed { path, why, code: exit_code(cause), value })
             }
-            RunResult::Stopped => Err(ChildError::Stopped { path, why: describe_failed_stop(&run), value }),
+            RunResult::Stopped => Err(ChildError::Stopped { path, why: describe_failed_stop(&run), value })
+                .inspect_err(note_error),
         }
     }
 
@@ -193,6 +195,9 @@ impl Control {
     /// The child is not part of the tree's definition. If the supervisor itself is restarted, it comes back
     /// with the children of its definition. The ID of a removed child can be used again.
     ///
+    /// A child that replaces one of the definition takes that child's place when the supervisor stops, and in a
+    /// `one_for_all` restart. As in OTP, it is the last child in the status and in a `rest_for_one` restart.
+    ///
     /// # Errors
     /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
     /// if a sibling in its [`after`](super::Child::after) stays down, or if its start fails or times out. The
@@ -231,6 +236,7 @@ impl Control {
         child: AnyChild,
         role: Role,
     ) -> Result<ChildHandle, Refused> {
+        self.note_call().await;
         let supervisor = &self.resolve("add a child to", supervisor)?;
         let mut branch = child::to_branch(&child, supervisor)
             .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
@@ -257,7 +263,7 @@ impl Control {
         if added.is_err() {
             tasks.disposed(Some(&path)).await;
         }
-        added.map_err(|refused| Refused { path, ..refused })
+        added.map_err(|refused| Refused { path, ..refused }).inspect_err(note_error)
     }
 
     /// Waits until the siblings named in a new child's `after` are ready. Only a supervisor in dependency
@@ -339,13 +345,14 @@ impl Control {
         supervisor: &str,
         arguments: &[(&str, &str)],
     ) -> Result<ChildHandle, Refused> {
+        self.note_call().await;
         let verb = "start an instance of";
         let supervisor = &self.resolve(verb, supervisor)?;
         let arguments: Vec<(String, String)> =
             arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
 
         let added = self.add(verb, supervisor, NewChild::Instance(arguments), Role::Device).await;
-        added.map_err(|refused| Refused { path: supervisor.clone(), ..refused })
+        added.map_err(|refused| Refused { path: supervisor.clone(), ..refused }).inspect_err(note_error)
     }
 
     async fn add(

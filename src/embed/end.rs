@@ -2,22 +2,27 @@
 
 use std::error::Error;
 use std::fmt;
+use std::panic::resume_unwind;
+use std::pin::pin;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use woodward_engine::effect::TreeEnd;
 
-use super::job::JobError;
 use super::last_output::with_output;
 use super::stops::Role;
-use super::{
-    ActorError, ChildError, Control, Event, FailedStop, Lost, Outcome, Refused, Running, error_chain,
-};
+use super::work::{Panic, Work};
+use super::{Control, Event, FailedStop, Lost, Outcome, Running, error_chain};
 use crate::record::events::typed;
 use crate::record::state::Cause;
-use crate::runtime::embedding::task::causes;
+use crate::util::report::print_stderr;
 
-/// How long the callers of `run_job` may take to collect their results once the tree has terminated.
+/// How long the results of jobs may take to be collected and used once the tree has terminated.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the stop may delay a panic. A child without a timeout may be waiting for the work that has panicked.
+const PANIC_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The failure of a tree as a whole. See [`FinishError::tree`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -95,9 +100,12 @@ impl Running {
         self.finish_after(std::future::pending()).await
     }
 
-    /// Runs `work`, and then stops the tree in order, even if `work` has failed. If the tree terminates
-    /// first, `work` is dropped. If `work` is waiting in [`Control::run_job`] then, it still gets that result,
-    /// and runs until its next `.await`.
+    /// Runs `work`, and then stops the tree in order, even if `work` has failed or panicked.
+    ///
+    /// If the tree terminates first, `work` is dropped, unless it has received the result of
+    /// [`Control::run_job`] during the stop. It then runs on until it returns or awaits the tree again, for at
+    /// most five seconds. If it fails in that extra time or is cut off, that is only a warning. Whatever must
+    /// not be lost therefore belongs inside the job.
     ///
     /// Put the part of `main` that uses `?` here. An early return from `main` shuts the runtime down, and
     /// async tasks and actors cannot clean up without it.
@@ -107,7 +115,11 @@ impl Running {
     ///
     /// A stop of the tree, for example at Ctrl-C, interrupts the calls of `work`. It is not a failure if `work`
     /// then returns the error of such a call, or an error that has it as a source. These errors are a stopped
-    /// job or child, a [`Refused`] and an [`ActorError`].
+    /// job or child, a [`Refused`](super::Refused) and an [`ActorError`](super::ActorError).
+    ///
+    /// # Panics
+    /// Resumes a panic of `work` when the tree has stopped, or after ten minutes. A panic does not stop a tree
+    /// that [outlives the program](super::Builder::outlive).
     ///
     /// # Examples
     /// ```
@@ -120,21 +132,71 @@ impl Running {
     /// # Ok(()) }
     /// ```
     pub async fn finish_after(mut self, work: impl Future<Output = Outcome>) -> Result<(), FinishError> {
+        let mut work = Work::new(work);
+        let outcome = self.run_work(&mut work).await;
+        let disposed = work.dispose();
+
+        let panic = match (outcome, disposed) {
+            (Ok(outcome), Ok(())) => return self.stop_after(outcome).await,
+            (Err(panic), _) | (_, Err(panic)) => panic,
+        };
+        if !self.outlives {
+            let control = self.control();
+            tokio::select! {
+                stopped = self.stop_after(Ok(())) => stopped.unwrap_or_else(warn),
+                true = sleep(&control, PANIC_TIMEOUT) => warn("the tree has not stopped after a panic"),
+            }
+        }
+        resume_unwind(panic.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs the work until it ends, or until the tree has terminated and the results of its jobs have been used.
+    async fn run_work<F: Future<Output = Outcome>>(&mut self, work: &mut Work<F>) -> Result<Outcome, Panic> {
         let control = self.control();
-        let ended = async {
+        let mut timeout = pin!(sleep(&control, DELIVERY_TIMEOUT));
+        let delivered = async {
             // `wait` returns the same result again.
             let _ = self.ended().await;
-            jobs_delivered(&control).await;
+            tokio::select! {
+                biased;
+                () = control.stops.job_calls.closed() => true,
+                // A call of `run_job` is no longer polled.
+                _ = &mut timeout => false,
+            }
         };
-        let work = tokio::select! {
+        let has_time = tokio::select! {
             biased;
-            () = ended => None,
-            outcome = work => outcome.err(),
+            is_in_time = delivered => is_in_time && !control.stops.is_killed.load(Ordering::Relaxed),
+            outcome = work.run() => {
+                let is_ending = *control.stops.is_ending().borrow();
+                return match outcome {
+                    Ok(Err(error)) if is_ending && work.is_interrupted_by(&*error) => Ok(Ok(())),
+                    outcome => outcome,
+                };
+            }
         };
 
-        let is_ending = *control.stops.is_ending().borrow();
-        let work = work.filter(|error| !(is_ending && is_interruption(&**error)));
+        // The work now runs without its tree, which it may not expect, so its failure must not fail the program.
+        if work.begin_overtime() {
+            let what = tokio::select! {
+                biased;
+                () = async { if has_time { timeout.await; } } => "was cut off".to_owned(),
+                outcome = work.run() => match outcome {
+                    Ok(Err(error)) if !work.is_interrupted_by(&*error) => format!("failed: {}", error_chain(&*error)),
+                    Ok(_) => return Ok(Ok(())),
+                    Err(_) => "panicked".to_owned(),
+                },
+            };
+            warn(format!(
+                "{} has stopped, and the work that had received a job's result {what}",
+                control.root
+            ));
+        }
+        Ok(Ok(()))
+    }
 
+    async fn stop_after(self, work: Outcome) -> Result<(), FinishError> {
+        let (control, work) = (self.control(), work.err());
         control.shut_down();
         let tree = self.wait().await.err();
         let failed_stops = control.stops.failures(|role| role == Role::Device);
@@ -206,27 +268,19 @@ impl Running {
     }
 }
 
-/// Waits until the calls of `run_job` have returned. The timeout is for a call that is no longer polled.
-async fn jobs_delivered(control: &Control) {
-    // The caller's runtime may have no timers.
-    let timeout = async { control.runtime.spawn(async { tokio::time::sleep(DELIVERY_TIMEOUT).await }).await };
-    tokio::select! {
-        biased;
-        () = control.stops.job_calls.closed() => {}
-        _ = timeout => {}
-    }
+/// Sleeps on the supervision thread, because the caller's runtime may have no timers. Returns `false` if that
+/// thread exits first.
+async fn sleep(control: &Control, time: Duration) -> bool {
+    control.runtime.spawn(async move { tokio::time::sleep(time).await }).await.is_ok()
 }
 
-/// Returns whether the error, or one of its sources, is what a call returns when the tree stops during it.
-fn is_interruption(error: &(dyn Error + 'static)) -> bool {
-    causes(error).any(|error| {
-        matches!(
-            error.downcast_ref(),
-            Some(JobError::Child(ChildError::Stopped { .. }) | JobError::Refused(_))
-        ) || matches!(error.downcast_ref(), Some(ChildError::Stopped { .. }))
-            || error.is::<Refused>()
-            || error.is::<ActorError>()
-    })
+/// Reports a possible loss that no result can carry, even if the program has no `tracing` subscriber.
+fn warn(text: impl fmt::Display) {
+    if tracing::enabled!(tracing::Level::WARN) {
+        tracing::warn!("{text}");
+    } else {
+        print_stderr(format_args!("warning: {text}"));
+    }
 }
 
 fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {

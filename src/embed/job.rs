@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
 use super::stops::Role;
+use super::work::note_error;
 use super::{ChildError, Context, Control, Refused, Restart, Task, error_chain};
 use crate::util::sync::Locked;
 
@@ -176,6 +177,14 @@ impl Control {
     /// # Ok(()) }
     /// ```
     pub async fn run_job<T>(&self, supervisor: &str, job: Job<T>) -> Result<T, JobError> {
+        let result = self.await_job(supervisor, job).await;
+        if !matches!(result, Err(JobError::Refused(_))) {
+            self.note_job_result();
+        }
+        result.inspect_err(note_error)
+    }
+
+    async fn await_job<T>(&self, supervisor: &str, job: Job<T>) -> Result<T, JobError> {
         let Job { task, mut returned, wrap } = job;
         let call = self.stops.job_calls.subscribe();
 

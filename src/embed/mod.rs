@@ -168,6 +168,7 @@ mod stops;
 mod tests;
 mod thread;
 mod unsupported;
+mod work;
 
 use std::error::Error;
 use std::fmt;
@@ -584,8 +585,8 @@ impl Builder {
     /// they are stopped or held. If the previous program was killed while it stopped the tree, the next one
     /// finishes that stop and then starts the tree.
     ///
-    /// To stop the services, call [`Running::stop`], or send SIGTERM to the keeper, whose PID is in
-    /// `keeper.pid` in that directory. Killing the keeper also terminates them.
+    /// To stop the services, call [`Control::shut_down`] and then [`Running::finish`], or send SIGTERM to the
+    /// keeper, whose PID is in `keeper.pid` in that directory. Killing the keeper also terminates them.
     ///
     /// # Examples
     /// ```
@@ -599,7 +600,8 @@ impl Builder {
     /// # let directory = temporary.path();
     /// let running = Builder::new(tree).outlive(directory.join("run")).start().await?;
     /// // Without this call, the mount would keep running after the program.
-    /// running.stop().await?;
+    /// running.shut_down();
+    /// running.finish().await?;
     /// # Ok(()) }
     /// ```
     pub fn outlive(mut self, directory: impl Into<PathBuf>) -> Builder {

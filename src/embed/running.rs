@@ -135,6 +135,7 @@ pub struct Running {
     /// Its channel is closed by the supervision thread when that has finished cleaning up.
     dropped: NoteOnDrop,
     follows_signals: bool,
+    pub(super) outlives: bool,
 }
 
 pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
@@ -144,6 +145,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     prepared.tasks.isolate_functions();
     let root = prepared.plan.tree.id.to_string();
     let follows_signals = prepared.options.handles_signals;
+    let outlives = prepared.options.outlives;
     let predecessors = boxed(dropped::stopped(&root));
 
     let (begun, begins) = oneshot::channel();
@@ -182,7 +184,8 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
         steers(control.clone());
     }
 
-    let running = Running { control, end: None, ended, needed: Some(needed), dropped, follows_signals };
+    let running =
+        Running { control, end: None, ended, needed: Some(needed), dropped, follows_signals, outlives };
     let save =
         |()| fingerprints.iter().try_for_each(Fingerprints::write).map_err(io_error("save the run state"));
     match running.wait_for_first_start(&root, last_old_event).await.and_then(save) {

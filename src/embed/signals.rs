@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Mutex;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
@@ -121,6 +122,7 @@ async fn stop_at_signals(control: Control, mut count: watch::Receiver<u64>, befo
             control.shut_down();
         }
         if signals > 1 {
+            control.stops.is_killed.store(true, Ordering::Relaxed);
             control.handle.kill_all();
         }
 

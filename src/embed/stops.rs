@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 
 use tokio::sync::watch;
 use woodward_engine::{Exit, Reason};
@@ -111,12 +112,14 @@ pub(super) struct Stops {
     pub(super) tasks: Tasks,
     /// Each call of `run_job` holds a receiver until it returns.
     pub(super) job_calls: watch::Sender<()>,
+    /// Whether a second signal has demanded that nothing is waited for.
+    pub(super) is_killed: AtomicBool,
     ledger: Mutex<StopLedger>,
 }
 
 impl Stops {
     pub(super) fn new(tasks: Tasks) -> Stops {
-        Stops { tasks, job_calls: watch::Sender::new(()), ledger: Mutex::default() }
+        Stops { tasks, job_calls: watch::Sender::new(()), is_killed: false.into(), ledger: Mutex::default() }
     }
 
     /// Returns the failed stops of the children whose role `counts`, and of those whose thread still runs.

@@ -24,6 +24,8 @@ tests![
     the_first_program_survives_a_camera_that_is_off_and_a_frozen_driver,
     the_first_program_prints_to_its_console_beside_a_journal,
     the_first_program_fails_if_its_driver_is_parked_for_good,
+    the_first_program_saves_its_last_frame_behind_a_closed_pipe,
+    the_first_program_goes_on_beside_broken_and_stopped_devices,
     the_check_of_an_actor_replaces_its_frozen_driver,
 ];
 
@@ -121,6 +123,61 @@ async fn the_first_program_fails_if_its_driver_is_parked_for_good() {
     let control = running.control();
     let error = running.finish_after(crate::example::observe(&control)).await.expect_err("it is parked");
     assert_eq!(error.to_string(), "the driver is down and will not be retried");
+}
+
+fn frames(directory: &Path) -> Vec<String> {
+    let files = fs::read_dir(directory).expect("a directory").flatten();
+    let frames = files.filter(|file| file.file_name().to_string_lossy().starts_with("frame-"));
+    frames.map(|file| fs::read_to_string(file.path()).expect("a frame")).collect()
+}
+
+async fn the_first_program_saves_its_last_frame_behind_a_closed_pipe() {
+    let script = "rm camera.off; mkfifo pipe; true <pipe & exec \"$@\" >pipe";
+    let mut controller = Controller::start(&["sh", "-c", script, "sh"]);
+    wait::until("a frame", || !frames(controller.directory.path()).is_empty());
+    controller.interrupt();
+
+    let output = controller.output();
+    let exposures =
+        output.lines().filter(|line| line.contains("exposures/exposure") && line.contains("started"));
+    assert_eq!(frames(controller.directory.path()), vec!["the pixels"; exposures.count()], "{output}");
+    assert!(!output.contains("panicked") && !output.contains("cut off"), "{output}");
+}
+
+/// Runs the example's loop in a tree with more devices. It uses the working directory.
+pub async fn extended_program() {
+    let driver =
+        Service::new("driver", [concat!(env!("CARGO_MANIFEST_DIR"), "/examples/camerad.py"), "camera.sock"]);
+    let tree = Supervisor::new("site")
+        .initial_start(InitialStart::Retry)
+        .child(driver.ready(Probe::Unix("camera.sock".into()), HOUR))
+        .child(Service::new("skycam", ["false"]).limit(1, HOUR).retry_after(HOUR))
+        .child(Service::new("dome", ["sleep", "1000"]))
+        .child(Supervisor::new("exposures"));
+    let running = Builder::new(tree).start().await.expect("it starts");
+
+    let control = running.control();
+    let more_frames = async || {
+        // One exposure may already be under way.
+        let wanted = frames(Path::new(".")).len() + 2;
+        row_when(&control, "site", |_| frames(Path::new(".")).len() >= wanted).await;
+    };
+    let operator = async {
+        row_when(&control, "site/skycam", |row| row.state == State::Parked).await;
+        control.stop_child("dome").await.expect("it stops");
+        more_frames().await;
+
+        control.stop_child("driver").await.expect("it stops");
+        control.start_child_again("driver").await.expect("it starts");
+        more_frames().await;
+        control.shut_down();
+    };
+    let (result, ()) = tokio::join!(running.finish_after(crate::example::observe(&control)), operator);
+    result.expect("the tree stops cleanly");
+}
+
+async fn the_first_program_goes_on_beside_broken_and_stopped_devices() {
+    assert_eq!(crate::work::errors_of_program("devices"), "");
 }
 
 /// An actor that passes each ping on to the driver at this socket.

@@ -2,7 +2,7 @@
 //!
 //! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program, whose
 //! service has a background process. With `telescope`, `driver` or `example`, it is an example. With
-//! `ending WAY`, it is the program of `ending.rs`, and likewise with `guest WAY` and `outliving WAY`.
+//! `ending WAY`, it is the program of `ending.rs`, and likewise with `guest WAY`, `work WAY` and `outliving WAY`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
@@ -30,6 +30,7 @@ mod telescope;
 mod threads;
 #[path = "../support/wait.rs"]
 mod wait;
+mod work;
 
 use std::error::Error;
 use std::fs;
@@ -66,6 +67,10 @@ fn main() -> Outcome {
     if let ["telescope"] | ["driver", _] = args[1..] {
         return telescope::main().map_err(|error| error as _);
     }
+    if let ["work", way] = args[1..] {
+        harness::run(work::program(way));
+        return Ok(());
+    }
     if let ["example"] = args[1..] {
         std::process::exit((example::main() != std::process::ExitCode::SUCCESS).into());
     }
@@ -101,6 +106,7 @@ fn main() -> Outcome {
         .chain(isolation::TESTS)
         .chain(cancelling::TESTS)
         .chain(outcomes::TESTS)
+        .chain(work::TESTS)
         .chain(guide::TESTS)
         .chain(guest::TESTS)
         .chain(mailbox::TESTS)

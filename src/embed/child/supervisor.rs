@@ -113,7 +113,7 @@ impl Child<Group> {
     }
 
     /// Sets what happens if a child's first start fails. The default is [`InitialStart::Fail`], which makes
-    /// the supervisor's own start fail.
+    /// the supervisor's own start fail. Supervisors below this one do not inherit the setting.
     ///
     /// # Examples
     /// ```
