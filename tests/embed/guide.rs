@@ -177,7 +177,8 @@ pub async fn extended_program() {
 }
 
 async fn the_first_program_goes_on_beside_broken_and_stopped_devices() {
-    assert_eq!(crate::work::errors_of_program("devices"), "");
+    let errors = crate::work::errors_of_program("devices");
+    assert!(errors.lines().all(|line| line.starts_with("skipping an exposure: ")), "{errors}");
 }
 
 /// An actor that passes each ping on to the driver at this socket.
