@@ -6,6 +6,8 @@ pub(crate) mod fstab;
 pub(crate) mod hash;
 pub(crate) mod input;
 pub(crate) mod mounts;
+#[cfg(test)]
+pub(crate) mod property_tests;
 pub(crate) mod quota;
 #[doc(hidden)]
 pub mod report;

@@ -616,6 +616,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::util::property_tests::seeded())]
+
         #[test]
         fn the_quick_check_rules_out_no_secret(
             text in r#"(password|Authorization|x-secret|--token|https://a)[ :=]{1,2}["'\x00]?[aä]{1,2}[@ ]?"#

@@ -160,6 +160,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::util::property_tests::seeded())]
+
         #[test]
         fn the_block_search_misses_no_line_that_matches(
             pieces in prop::collection::vec(prop::sample::select(vec![

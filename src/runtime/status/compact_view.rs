@@ -377,6 +377,8 @@ mod tests {
     }
 
     proptest::proptest! {
+        #![proptest_config(crate::util::property_tests::seeded())]
+
         #[test]
         fn the_rows_around_a_path_give_the_same_conditions_as_the_whole_tree(
             choices in proptest::array::uniform9((0..8usize, 0..5usize, 0..18usize, 0..27usize))

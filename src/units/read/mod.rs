@@ -50,6 +50,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::util::property_tests::seeded())]
+
         #[test]
         fn a_rendered_unit_is_read_back_unchanged(
             argv in vec(word(), 0..5),
