@@ -43,8 +43,10 @@ fn woodward_says_that_it_cannot_deploy_or_restore_code_without_the_key_files() {
     bed.write("app.sh", "exec sleep 2000");
     assert!(!check(&bed, &["status"], 0, &[]).contains("note:"));
     assert_eq!(bed.client_ok(&["apply", "--dry-run", "--json"]).lines().count(), 1);
+    let generation = bed.generation("t/a");
     let text = check(&bed, &["apply"], 0, &["cannot tell whether services without `files` run old code"]);
-    assert!(!text.contains("t/a was started"), "{text}");
+    assert!(!text.contains("app.sh"), "woodward does not guess which files are code:\n{text}");
+    assert_eq!(bed.generation("t/a"), generation);
 
     assert!(!check(&bed, &["apply", "--var", "n=2"], 0, &[]).contains("`files`"));
     for command in [&["rollback", "--dry-run"][..], &["rollback"]] {
