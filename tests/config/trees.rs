@@ -55,7 +55,7 @@ fn compare(beside: &Path, actual: &str, wrong: &mut Vec<String>) {
 /// Returns false for warnings that depend on the cgroup controllers, the container runtimes or the user of this host.
 fn is_host_independent(diagnostic: &Diagnostic) -> bool {
     let engine = Engine::ALL.map(|engine| format!("program {} was not found", engine.name()));
-    let host = ["controller", "without root", "only root"];
+    let host = ["controller", "without root", "only root", "CAP_SYS_ADMIN"];
     !host.iter().any(|text| diagnostic.message.contains(text))
         && !engine.iter().any(|text| diagnostic.message.contains(text))
 }

@@ -79,12 +79,21 @@ pub struct Bed {
     hooks: Vec<(&'static str, std::ffi::OsString)>,
 }
 
+/// Returns a temporary directory on a disk, because woodward refuses to save anything on tmpfs.
+fn temporary_directory() -> PathBuf {
+    use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+
+    let usual = std::env::temp_dir();
+    let is_in_memory = statfs(&usual).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC);
+    if is_in_memory { PathBuf::from("/var/tmp") } else { usual }
+}
+
 impl Bed {
     /// Creates an empty test directory. Nothing runs yet.
     pub fn new() -> Bed {
         let dir = tempfile::Builder::new()
             .prefix("woodward-bed")
-            .tempdir()
+            .tempdir_in(temporary_directory())
             .expect("a temporary directory can be made");
         Bed {
             dir,

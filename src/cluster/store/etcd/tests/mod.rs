@@ -239,7 +239,8 @@ async fn an_unsent_transaction_goes_to_another_member() {
     let closed = TcpSocket::new_v4().expect("a socket");
     closed.bind("127.0.0.1:0".parse().expect("an address")).expect("a port is free");
     let nobody = format!("http://{}", closed.local_addr().expect("an address"));
-    let store = open(vec![nobody, sound.url.clone(), sound.url.replace("127.0.0.1", "localhost")]);
+    let other = Fake::new(|path, _, _| healthy_reply(path)).await;
+    let store = open(vec![nobody, sound.url.clone(), other.url.clone()]);
     assert_eq!(store.commit(beat(), false).await, Answer::Done(5));
     // The first member is not tried first again until it is healthy.
     assert_eq!(store.commit(beat(), false).await, Answer::Done(5));
