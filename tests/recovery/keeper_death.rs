@@ -1,59 +1,32 @@
 //! The keeper dies, alone or with its daemon. The services keep running, and the next `woodward run` adopts
 //! them.
 
-use std::collections::HashMap;
 use std::fs;
 use std::io::Read;
 
 use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 
-/// The number of kills in the long test, unless `WOODWARD_ROUNDS` is set.
-const ROUNDS: u64 = 20;
-
 /// Runs `woodward run` again with the same file, and waits until the daemon responds.
-fn run_again(bed: &mut Bed) {
+pub(super) fn run_again(bed: &mut Bed) {
     let file = bed.path().join("tree.toml");
     bed.run(&[file.as_os_str()]);
     bed.wait("the next daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
 }
 
 /// Sends SIGKILL to the keeper, and first to its daemon if `both` is set.
-fn kill_keeper(bed: &mut Bed, both: bool) {
+pub(super) fn kill_keeper(bed: &mut Bed, both: bool) {
     if let Some(daemon) = daemon_pid(bed).filter(|_| both) {
         kill(daemon, libc::SIGKILL);
     }
     bed.kill_keeper();
 }
 
-fn stable_tree(ids: &[&str]) -> String {
+pub(super) fn stable_tree(ids: &[&str]) -> String {
     let child = |id: &&str| {
         format!("[[child]]\nid = {id:?}\ncommand = [\"sh\", \"-c\", \"echo {id} >> log; exec sleep 1000\"]\n")
     };
     format!("id = \"t\"\nintensity = 1000000\n{}", ids.iter().map(child).collect::<String>())
-}
-
-#[test]
-fn services_survive_their_keeper_with_pid_and_generation_as_root() {
-    let mut bed = Bed::up(&stable_tree(&["a", "b", "c"]));
-    let paths = ["t/a", "t/b", "t/c"];
-    let before = paths.map(|path| (bed.pid(path), bed.generation(path)));
-    for both in [false, true, false] {
-        kill_keeper(&mut bed, both);
-        run_again(&mut bed);
-        bed.wait_until_up();
-        assert_eq!(paths.map(|path| (bed.pid(path), bed.generation(path))), before);
-    }
-    bed.wait("each start to have said so once", |bed| bed.read("log").lines().count() == 3);
-    // The services are not children of the new keeper, but it still sees their exit and its status.
-    kill(before[1].0, libc::SIGKILL);
-    bed.wait("the restart", |bed| {
-        bed.row("t/b")["pid"].as_i64().is_some_and(|pid| pid != i64::from(before[1].0))
-    });
-    assert!(bed.generation("t/b") > before[1].1);
-    let why = bed.client_ok(&["why", "t/b"]);
-    assert!(why.contains("KILL"), "{why}");
-    bed.stop();
 }
 
 #[test]
@@ -164,30 +137,6 @@ fn output_is_still_captured_after_the_log_pipes_were_deleted() {
 }
 
 #[test]
-fn descendants_started_without_cgroups_stop_with_the_adopted_service_as_root() {
-    let mut bed = Bed::new();
-    std::os::unix::fs::chown(bed.path(), Some(65534), Some(65534)).expect("root runs this");
-    let script = "setsid sleep 1000 & echo $! > left; wait";
-    let tree = format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {script:?}]\n");
-    let file = bed.write("tree.toml", &tree);
-    bed.run_as(65534, &[file.as_os_str()]);
-    bed.wait("the PID of its child process", |bed| bed.read("left").ends_with('\n'));
-    let left = bed.read("left").trim().parse().expect("a process id");
-    bed.wait_until_up();
-    let before = bed.pid("t/a");
-    kill_keeper(&mut bed, true);
-    // Root does not trust a run state that another account can change.
-    for directory in ["state/t", "state/t/run", "state/t/history"] {
-        std::os::unix::fs::chown(bed.path().join(directory), Some(0), Some(0)).expect("root runs this");
-    }
-    run_again(&mut bed);
-    assert_eq!(bed.pid("t/a"), before);
-    bed.client_ok(&["stop", "t/a"]);
-    bed.wait("its child process to exit", |_| !is_alive(left));
-    bed.stop();
-}
-
-#[test]
 fn a_service_started_while_the_disk_was_full_is_adopted() {
     let mut bed = Bed::up(&stable_tree(&["a"]));
     bed.client_ok(&["stop", "t/a"]);
@@ -291,92 +240,4 @@ fn no_output_is_lost_when_keeper_and_daemon_die() {
     let missing: Vec<u64> = (1..=last).filter(|n| all.binary_search(n).is_err()).collect();
     assert_eq!(missing, [0; 0], "of {last} lines");
     bed.stop();
-}
-
-#[test]
-fn sweep_stops_only_unsupervised_processes_as_root() {
-    let leftover = "[[child]]\nid = \"c\"\ncommand = [\"sh\", \"-c\", \"trap '' TERM; setsid sleep 1000 & exec sleep 1000\"]\n";
-    let mut bed = Bed::up(&(stable_tree(&["a", "b"]) + leftover));
-    bed.wait("both to have said so", |bed| bed.read("log").lines().count() == 2);
-    let sweep = |bed: &Bed| {
-        let mut command = bed.command();
-        command.args(["sweep", "tree.toml", "--within", "100ms", "--state"]).arg(bed.path().join("state"));
-        command.output().expect("the program can be started")
-    };
-    let served = sweep(&bed);
-    assert_eq!(served.status.code(), Some(75), "{}", String::from_utf8_lossy(&served.stderr));
-    kill_keeper(&mut bed, true);
-    let mut failed = bed.command();
-    failed.args(["sweep", "tree.toml"]).env("SERVICE_RESULT", "signal");
-    assert!(failed.output().expect("started").status.success());
-    assert_ne!(bed.leftovers(), [] as [String; 0], "after a failure the next one goes on with what runs");
-    let swept = sweep(&bed);
-    assert!(swept.status.success(), "{}", String::from_utf8_lossy(&swept.stderr));
-    assert_eq!(String::from_utf8_lossy(&swept.stdout), "3 processes stopped\n");
-    bed.wait("nothing to be left", |bed| bed.leftovers().is_empty());
-    run_again(&mut bed);
-    bed.wait_until_up();
-    bed.wait("each start to have said so once", |bed| bed.read("log").lines().count() == 4);
-    bed.stop();
-}
-
-/// Returns a tree with two stable services and `count` services that crash constantly. Each of those logs its
-/// starts, and reports if its previous process is still alive.
-pub fn crash_looping_tree(count: usize) -> String {
-    let mut tree = stable_tree(&["a", "b"]);
-    for n in 0..count {
-        let script = format!(
-            "exec 9> lock{n}; flock -n 9 || echo {n} $WOODWARD_GENERATION >> doubled; \
-             echo {n} $WOODWARD_GENERATION $$ >> starts; sleep 0.0{n}; exit 1"
-        );
-        tree +=
-            &format!("[[child]]\nid = \"r{n}\"\ncommand = [\"sh\", \"-c\", {script:?}]\nbackoff = false\n");
-    }
-    tree
-}
-
-#[test]
-fn killing_the_keeper_at_random_never_loses_or_duplicates_a_service() {
-    let mut bed = Bed::started(&crash_looping_tree(8));
-    bed.wait("the steady ones", |bed| ["t/a", "t/b"].iter().all(|path| bed.state(path) == "up"));
-    let before = ["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path)));
-    let mut chance = 0x2545_f491_4f6c_dd1d_u64;
-    let rounds = std::env::var("WOODWARD_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(ROUNDS);
-    for round in 0..rounds {
-        chance = chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let starts = bed.read("starts").lines().count();
-        // The services determine the moment of the kill, which comes after this many further starts.
-        let more = (chance >> 33) as usize % 12;
-        bed.wait("starts", |bed| bed.read("starts").lines().count() >= starts + more);
-        kill_keeper(&mut bed, round % 2 == 0);
-        let file = bed.path().join("tree.toml");
-        bed.run(&[file.as_os_str()]);
-        if round % 4 != 3 {
-            bed.wait("an answer", |bed| bed.client(&["status", "--json"]).status.success());
-        }
-    }
-    bed.wait("an answer", |bed| bed.client(&["status", "--json"]).status.success());
-    let starts = bed.read("starts").lines().count();
-    bed.wait("everything to go on", |bed| bed.read("starts").lines().count() > starts + 50);
-    assert_eq!(["t/a", "t/b"].map(|path| (bed.pid(path), bed.generation(path))), before, "{}", bed.output());
-    assert_eq!(duplicated_or_lost(&bed), "");
-    bed.stop();
-}
-
-/// Returns the evidence of duplicated or lost services in a [`crash_looping_tree`], or an empty string if
-/// there is none.
-pub fn duplicated_or_lost(bed: &Bed) -> String {
-    let mut wrong = bed.read("doubled");
-    let log = bed.read("log");
-    if log.lines().count() != 2 {
-        wrong += &format!("steady ones were started again: {log}");
-    }
-    let mut seen: HashMap<String, u32> = HashMap::new();
-    // The last line may still be incomplete.
-    for line in bed.read("starts").split_inclusive('\n').filter(|line| line.ends_with('\n')) {
-        let start = line.rsplit_once(' ').expect("three words").0;
-        *seen.entry(start.to_owned()).or_default() += 1;
-    }
-    let twice = seen.iter().filter(|(_, count)| **count > 1).map(|(start, _)| format!("{start} twice\n"));
-    wrong + &twice.collect::<String>()
 }

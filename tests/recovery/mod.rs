@@ -1,9 +1,11 @@
 //! Services survive the death or replacement of the daemon and the keeper. These tests need only sh and Python.
 
+mod adoption;
 mod bad_day;
 mod console;
 mod damage;
-pub mod keeper_death;
+mod keeper_death;
+mod keeper_kills;
 mod kills;
 mod survival;
 mod upgrade;

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::recovery::keeper_death::{crash_looping_tree, duplicated_or_lost};
+use crate::recovery::keeper_kills::{crash_looping_tree, duplicated_or_lost};
 use crate::support::bed::{Bed, free_port, is_alive, kill, program};
 use crate::support::daemon::daemon_pid;
 

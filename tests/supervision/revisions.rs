@@ -35,7 +35,7 @@ fn prepare(more: &str) -> Bed {
     bed
 }
 
-fn start(more: &str) -> Bed {
+pub(super) fn start(more: &str) -> Bed {
     let mut bed = prepare(more);
     run(&mut bed);
     bed
@@ -47,7 +47,7 @@ fn run(bed: &mut Bed) {
     bed.wait("a live revision", |bed| revisions(bed)[0]["state"] == "live");
 }
 
-fn revisions(bed: &Bed) -> Vec<Value> {
+pub(super) fn revisions(bed: &Bed) -> Vec<Value> {
     serde_json::from_str(&bed.client_ok(&["revisions", "t", "--json"])).expect("JSON")
 }
 
@@ -311,19 +311,6 @@ fn a_rollback_names_older_passwords_and_can_keep_the_current_ones() {
     shut_down(&mut bed);
     let text = words(&bed, &["revisions", "t", "2", "--state", "state"]);
     assert!(text.contains("environment variable LEVEL differs") && !text.contains("SAME"), "{text}");
-}
-
-#[test]
-fn a_new_limit_can_be_undone_as_root() {
-    let bed = start("");
-    let has_limit = || bed.client_ok(&["status", "web"]).contains("tasks_max");
-    bed.client_ok(&["set", "web", "tasks_max=77"]);
-    for expected in [false, true] {
-        apply(&bed, &["--undo"], 0);
-        assert_eq!(has_limit(), expected);
-    }
-    assert_eq!(revisions(&bed).len(), 1);
-    bed.stop();
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::os::unix::process::CommandExt;
 
-use crate::support::bed::{Bed, is_alive, kill};
+use crate::support::bed::{Bed, kill};
 
 /// Returns a service that logs its start and stop to the file `log`, and is ready once it has logged its
 /// start. Its shutdown timeout is generous.
@@ -200,20 +200,6 @@ fn a_failing_hook_is_a_failed_start_and_leaves_nothing_running() {
 }
 
 #[test]
-fn a_clean_environment_gains_only_path_and_generation_as_root() {
-    let text = "id = \"t\"\n[[child]]\nid = \"s\"\npass_environment = false\nenvironment = { A = \"1\" }\n\
-                command = [\"/bin/sh\", \"-c\", \"cat /proc/$$/environ | tr '\\\\0' '\\\\n' | sort > env; exec sleep 1000\"]\nready = { file = \"env\", contains = \"WOODWARD_PATH\" }\n";
-    let bed = Bed::up(text);
-    let environment = bed.read("env");
-    let names: Vec<&str> = environment.lines().filter_map(|line| line.split('=').next()).collect();
-    assert_eq!(names, ["A", "WOODWARD_GENERATION", "WOODWARD_PATH"], "{environment}");
-    assert!(environment.contains("WOODWARD_PATH=t/s\n"));
-    let pid = bed.pid("t/s");
-    bed.stop();
-    assert!(!is_alive(pid));
-}
-
-#[test]
 fn the_service_manager_is_notified_of_readiness_status_and_stopping() {
     let bed = Bed::new();
     let file = bed.write("tree.toml", &tree("", &["a", "b"]));
@@ -319,7 +305,7 @@ fn running_out_of_descriptors_fails_starts_but_not_the_daemon() {
 
 /// Returns the environment of a service's process as raw bytes. It waits, because the environment cannot be
 /// read during `exec`.
-fn environment(bed: &Bed, path: &str) -> Vec<Vec<u8>> {
+pub(super) fn environment(bed: &Bed, path: &str) -> Vec<Vec<u8>> {
     let file = format!("/proc/{}/environ", bed.pid(path));
     let read = || -> Vec<Vec<u8>> {
         let bytes = std::fs::read(&file).expect("its environment can be read");
@@ -328,36 +314,6 @@ fn environment(bed: &Bed, path: &str) -> Vec<Vec<u8>> {
     let own = format!("WOODWARD_PATH={path}").into_bytes();
     bed.wait("its environment", |_| read().contains(&own));
     read()
-}
-
-#[test]
-fn a_service_gets_the_variables_of_its_user_as_root() {
-    let child = |id: &str, more: &str| format!("[[child]]\nid = {id:?}\ncommand = \"sleep 1000\"\n{more}\n");
-    let text = [
-        "id = \"t\"\n".to_owned(),
-        child("named", "user = \"nobody\""),
-        child("numbered", "user = 3999999"),
-        child("told", "user = \"nobody\"\nenvironment = { HOME = \"/srv\", USER = \"web\" }"),
-        child("own", ""),
-    ]
-    .concat();
-    let bed = Bed::up_with(&text, "HOME", "/of/woodward");
-    let home =
-        nix::unistd::User::from_name("nobody").expect("users can be read").expect("there is nobody").dir;
-    let home = format!("HOME={}", home.display());
-    for (path, expected) in [
-        ("t/named", [home.as_str(), "USER=nobody", "LOGNAME=nobody"]),
-        ("t/numbered", ["HOME=/", "USER=3999999", "LOGNAME=3999999"]),
-        ("t/told", ["HOME=/srv", "USER=web", "LOGNAME=nobody"]),
-        ("t/own", ["HOME=/of/woodward"; 3]),
-    ] {
-        let found = environment(&bed, path);
-        for variable in expected {
-            assert!(found.iter().any(|found| found == variable.as_bytes()), "{path}: {variable}");
-        }
-        assert_eq!(found.iter().filter(|found| found.starts_with(b"HOME=")).count(), 1, "{path}");
-    }
-    bed.stop();
 }
 
 #[test]

@@ -1,0 +1,75 @@
+//! Limits that `woodward set` changes while a service runs. They need cgroups.
+
+use super::apply::{sleeper, tree};
+use super::deploy::apply;
+use super::revisions::{revisions, start};
+use crate::support::bed::Bed;
+
+#[test]
+fn runtime_limits_survive_daemon_restarts_and_applies_as_root() {
+    let bed = Bed::up(&tree("", &[sleeper("a", 1000), sleeper("b", 1000)]));
+    let file = bed.path().join("tree.toml").display().to_string();
+    let run = (bed.pid("t/a"), bed.generation("t/a"));
+    let shown = |bed: &Bed| bed.client_ok(&["status", "t/a"]);
+    bed.client_ok(&["set", "t/a", "memory_max=64M", "cpu_weight=200"]);
+    assert!(shown(&bed).contains("64M, set at runtime; the tree file has nothing"), "{}", shown(&bed));
+    crate::support::daemon::kill_the_daemon(&bed);
+    bed.wait_until_up();
+    bed.client_ok(&["apply", &file]);
+    assert!(shown(&bed).contains("64M, set at runtime"), "{}", shown(&bed));
+    bed.client_ok(&["set", "t/a", "cpu_weight=", "--save"]);
+    let layer = bed.read("tree.d/99-set.toml");
+    assert!(layer.contains("memory_max = \"64M\"") && !layer.contains("cpu_weight"), "{layer}");
+    assert!(!shown(&bed).contains("set at runtime"), "{}", shown(&bed));
+    assert_eq!((bed.pid("t/a"), bed.generation("t/a")), run, "the service does not restart");
+    for (wrong, output) in [
+        (["t/a", "command=x"], "cannot set t/a: `command` cannot change while a service runs"),
+        (["t", "memory_max=1G"], "a tree has no limits of its own"),
+        (["t/a", "memory_max=much"], "cannot set t/a: "),
+    ] {
+        let out = bed.client(&[&["set"], &wrong[..]].concat());
+        let text = String::from_utf8_lossy(&out.stderr).into_owned();
+        assert!(out.status.code() == Some(64) && text.contains(output), "{text}");
+    }
+    bed.stop();
+}
+
+#[test]
+fn a_limit_is_in_force_or_else_neither_applied_nor_saved_as_root() {
+    let service = "[[child]]\nid = \"a\"\ncommand = \"chrt -f 1 sleep 1000\"\n".to_owned();
+    let bed = Bed::up(&tree("", &[service]));
+    bed.wait("the real-time policy", |bed| bed.is_sleeping("t/a"));
+    // With real-time group scheduling, Linux refuses to move this process into a new cgroup of the CPU controller.
+    let out = bed.client(&["set", "t/a", "cpu_quota=50%", "--save"]);
+    let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", bed.pid("t/a"))).expect("it is running");
+    let in_v1 = groups.lines().find_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        controllers
+            .split(',')
+            .any(|name| name == "cpu")
+            .then(|| format!("/sys/fs/cgroup/cpu{group}/cpu.cfs_quota_us"))
+    });
+    let files = in_v1.map_or_else(
+        || bed.cgroup_dir("t/a").ancestors().map(|group| group.join("cpu.max")).collect(),
+        |file| vec![std::path::PathBuf::from(file)],
+    );
+    let is_in_force =
+        files.iter().any(|file| std::fs::read_to_string(file).is_ok_and(|text| text.starts_with("50000")));
+    assert_eq!(out.status.success(), is_in_force, "{out:?}");
+    assert_eq!(bed.client_ok(&["status", "t/a"]).contains("50%"), is_in_force);
+    assert_eq!(bed.read("tree.d/99-set.toml").contains("50%"), is_in_force);
+    bed.stop();
+}
+
+#[test]
+fn a_new_limit_can_be_undone_as_root() {
+    let bed = start("");
+    let has_limit = || bed.client_ok(&["status", "web"]).contains("tasks_max");
+    bed.client_ok(&["set", "web", "tasks_max=77"]);
+    for expected in [false, true] {
+        apply(&bed, &["--undo"], 0);
+        assert_eq!(has_limit(), expected);
+    }
+    assert_eq!(revisions(&bed).len(), 1);
+    bed.stop();
+}
