@@ -10,7 +10,7 @@ help:
 	@echo "  make uninstall       remove them"
 	@echo "  make packages        build the packages, the wheel and the image in target/packages (FORMATS=\"tar deb rpm\", ARCH=; needs micromamba)"
 	@echo "  make demo            run 14 real services, kill three, and explain each restart (installs Debian packages)"
-	@echo "  make quick-test      the quick tests; needs no root and installs nothing"
+	@echo "  make quick-test      the quick tests, with the build of make try; needs no root and installs nothing"
 	@echo "  make check           also rustfmt, clippy, the unit tests and more black-box tests; needs Python 3"
 	@echo "  make test            the test suite; needs root and installs about 1 GB of packages"
 	@echo "  make clean           remove everything that was built"
@@ -72,10 +72,12 @@ dist:
 debug:
 	cargo build
 
-# A first look needs no TLS, mail, terminal UI or web console, and nothing that serves only tests or later edits.
+# A first look needs no TLS, mail, terminal UI or web console, and nothing that serves only later edits.
+# `make quick-test` uses the same build. Naming one small test here makes Cargo choose the same features of the dependencies.
+FIRST_BUILD = --profile dev --no-default-features --features full --config profile.dev.incremental=false
 .PHONY: first-look
 first-look:
-	CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false cargo build --no-default-features --features full
+	cargo build $(FIRST_BUILD) --bin woodward --test oracle
 DEBUG = WOODWARD=$(BUILT)/debug/woodward
 
 try: first-look
@@ -264,7 +266,9 @@ chaos: build
 
 lint-rust:
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets -- -D warnings
+	cargo clippy --workspace --features all-tests --all-targets -- -D warnings
+# `--all-targets` leaves out the test programs that plain `cargo test` does not run.
+	cargo clippy --workspace --features all-tests --test '*' -- -D warnings
 
 # Cargo unifies features, so woodward must compile with those of ractor that an embedding program may turn on.
 lint-ractor:
@@ -293,12 +297,8 @@ needs:
 
 TEST_THREADS ?= 8
 
-# These tests need only a shell and the basic tools of a Linux system.
-BASIC_TESTS = cli::acting:: cli::asking:: cli::tutorial:: cli::readme:: config::manual:: config::trees:: supervision::apply:: \
-	supervision::boot:: supervision::deploy:: supervision::revisions:: supervision::services:: supervision::stopping:: recovery::keeper_death::
 quick-test:
-	cargo test --quiet --package woodward-engine --test rules --test oracle
-	cargo test --quiet --test main -- --test-threads=$(TEST_THREADS) $(BASIC_TESTS) $(SLOW_TESTS:%=--skip %)
+	cargo test --quiet $(FIRST_BUILD) --test rules --test oracle --test basic -- --test-threads=$(TEST_THREADS)
 
 # Runs the black-box tests whose names contain TEST. Huge pages save the compiler's allocator many page faults, but
 # the servers in the tests would read that setting too.
@@ -310,14 +310,10 @@ one:
 
 # The check before a commit. It leaves out tests that need root or other software, and the slowest of the rest.
 QUICK_TESTS = cli:: config:: supervision:: recovery:: tidy::
-SLOW_TESTS = _as_root supervision::chaos:: supervision::many:: recovery::kills:: keeper_death::killing_the_keeper upgrade::repeated \
+SLOW_TESTS = _as_root supervision::chaos:: supervision::many:: recovery::kills:: recovery::keeper_kills:: upgrade::repeated \
 	no_input_panics hundreds_of_containers a_thousand_children cli::verdicts::every_route restart_loop::minutes::
-# These unit tests need cgroups, network namespaces, a real-time priority or systemd.
-ROOT_UNIT_TESTS = os::failover::net::tests:: os::tests:: the_forwarder_gets_a_real_time_priority saved_overrides_stay_in_effect \
-	agrees_with_systemd_analyze
 check: lint-rust
-	cargo test --quiet --package woodward-engine --test rules --test oracle
-	cargo test --quiet --lib -- --test-threads=$(TEST_THREADS) $(ROOT_UNIT_TESTS:%=--skip %)
+	cargo test --quiet --lib --test rules --test oracle -- --test-threads=$(TEST_THREADS)
 	cargo test --quiet --test main -- --test-threads=8 $(QUICK_TESTS) $(SLOW_TESTS:%=--skip %)
 
 COUNT ?= 2000

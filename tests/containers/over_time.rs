@@ -1,5 +1,5 @@
-//! Puts a Compose project through a slow start, a crash, a reboot and a change. With `REAL_COMPOSE`, which `compose-live` sets,
-//! Docker Compose has to pass the same steps.
+//! Puts a Compose project through a slow start, a crash, a reboot and a change.
+//! `compose-live` installs Docker Compose, and runs the test in which it has to pass the same steps.
 
 use super::host::Host;
 use crate::support::bed::{program, write_program};
@@ -95,10 +95,13 @@ fn live_through(mut host: Host, compose: Option<&str>) {
 }
 
 #[test]
+fn the_real_compose_passes_the_same_steps() {
+    let compose = std::env::var("REAL_COMPOSE").expect("tests/containers/compose-live sets REAL_COMPOSE");
+    live_through(Host::docker(), Some(&compose));
+}
+
+#[test]
 fn a_project_behaves_as_under_compose_with_docker() {
-    if let Ok(compose) = std::env::var("REAL_COMPOSE") {
-        live_through(Host::docker(), Some(&compose));
-    }
     live_through(Host::docker(), None);
 }
 

@@ -148,7 +148,8 @@ fn write_as(to: RawFd, pid: i32, text: &[u8]) -> nix::Result<usize> {
     sendmsg::<()>(to, &[io::IoSlice::new(text)], &with, MsgFlags::MSG_NOSIGNAL, None)
 }
 
-#[cfg(test)]
+// These tests need a real-time priority and /dev/full.
+#[cfg(all(test, feature = "all-tests"))]
 mod tests {
     use std::io::Seek;
 

@@ -194,10 +194,10 @@ fn the_latest_due_time_is_that_of_a_linear_search() {
 }
 
 /// A seeded generator of expressions.
-#[cfg(feature = "full")]
+#[cfg(all(feature = "full", feature = "all-tests"))]
 struct Random(u64);
 
-#[cfg(feature = "full")]
+#[cfg(all(feature = "full", feature = "all-tests"))]
 impl Random {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -234,7 +234,7 @@ impl Random {
 }
 
 /// Returns the next times of an expression according to systemd.
-#[cfg(feature = "full")]
+#[cfg(all(feature = "full", feature = "all-tests"))]
 #[allow(clippy::disallowed_methods, reason = "the test waits for this command, which is not a service")]
 fn ask_systemd(expressions: &[String], base: i64, count: usize) -> Vec<Vec<i64>> {
     let mut command = std::process::Command::new("systemd-analyze");
@@ -259,7 +259,7 @@ fn ask_systemd(expressions: &[String], base: i64, count: usize) -> Vec<Vec<i64>>
 
 /// The zones have fixed offsets, because systemd has other rules for daylight saving. For the same reason,
 /// the comparison in zones that have it uses only times of the day at which their clocks never change.
-#[cfg(feature = "full")]
+#[cfg(all(feature = "full", feature = "all-tests"))]
 #[test]
 fn the_calendar_agrees_with_systemd_analyze() {
     let mut random = Random(35);

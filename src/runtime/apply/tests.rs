@@ -1,6 +1,6 @@
 //! Tests of reading a change and of applying it to several trees.
 
-use super::proposal::{override_proposal, read_proposals};
+use super::proposal::read_proposals;
 use super::*;
 use crate::os::{self, Os};
 use crate::plan::Plan;
@@ -53,6 +53,8 @@ fn rereading_an_unchanged_tree_is_not_a_change() {
     assert!(is_news(&[]));
 }
 
+// This test needs the CPU controller of cgroups.
+#[cfg(feature = "all-tests")]
 #[test]
 fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -75,7 +77,7 @@ fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
     {
         let set = request(path, "cpu_weight", value);
         let proposal =
-            override_proposal(&applied, &set, &plans).unwrap_or_else(|why| panic!("{path}: {why}"));
+            proposal::override_proposal(&applied, &set, &plans).unwrap_or_else(|why| panic!("{path}: {why}"));
         applied.set_overrides(&file, proposal.overrides.expect("a layer"));
         applied.store_tree(proposal.source, &proposal.options);
         plans = vec![proposal.plan];
@@ -87,8 +89,8 @@ fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
     assert_eq!(set::differing(layer, beneath, "t/a"), [""; 0]);
     assert_eq!(set::differing(layer, beneath, "t/b"), ["cpu_weight"]);
 
-    let proposal =
-        override_proposal(&applied, &request("t/b", "cpu_weight", ""), &plans).expect("it can be set");
+    let proposal = proposal::override_proposal(&applied, &request("t/b", "cpu_weight", ""), &plans)
+        .expect("it can be set");
     applied.set_overrides(&file, proposal.overrides.expect("a layer"));
     assert_eq!(applied.unsaved_overrides(&file), None, "all as on the disk");
 }

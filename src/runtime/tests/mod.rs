@@ -334,6 +334,8 @@ fn tree_of_sleepers(n: usize, keys: &str) -> String {
     format!("id = \"t\"\nintensity = 5\nperiod = \"1h\"\n{children}")
 }
 
+// This test needs more descriptors than many users may open.
+#[cfg(feature = "all-tests")]
 #[tokio::test]
 async fn a_thousand_services_survive_a_dispatcher_panic() {
     let bed = TestRuntime::with_state_log(&tree_of_sleepers(1000, "")).await;

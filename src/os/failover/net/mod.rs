@@ -292,5 +292,6 @@ impl Presence {
     }
 }
 
-#[cfg(test)]
+// These tests create network namespaces.
+#[cfg(all(test, feature = "all-tests"))]
 mod tests;

@@ -357,6 +357,8 @@ fn every_order_of_a_repeated_release_keeps_the_rules() {
     search([("v1", false), ("v1", true)]);
 }
 
+// This search takes much longer than the others.
+#[cfg(feature = "all-tests")]
 #[test]
 fn every_order_of_a_failing_release_and_its_fix_keeps_the_rules() {
     search([("bad", true), ("v2", true)]);

@@ -496,6 +496,8 @@ mod tests {
         }
     }
 
+    // On some hosts, only root may open /dev/full.
+    #[cfg(feature = "all-tests")]
     #[test]
     fn a_full_disk_is_reported_once_and_the_log_is_rewritten_later() {
         let directory = tempfile::tempdir().unwrap();

@@ -80,7 +80,8 @@ fn fault(store: &Etcd) -> String {
     store.members().remove(0).fault.unwrap_or_default()
 }
 
-#[cfg(feature = "tls")]
+// This test needs the program openssl.
+#[cfg(all(feature = "tls", feature = "all-tests"))]
 mod certificates {
     use std::path::Path;
 
