@@ -12,6 +12,7 @@ use woodward::embed::{Backoff, Builder, Control, Job, Outcome, Service, Shutdown
 const SECOND: Duration = Duration::from_secs(1);
 const SOCKET: &str = "camera.sock";
 
+/// Exits with 0 only after a clean stop.
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> ExitCode {
     let Err(error) = run().await else { return ExitCode::SUCCESS };
