@@ -54,7 +54,7 @@ class Schedule:
     def __init__(self) -> None:
         self.present: Mapping[str, str] = {}
         self.released: set[str] = set()
-        # What has been present since the last release. Its restart is no reason to risk undoing that release.
+        # What has been present since the oldest release. Its restart is no reason to risk undoing that release.
         self.known: set[str] = set()
         # The run in which each missing component has failed, and the releases that do not postpone its next attempt.
         self.failed: dict[str, tuple[str, list[str]]] = {}
@@ -64,8 +64,10 @@ class Schedule:
 
     def note(self, now: float, present: Mapping[str, str], missing: Mapping[str, str], released: set[str]) -> None:
         """Any new name or value in `present` is a change. `missing` has the ID of each component's run."""
-        if released - self.released:
-            self.known = {*(self.present or present), *released}
+        # The components of a crashed container look released for a moment, which must not affect an earlier release.
+        if released and released.isdisjoint(self.released):
+            self.known = {*(self.present or present)}
+        self.known |= released
         if present.keys() - self.known:
             self.failed = {}
         if present.items() - self.present.items():
