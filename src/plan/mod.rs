@@ -274,6 +274,7 @@ impl WorkerPlan {
 
     /// Returns the places where the service keeps data: its `directories`, its working directory, and the
     /// directories of its log files.
+    #[cfg(feature = "full")]
     pub(crate) fn data_directories(&self) -> impl Iterator<Item = &std::path::Path> {
         let logs = self.outputs().filter_map(|output| match output {
             Output::File { file, .. } if !file.starts_with("/dev") && !file.starts_with("/proc") => {
