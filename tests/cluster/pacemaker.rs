@@ -415,11 +415,13 @@ fn cluster_commands_show_bans_record_a_stop_and_obey_their_timeout() {
     says(&["cluster", "why", "t"], 0, "not on n1: eligible");
     says(&["cluster", "stop", "t", "-m", "disks"], 0, "t is stopped on all nodes");
     says(&["cluster", "why", "t"], 0, "stopped by ana: \"disks\"");
-    fs::write(place("cib.xml"), &cib).expect("written");
-    says(&["cluster", "drain", "n1", "--timeout", "1s"], 75, "woodward cluster status");
 
     let lost =
         cib.replace(r#""vote" in_ccm="true" crmd="online""#, r#""vote" in_ccm="false" crmd="offline""#);
     fs::write(place("cib.xml"), lost.replace(r#"value="false""#, r#"value="true""#)).expect("written");
     says(&["cluster", "move", "t", "n1"], 1, "woodward cluster confirm vote");
+
+    // This comes last, because a tool that is still running at the timeout writes the file afterwards.
+    fs::write(place("cib.xml"), &cib).expect("written");
+    says(&["cluster", "drain", "n1", "--timeout", "1s"], 75, "woodward cluster status");
 }
