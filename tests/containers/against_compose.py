@@ -114,7 +114,8 @@ class Comparison:
             self.differences.append(f"{self.name}.{what}: Compose has {theirs!r}, the tree has {ours!r}")
 
     def is_reported(self, path: str) -> bool:
-        return f"services.{self.name}.{path}" in self.report
+        # A note lists all the keys that it concerns, with commas between them.
+        return f"services.{self.name}.{path}" in self.report.replace(", services.", ": services.")
 
     def compare(self) -> list[str]:
         self.compare_process()

@@ -211,7 +211,7 @@ fn a_generated_unit_runs_the_same_probes_and_is_imported_again() {
     while misses < 60 {
         let mut message = [0; 512];
         let length = socket.recv(&mut message).expect("the helper reports");
-        misses += usize::from(message[..length].ends_with(b"/shop: status 204"));
+        misses += usize::from(String::from_utf8_lossy(&message[..length]).contains("/shop: status 204;"));
         assert!(!deadline.has_passed(), "only {misses} misses");
     }
 
