@@ -405,7 +405,11 @@ fn a_running_job_is_not_repeated_when_its_dependency_or_its_supervisor_restarts(
     let before = bed.sh(pid);
     bed.sh("systemctl restart t-a");
     assert_eq!(bed.sh(pid), before);
+    let active_since = "systemctl show -P ActiveEnterTimestampMonotonic t-a";
+    let old_run = bed.sh(active_since);
     bed.sh("systemctl kill -s KILL t.service");
+    // The job stops first, so the old run of its dependency could satisfy the next wait.
+    bed.wait(&format!("[ $({active_since}) -gt {old_run} ]"));
     bed.wait(&format!("[ $({pid}) = 0 ] && {RUNS} && [ -z \"$(systemctl list-jobs --no-legend)\" ]"));
     // A run is skipped while the dependency is down.
     assert_eq!(bed.sh("{ systemctl stop t-a; systemctl start t-job; } 2>/dev/null; wc -l </run/runs"), "1");
