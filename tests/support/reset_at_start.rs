@@ -1,4 +1,4 @@
-//! Calls [`inherited::reset`] in a program that uses the standard test harness.
+//! Calls [`inherited::reset`] and raises the descriptor limit, in a program that uses the standard test harness.
 
 #[path = "inherited.rs"]
 mod inherited;
@@ -7,6 +7,22 @@ mod inherited;
 #[used]
 #[unsafe(link_section = ".init_array")]
 static RESET: unsafe extern "C" fn() = inherited::reset;
+
+#[used]
+#[unsafe(link_section = ".init_array")]
+static RAISE_LIMIT: extern "C" fn() = raise_descriptor_limit;
+
+/// The keeper threads of all tests share one process, so the usual soft limit of 1024 is too low.
+extern "C" fn raise_descriptor_limit() {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the calls use only `limit`.
+    unsafe {
+        if libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) == 0 {
+            limit.rlim_cur = limit.rlim_max.min(16_384).max(limit.rlim_cur);
+            libc::setrlimit(libc::RLIMIT_NOFILE, &limit);
+        }
+    }
+}
 
 /// Runs this test program again with everything set wrongly, and inspects a process that the test starts there.
 #[test]
