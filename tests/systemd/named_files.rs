@@ -29,9 +29,10 @@ fn apply_makes_the_first_deployment_to_a_host_whose_unit_is_enabled() {
     assert_eq!(bed.sh("ls /etc/woodward/trees"), "");
 
     bed.sh(&format!("echo release=one >/run/shop/app/lib/release; {apply}"));
-    assert_eq!(bed.sh("woodward is-up && cat /run/served"), "one");
+    bed.sh("woodward is-up");
+    bed.wait("grep -qx one /run/served");
     bed.sh(&format!("echo release=two >/run/shop/app/lib/release; {apply}"));
-    assert_eq!(bed.sh("cat /run/served"), "two");
+    bed.wait("grep -qx two /run/served");
 }
 
 #[test]
@@ -44,7 +45,8 @@ fn native_units_and_packages_follow_the_named_files() {
     let applied =
         bed.sh("echo release=two >/run/shop/app/lib/release; woodward units apply /run/shop/shop.toml");
     assert!(applied.contains("a named file differs"), "{applied}");
-    assert_eq!((bed.sh("cat /run/served"), db()), ("two".to_owned(), before));
+    bed.wait("grep -qx two /run/served");
+    assert_eq!(db(), before);
 
     let listed = bed.sh("cd /run/shop; touch app/a.db; woodward units package shop.toml --deb -o /run 2>&1");
     assert!(listed.contains("woodward-tree-shop/app/lib/release"), "{listed}");

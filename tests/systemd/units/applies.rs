@@ -204,7 +204,7 @@ impl Side<'_> {
     fn wait_until_settled(&mut self) {
         let id = &self.id;
         self.bed.wait(&if self.is_native {
-            format!("! {{ systemctl list-jobs --no-legend '{id}-g*'; systemctl list-units --no-legend --plain --state=activating '{id}-g*' | while read -r unit _; do ls /run/woodward-units/*/$unit.lingering >/dev/null 2>&1 || echo $unit; done; }} | grep -q service")
+            format!("! {{ systemctl list-jobs --no-legend '{id}-g*'; systemctl list-units --no-legend --plain --state=activating,deactivating '{id}-g*' | while read -r unit _ state _; do [ $state = activating ] && ls /run/woodward-units/*/$unit.lingering >/dev/null 2>&1 || echo $unit; done; systemctl list-jobs --no-legend '{id}-g*'; }} | grep -q service")
         } else {
             format!("! for g in g0 g1; do woodward status {id}/$g --json; done | grep -Eq '\"state\": *\"(starting|stopping)'")
         });

@@ -16,10 +16,12 @@ use crate::support::wait;
 const END_MARKER: &str = "@end@";
 
 /// A script that succeeds if no service is starting or stopping, except for those that wait for a sibling that is down.
+/// It lists the jobs twice, because a unit whose restart is queued in between can be inactive.
 pub const AT_REST: &str = r#"[ -z "$(systemctl list-jobs --no-legend | grep -F .service
-    systemctl list-units --no-legend --plain --type=service --state=activating,deactivating | while read -r unit _; do
-        ls /run/woodward-units/*/"$unit.lingering" >/dev/null 2>&1 || echo "$unit"
-    done)" ]"#;
+    systemctl list-units --no-legend --plain --type=service --state=activating,deactivating | while read -r unit _ state _; do
+        [ "$state" = activating ] && ls /run/woodward-units/*/"$unit.lingering" >/dev/null 2>&1 || echo "$unit"
+    done
+    systemctl list-jobs --no-legend | grep -F .service)" ]"#;
 
 /// Installs the program of the test services, which is compiled only once for all tests.
 fn install_worker(file: &Path) {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use woodward::units::{Deviation, Options, Scope};
 
-use super::bed::Bed;
+use super::bed::{AT_REST, Bed};
 use crate::support::bed::repository;
 
 /// Starts the units of the tree `t`, after checking that the deviation is reported at `path`.
@@ -601,9 +601,12 @@ fn deviation_waits_for_parked() {
     let tree =
         format!("id = \"t\"\nstrategy = \"rest_for_one\"\n{}{fails}{}", sleeper("a", ""), sleeper("b", ""));
     let mut bed = start_with_deviation(Deviation::WaitsForParked, "t/f", &tree);
-    let states =
-        bed.sh("(systemctl start t.target; systemctl restart t-a) 2>/dev/null; systemctl is-active t-a t-f t-b | xargs");
-    assert_eq!(states, "active failed activating");
+    // Both commands can return before `b` has given up its job and only waits.
+    for command in ["systemctl start t.target", "systemctl restart t-a"] {
+        bed.sh(command);
+        bed.wait(AT_REST);
+    }
+    assert_eq!(bed.sh("systemctl is-active t-a t-f t-b | xargs"), "active failed activating");
     bed.sh("touch /run/fixed; systemctl start t-f");
     bed.wait("systemctl -q is-active t-b");
 }

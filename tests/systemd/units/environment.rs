@@ -49,6 +49,7 @@ fn a_missing_file_counts_toward_the_restart_limit_and_runs_no_hook() {
     bed.sh("rm /run/a.env; systemctl start t");
 
     bed.wait("journalctl -o cat | grep -q 't-a.service stays down' && systemctl -q is-failed t-a");
+    bed.wait("[ $(journalctl -o cat | grep -c 'cannot read the environment file') -ge 3 ]");
     assert_eq!(bed.sh("journalctl -o cat | grep -c 'cannot read the environment file /run/a.env'"), "3");
     assert_eq!(bed.sh("test -e /tmp/stopped || echo none"), "none");
 }

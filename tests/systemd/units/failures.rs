@@ -1,6 +1,6 @@
 //! Tests that native units retry, count and announce the failures that systemd alone would pass over.
 
-use super::bed::Bed;
+use super::bed::{AT_REST, Bed};
 
 /// Configures an alert channel that appends a line for each alert to /run/alerts.
 const CHANNEL: &str = r#"mkdir -p /etc/woodward
@@ -22,7 +22,10 @@ fn a_service_comes_back_when_its_directory_or_user_does() {
     ];
     let mut bed = Bed::with_tree("mkdir /run/release", &tree.concat(), "--mode native");
 
-    bed.sh("systemctl start t.target; rmdir /run/release; systemctl kill -s KILL t-dir");
+    // The start of the target fails without waiting for `dir`.
+    bed.sh("systemctl start t.target");
+    bed.wait("systemctl -q is-active t-dir");
+    bed.sh("rmdir /run/release; systemctl kill -s KILL t-dir");
     for unit in ["dir", "user", "log"] {
         bed.wait(&format!("[ $(journalctl -o cat | grep -c '^cannot start t-{unit}.service') -ge 2 ]"));
     }
@@ -48,7 +51,8 @@ fn a_missing_directory_parks_its_service_or_makes_the_tree_give_up() {
     assert_eq!(bed.sh("journalctl --sync; journalctl -o cat | grep -c '^cannot start t-a.service'"), "2");
 
     bed.wait("mkdir -p /run/release; systemctl start t-a");
-    assert_eq!(bed.sh("systemctl is-active t-a t.retry@t-a"), "active\ninactive");
+    assert_eq!(bed.sh("systemctl is-active t-a"), "active");
+    bed.wait("[ $(systemctl is-active t.retry@t-a) = inactive ]");
 
     // A manual start counts toward no supervisor.
     assert_eq!(bed.sh("rmdir /run/release; systemctl start t-b 2>/dev/null; echo $?"), "1");
@@ -140,6 +144,7 @@ fn a_failed_oneshot_holds_back_the_units_listed_after_it() {
     bed.sh("systemctl start t");
     bed.wait("journalctl -o cat | grep -q '^t-b.service does not start until t-step.service is up'");
     bed.wait("[ \"$(systemctl is-active t-a t-b | xargs)\" = 'activating activating' ]");
+    bed.wait(AT_REST);
     assert_eq!(bed.sh("pgrep -cfx '.*sleep 1000'"), "0");
 
     bed.sh("touch /run/fixed; systemctl start t-step");
@@ -167,7 +172,9 @@ fn systemds_start_limit_ends_only_the_restarts_that_reach_no_admission() {
                    command = ['sh', '-c', 'echo >>/run/starts; [ $(wc -l </run/starts) = 20 ] && exec sleep infinity']";
     let mut bed = Bed::with_tree("", &format!("intensity = 20\n{}{crashes}", service("a", "")), "");
     bed.sh("systemctl start t.target");
-    bed.wait("[ $(wc -l </run/starts) = 20 ]");
+    bed.wait(
+        "[ $(wc -l </run/starts) = 20 ] && grep -qx sleep /proc/$(systemctl show -P MainPID t-loop)/comm",
+    );
 
     for fault in ["EnvironmentFile=/run/missing", "User=missing"] {
         bed.write(
@@ -210,9 +217,10 @@ fn a_service_whose_mount_has_failed_is_a_problem_and_starts_with_the_mount() {
         ("needs.conf".to_owned(), "[Unit]\nRequisite=rescue.target\nAfter=rescue.target\n".to_owned());
     bed.write(&[requires], "/run/systemd/system/t-other.service.d");
 
+    // systemd starts the mount and the tree side by side, so the mount waits to give them a fixed order.
     bed.sh(&format!(
         r#"{CHANNEL}
-        printf '#!/bin/sh\ntest -e /run/server && exec mount -t tmpfs share "$2"\n' >/usr/sbin/mount.share
+        printf '#!/bin/sh\nuntil [ -d /run/woodward-units/t ]; do sleep 0.1; done\ntest -e /run/server && exec mount -t tmpfs share "$2"\n' >/usr/sbin/mount.share
         chmod +x /usr/sbin/mount.share; echo 'files:/export /srv/my-share share nofail 0 0' >/etc/fstab
         woodward units install /run/t.toml; systemctl start t.target"#
     ));

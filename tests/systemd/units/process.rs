@@ -375,6 +375,8 @@ fn instances_of_one_template_run_and_restart_independently() {
     let late =
         format!("[ \"$({up})\" = active ] || {{ systemctl list-jobs; journalctl -o cat | tail -40; }}");
     assert_eq!(bed.sh(&late), "");
+    // A unit is active before the shell that chooses its command has executed it.
+    bed.wait("[ $(for n in 0 2 3; do words i-group-a@$n; done | grep -c '^--port=') = 3 ]");
     let seen = bed.sh("words i-group-a@0; words i-group-a@2; words i-group-a@3").replace('\n', " ");
     assert_eq!(seen, "--port=4001 --port=3201 --port=3301");
     let data = "tr '\\0' '\\n' < /proc/$(systemctl show -P MainPID i-group-b@3)/environ | grep DATA";

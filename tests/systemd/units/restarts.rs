@@ -1,6 +1,6 @@
 //! Tests what a restart of a native unit waits for, what it counts, and which commands it runs.
 
-use super::bed::Bed;
+use super::bed::{AT_REST, Bed};
 
 const LONG_BACKOFF: &str = "backoff = { immediate = 0, first = '1h', max = '1h' }";
 
@@ -13,7 +13,7 @@ fn crash_web(bed: &mut Bed) {
     let before =
         bed.sh("systemctl show -P InvocationID t-web; systemctl kill --kill-whom=main -s KILL t-web");
     bed.wait(&format!(
-        "systemctl -q is-active t-web && [ $(systemctl show -P InvocationID t-web) != {before} ]"
+        "[ $(systemctl show -P InvocationID t-web) != {before} ] && systemctl -q is-active t-web"
     ));
 }
 
@@ -112,6 +112,7 @@ fn a_start_that_was_skipped_for_a_dependency_does_not_make_the_first_run_a_resta
     let mut bed = Bed::with_tree("", &tree.concat(), "");
     bed.sh("systemctl start --no-block t.target");
     bed.wait("journalctl -u t-web | grep -q 'does not start until'");
+    bed.wait(AT_REST);
 
     bed.sh("touch /run/fixed; systemctl start t-migrate");
     bed.wait("pgrep -fx 'sleep 100[12]'");
