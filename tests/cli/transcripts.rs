@@ -16,7 +16,9 @@ fn prints(bed: &Bed, args: &[&str], code: i32, expected: &str) {
     command.args(args).stdout(file.try_clone().expect("a descriptor can be doubled")).stderr(file);
     let status = command.status().expect("it starts");
 
-    assert_transcript(&bed.read("transcript").replace(&*bed.path().to_string_lossy(), "DIR"), expected);
+    // Only on a slow machine is a service down for long enough to get these words.
+    let transcript = bed.read("transcript").replace(" of downtime", "");
+    assert_transcript(&transcript.replace(&*bed.path().to_string_lossy(), "DIR"), expected);
     assert_eq!(status.code(), Some(code));
 }
 

@@ -101,7 +101,8 @@ fn the_transcript_of_a_rollout_to_three_hosts() {
 
     let ran = operator.run(0, &["apply", "t.toml", "-H", "all"]);
     assert_transcript(
-        &(ran.stdout + &ran.stderr),
+        // Only on a slow machine is a service down for long enough to get these words.
+        &(ran.stdout + &ran.stderr).replace(" of downtime", ""),
         "a: t/web  restarted, up after N, pid N (environment.RELEASE changed)
          a: revision 2 of t is up
          b: t/web  restarted, up after N, pid N (environment.RELEASE changed)

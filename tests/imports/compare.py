@@ -152,7 +152,8 @@ class Supervised(Run):
                     uptime = time.monotonic() - since.setdefault(pid, time.monotonic())
                     if uptime > int(process.keys["startsecs"]) + 0.05:
                         self.release(start)
-            return settled == len(self.site.processes)
+            # Two processes always stay up, so without them the supervisor has yet to start anything.
+            return settled == len(self.site.processes) and {"slow", "other"} <= {process.name for process in staying}
 
         self.until("the scripts to finish", is_settled, pause=0.3)
         return staying

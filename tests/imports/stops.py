@@ -114,9 +114,10 @@ def order(woodward: str, side: Side) -> None:
 
     side.write(sections + program("added"), head)
     side.control("update")
+    side.until("the added program", lambda: side.runs("added:added"))
     side.settle()
     side.control("reload")
-    side.until("the new programs", lambda: len(side.runs("x:x")) == 2)
+    side.until("the new programs", lambda: all(len(side.runs(file.name)) == 2 for file in (side.directory / "runs").iterdir()))
     side.settle()
 
     side.control("shutdown")

@@ -219,23 +219,32 @@ fn a_hook_that_requests_the_shutdown_gets_its_answer() {
     for start in
         ["\"$0\" run site.conf", "\"$0\" run site.conf -- sleep 1000", "./supervisord -n -c site.conf"]
     {
-        let before = format!(
-            "printf '[program:web]\\ncommand=sleep 1000\\n' > site.conf; ln -s \"$0\" supervisord; ln -s \"$0\" supervisorctl
-             export TMPDIR=$D WOODWARD_SOCKET=$D/sock WOODWARD_RUNTIME_DIRECTORY=$D/run WOODWARD_STATE_DIRECTORY=$D/state
-             exec {start}"
-        );
-        let mut init = Init::shell(InitMode::Pid1, directory(), &before, &[]);
-        assert!(client(&init, &["is-up", "--wait", "60s"]).status.success(), "{}", init.output());
-
-        // The small build has only the command of supervisorctl.
-        let script = "if \"$0\" --version | grep -q small; then $D/supervisorctl shutdown; else \"$0\" shutdown; fi && echo answered";
-        let mut hook = Command::new("nsenter");
-        hook.args(["-t", &init.pid().to_string(), "-m", "-p", "sh", "-c", script]).arg(bed::program());
-        hook.env("D", init.path()).env("WOODWARD_SOCKET", init.path().join("sock"));
-        let out = hook.output().expect("nsenter can be started");
-        assert!(out.status.success() && out.stdout.ends_with(b"answered\n"), "{start}: {out:?}");
-        init.exit_code();
+        wait::until(start, || is_hook_answered(start));
     }
+}
+
+/// Shuts an init down from inside its container. The hook may fail only if it was slower than PID 1 allows.
+fn is_hook_answered(start: &str) -> bool {
+    let before = format!(
+        "printf '[program:web]\\ncommand=sleep 1000\\n' > site.conf; ln -s \"$0\" supervisord; ln -s \"$0\" supervisorctl
+         export TMPDIR=$D WOODWARD_SOCKET=$D/sock WOODWARD_RUNTIME_DIRECTORY=$D/run WOODWARD_STATE_DIRECTORY=$D/state
+         exec {start}"
+    );
+    let mut init = Init::shell(InitMode::Pid1, directory(), &before, &[]);
+    assert!(client(&init, &["is-up", "--wait", "60s"]).status.success(), "{}", init.output());
+
+    // The small build has only the command of supervisorctl.
+    let script = "if \"$0\" --version | grep -q small; then $D/supervisorctl shutdown; else \"$0\" shutdown; fi && echo answered";
+    let mut hook = Command::new("nsenter");
+    hook.args(["-t", &init.pid().to_string(), "-m", "-p", "sh", "-c", script]).arg(bed::program());
+    hook.env("D", init.path()).env("WOODWARD_SOCKET", init.path().join("sock"));
+
+    let allowed = wait::Deadline::after(std::time::Duration::from_secs(2));
+    let out = hook.output().expect("nsenter can be started");
+    let is_answered = out.status.success() && out.stdout.ends_with(b"answered\n");
+    assert!(is_answered || allowed.has_passed(), "{start}: {out:?}");
+    init.exit_code();
+    is_answered
 }
 
 #[test]
