@@ -216,11 +216,16 @@ fn a_service_whose_mount_has_failed_is_a_problem_and_starts_with_the_mount() {
     let requires =
         ("needs.conf".to_owned(), "[Unit]\nRequisite=rescue.target\nAfter=rescue.target\n".to_owned());
     bed.write(&[requires], "/run/systemd/system/t-other.service.d");
+    // The supervisor starts only after the mount has failed, as it does behind a slow network.
+    let late = "[Service]\nType=oneshot\nRemainAfterExit=yes\n\
+                ExecStart=sh -c 'until journalctl -o cat | grep -q \"^cannot start t-db\"; do sleep 0.2; done'\n";
+    bed.write(&[("late.service".to_owned(), late.to_owned())], "/run/systemd/system");
+    let order = ("late.conf".to_owned(), "[Unit]\nWants=late.service\nAfter=late.service\n".to_owned());
+    bed.write(&[order], "/run/systemd/system/t.service.d");
 
-    // systemd starts the mount and the tree side by side, so the mount waits to give them a fixed order.
     bed.sh(&format!(
         r#"{CHANNEL}
-        printf '#!/bin/sh\nuntil [ -d /run/woodward-units/t ]; do sleep 0.1; done\ntest -e /run/server && exec mount -t tmpfs share "$2"\n' >/usr/sbin/mount.share
+        printf '#!/bin/sh\ntest -e /run/server && exec mount -t tmpfs share "$2"\n' >/usr/sbin/mount.share
         chmod +x /usr/sbin/mount.share; echo 'files:/export /srv/my-share share nofail 0 0' >/etc/fstab
         woodward units install /run/t.toml; systemctl start t.target"#
     ));

@@ -323,6 +323,10 @@ impl Supervisor {
 
     /// Announces that a child waits for a mount, and returns whether it is still to be started afterwards.
     fn wait_for_mount(&self, unit: &str, mount: &str) -> bool {
+        // A mount can fail while the supervisor still waits for the network.
+        while self.job_kind(&self.unit).as_deref() == Some("start") {
+            std::thread::sleep(SHORTEST_PAUSE);
+        }
         if !self.state_dir.exists() {
             return false;
         }
