@@ -128,6 +128,9 @@ impl Change<'_> {
     /// Prints the end of a unit's journal, which is the only record of how a restarted process exited.
     #[allow(clippy::disallowed_methods, reason = "a foreground command runs this tool and waits for it")]
     fn print_journal(&self, unit: &str) {
+        // journald may not have read the last lines yet.
+        let _ = Command::new("journalctl").arg("--sync").output();
+
         let mut command = Command::new("journalctl");
         command.args(self.manager.scope_flag().split_whitespace());
         // With `--since`, journalctl 252 would print the first lines instead of the last.
