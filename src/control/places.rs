@@ -271,6 +271,8 @@ impl Host {
                 // nothing of.
                 let is_known = |socket: &PathBuf| directories.iter().any(|dir| is_in(socket, dir));
                 let all = sockets(dir).into_iter().chain(linked.filter(|socket| !is_known(socket)));
+                // The init's user can put links there, which must not lead root to another user's daemon.
+                let all = all.filter(|socket| !is_of_init || has_owner_of(socket, dir));
                 found.extend(all.filter(|socket| !container::is_foreign_socket(socket)));
             }
         }
@@ -490,6 +492,11 @@ pub fn sockets(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Returns whether the file that `path` leads to belongs to the owner of `dir`.
+fn has_owner_of(path: &Path, dir: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| fs::symlink_metadata(dir).is_ok_and(|dir| dir.uid() == file.uid()))
+}
+
 fn entries(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).map(|all| all.flatten().map(|entry| entry.path()).collect()).unwrap_or_default()
 }
@@ -517,6 +524,26 @@ mod tests {
         assert_eq!(places.socket, good.join("acs.sock"));
         assert_eq!(places.run, good.join("acs"));
         assert_eq!(places.history, None);
+    }
+
+    #[cfg(feature = "all-tests")]
+    #[test]
+    fn root_takes_only_the_sockets_of_the_inits_user_from_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let (of_init, of_root) = (dir.path().join("init"), dir.path().join("root.sock"));
+        let own = of_init.join("box.sock");
+        fs::create_dir_all(of_init.join("box")).unwrap();
+        for socket in [&own, &of_root] {
+            fs::write(socket, "").unwrap();
+        }
+        for link in [of_init.join("box").join(SOCKET_LINK), of_init.join("other.sock")] {
+            std::os::unix::fs::symlink(&of_root, link).unwrap();
+        }
+        for path in [&of_init, &own] {
+            std::os::unix::fs::chown(path, Some(4711), None).unwrap();
+        }
+
+        assert_eq!(Host { others: vec![of_init], ..host(&[], None) }.sockets(), [own]);
     }
 
     #[test]
