@@ -87,12 +87,16 @@ pub(in crate::runtime) struct FailedRuns {
     pub(in crate::runtime) last: Duration,
     pub(in crate::runtime) generation: u64,
     /// Whether the latest one never passed its health check.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::runtime) has_never_worked: bool,
     /// The time from the last sign of work to the end of the latest one, if it has hung.
+    #[serde(skip_serializing_if = "Duration::is_zero")]
     pub(in crate::runtime) hung_for: Duration,
     /// Whether that hang has followed another one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_hung_again: bool,
     /// Whether the latest one has stopped writing its file soon after its start.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_stalled: bool,
 }
 

@@ -366,7 +366,8 @@ impl Group {
     /// Opens the cgroup of a running service ahead of its next restart, unless that would evict another one
     /// from the cache.
     pub fn open_ahead(&self) {
-        if !self.0.is_nested && CachedCgroup::has_room() {
+        let is_open = self.shared().open.strong_count() > 0;
+        if !is_open && !self.0.is_nested && CachedCgroup::has_room() {
             self.cached_descriptors();
         }
     }
