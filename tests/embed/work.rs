@@ -211,6 +211,8 @@ async fn work_that_ends_during_a_shutdown_is_not_reported_as_cut() {
         probes.recv().await;
         let mut events = running.events();
         is_busy.store(stays_busy, SeqCst);
+        // A probe counts as fresh if it began in the same millisecond as the shutdown.
+        tokio::time::sleep(Duration::from_millis(5)).await;
         finish(running).await;
 
         let mut is_cut = false;
