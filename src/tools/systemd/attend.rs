@@ -119,12 +119,14 @@ async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExi
         _ = &mut asked => return stop_within(unit, within).await,
     }
 
+    // The dependents start with this run of the unit, so it must be known before the child is ready.
+    let state = UnitProperties::query(unit)?;
     if let Some(manager) = Manager::find() {
         manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
     }
 
     let ended = async {
-        let ended = wait_for_exit(unit).await?;
+        let ended = wait_for_exit(unit, state.value("InvocationID")).await?;
         if ended == UnitExit::Stopped {
             if let Some(manager) = Manager::find() {
                 // Without the status text, the child is only shown as up.
@@ -212,19 +214,14 @@ fn check_supervisable(unit: &str, state: &UnitProperties) -> Result<(), Failure>
     }
 }
 
-/// Waits until the unit's current run is over, and returns how it finished.
-async fn wait_for_exit(unit: &str) -> Result<UnitExit, Failure> {
-    let begun = UnitProperties::query(unit)?.value("InvocationID").to_owned();
+/// Waits until the run with the invocation ID `begun` is over, and returns how it finished.
+async fn wait_for_exit(unit: &str, begun: &str) -> Result<UnitExit, Failure> {
     loop {
         let state = UnitProperties::query(unit)?;
         if state.is_inactive() {
             // systemd immediately unloads a unit that exited successfully if no other unit refers to it.
             let forgotten = state.value("InvocationID").is_empty();
-            return Ok(if forgotten && journal_shows_stop(&begun) {
-                UnitExit::Stopped
-            } else {
-                state.exit()
-            });
+            return Ok(if forgotten && journal_shows_stop(begun) { UnitExit::Stopped } else { state.exit() });
         }
         if state.value("ActiveState") == "active" && state.value("InvocationID") != begun {
             return Ok(UnitExit::Restarted);
