@@ -7,25 +7,16 @@ use std::process::Command;
 
 use crate::support::bed::{program, repository};
 
-#[test]
-fn limits_hold_with_cgroup_v2_only() {
-    assert_pass(&[repository("tests/beds/vm/checks/limits_hold_on_version_2")]);
-}
-
-/// The emulator needs much CPU time, so only the release check runs all scripts.
+/// The emulator needs much CPU time, so only the release check runs this test.
 #[test]
 fn every_check_passes_in_a_virtual_machine() {
     let files = fs::read_dir(repository("tests/beds/vm/checks")).expect("the checks can be listed").flatten();
     let mut checks: Vec<PathBuf> = files.map(|file| file.path()).collect();
     checks.sort();
-    assert_pass(&checks);
-}
-
-/// Boots one machine, and runs the scripts in it one after the other.
-fn assert_pass(checks: &[PathBuf]) {
     assert!(!checks.is_empty());
+
     let mut boot = Command::new(repository("tests/beds/vm/boot"));
-    let out = boot.arg(program()).arg(repository("units")).args(checks).output().expect("the script runs");
+    let out = boot.arg(program()).arg(repository("units")).args(&checks).output().expect("the script runs");
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
     let text = String::from_utf8_lossy(&out.stdout);
     let failure = |check: &PathBuf| {
