@@ -30,7 +30,7 @@ help:
 	@echo "More tests"
 	@echo "  make one TEST=NAME   rebuild after an edit, and run the black-box tests whose names contain NAME"
 	@echo "  make release-check   the packages, whole sites and long repetitions, with the release build (root, micromamba)"
-	@echo "                       (PHASES=\"erlang small-build\" runs only these phases of it, or of make test)"
+	@echo "                       (PHASES=\"erlang black-box\" runs only these phases of it, or of make test)"
 	@echo "  make lint            all linters"
 	@echo "  make embed-check     the tests of the Rust library, without default features"
 	@echo "  make small-check     the tests of the init, of consoles and of exec, with the small build (root)"
@@ -264,11 +264,16 @@ chaos: build
 	examples/mini-acs/install
 	WOODWARD=$(RELEASE) examples/mini-acs/chaos
 
+LINT_PROFILE = dev
 lint-rust:
 	cargo fmt --all --check
-	cargo clippy --workspace --features all-tests --all-targets -- -D warnings
+	cargo clippy --profile $(LINT_PROFILE) --workspace --features all-tests --all-targets -- -D warnings
 # `--all-targets` leaves out the test programs that plain `cargo test` does not run.
-	cargo clippy --workspace --features all-tests --test '*' -- -D warnings
+	cargo clippy --profile $(LINT_PROFILE) --workspace --features all-tests --test '*' -- -D warnings
+
+# The small build has modules of its own, which no other build compiles.
+lint-small:
+	cargo clippy --no-default-features --bin woodward -- -D warnings
 
 # Cargo unifies features, so woodward must compile with those of ractor that an embedding program may turn on.
 lint-ractor:
@@ -278,18 +283,18 @@ lint-ractor:
 embed-check:
 	cargo test --package woodward --no-default-features --test embed
 
-.PHONY: lint-api lint-scripts lint-crates
-lint: lint-rust lint-api lint-scripts lint-ractor lint-crates
+.PHONY: lint-small lint-api lint-scripts lint-crates
+lint: lint-rust lint-small lint-api lint-scripts lint-ractor lint-crates
 
 lint-api:
-	tests/api/check
+	tests/api/check --profile $(LINT_PROFILE)
 
 lint-scripts:
 	tests/lint/run
 
 # Checks the crates as a registry would receive and document them.
 lint-crates:
-	RUSTDOCFLAGS="-D warnings" cargo doc --quiet --workspace --no-deps
+	RUSTDOCFLAGS="-D warnings" cargo doc --profile $(LINT_PROFILE) --quiet --workspace --no-deps
 	cargo package --quiet --workspace --no-verify --allow-dirty
 
 needs:
