@@ -14,12 +14,12 @@ pub mod page;
 pub mod plan;
 pub(crate) mod problems;
 pub mod progress;
-#[cfg(test)]
-pub mod samples;
 #[cfg(feature = "full")]
 pub mod story;
 pub mod style;
 pub mod svg;
+#[cfg(test)]
+pub(crate) mod tests;
 #[cfg(feature = "top")]
 pub mod top;
 pub(crate) mod waits;

@@ -28,8 +28,6 @@ mod task;
 #[cfg(test)]
 mod tests;
 mod tracker;
-#[cfg(test)]
-mod witness;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -13,7 +13,9 @@ use crate::record::analysis::availability::{Asked, availability};
 use crate::record::analysis::condition::Conditions;
 use crate::record::analysis::problems::Silence;
 use crate::record::state::Moment;
-use crate::runtime::status::virtual_host::{BROKER, DRIVER, RECORDER, SERVER, UPLOAD, VirtualHost, WRITER};
+use crate::runtime::status::tests::virtual_host::{
+    BROKER, DRIVER, RECORDER, SERVER, UPLOAD, VirtualHost, WRITER,
+};
 
 const STEP: u64 = 2500;
 const MINUTE: u64 = 60_000;

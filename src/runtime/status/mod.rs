@@ -9,4 +9,4 @@ pub(super) mod publish;
 pub(super) mod rows;
 mod runbooks;
 #[cfg(all(test, feature = "full"))]
-pub(crate) mod virtual_host;
+pub(crate) mod tests;

@@ -1,4 +1,4 @@
-use super::super::samples::{NOW, degraded_cluster, node, part};
+use super::super::tests::samples::{NOW, degraded_cluster, node, part};
 use super::*;
 use crate::control::cluster::sheet::{Probe, Wish};
 

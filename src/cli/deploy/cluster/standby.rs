@@ -158,7 +158,7 @@ fn describe_location(part: &Part, now: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ui::samples::{NOW, degraded_cluster};
+    use crate::ui::tests::samples::{NOW, degraded_cluster};
 
     #[test]
     fn the_hint_repeats_the_command_for_the_other_node() {

@@ -119,7 +119,7 @@ fn describe_takeover(sheet: &Sheet, one: &Foretold) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ui::samples::degraded_cluster;
+    use crate::ui::tests::samples::degraded_cluster;
 
     #[test]
     fn the_preview_shows_destinations_start_order_and_groups_that_stay_down() {

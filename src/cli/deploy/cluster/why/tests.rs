@@ -1,5 +1,5 @@
 use super::*;
-use crate::ui::samples::{NOW, degraded_cluster};
+use crate::ui::tests::samples::{NOW, degraded_cluster};
 
 fn fact(at: u64, path: &str, kind: &str, text: &str) -> FactLine {
     FactLine::note(NOW - 252_000 + at, 0, path, 0, kind, text.to_owned()).with("node", "gas02")

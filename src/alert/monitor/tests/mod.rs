@@ -1,5 +1,7 @@
 //! Runs the tracker and the ledger through whole nights on a virtual clock.
 
+mod witness;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -177,16 +179,16 @@ impl Night {
 }
 
 /// A linear congruential generator, so that a seed gives the same night everywhere.
-pub(super) struct Random(pub u64);
+struct Random(pub u64);
 
 impl Random {
-    pub(super) fn within(&mut self, range: Range<u64>) -> u64 {
+    fn within(&mut self, range: Range<u64>) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         range.start + (self.0 >> 33) % (range.end - range.start)
     }
 
     /// Returns a duration that is as likely to be seconds as minutes or hours.
-    pub(super) fn duration(&mut self) -> u64 {
+    fn duration(&mut self) -> u64 {
         let longest = [5 * SECOND, MINUTE, 15 * MINUTE, 2 * HOUR][self.within(0..4) as usize];
         self.within(SECOND..longest)
     }

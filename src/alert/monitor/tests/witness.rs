@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
-use super::finding::{Finding, Survey};
-use super::ledger::AlertLedger;
-use super::state::State;
-use super::tests::Random;
-use super::tracker::Phase;
+use super::Random;
+use crate::alert::monitor::finding::{Finding, Survey};
+use crate::alert::monitor::ledger::AlertLedger;
+use crate::alert::monitor::state::State;
+use crate::alert::monitor::tracker::Phase;
 use crate::os::cgroups::pressure::{Pressure, Source};
 use crate::plan::{Check, Health, Probe};
 use crate::record::analysis::condition::{Condition, Conditions};

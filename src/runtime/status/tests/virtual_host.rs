@@ -10,15 +10,15 @@ use woodward_engine::{
     Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Input, Output, ReqId, Time, Verb, What,
 };
 
-use super::annotations::{Annotations, Circumstances};
-use super::outage::{Run, Work};
-use super::rows::RuntimeDetails;
 use crate::record::events::fact::{Extras, FactContext, FactLine};
 use crate::record::events::typed::{self, Marks};
 use crate::record::state::{Cause, ChildState, JobState, LastRun};
 use crate::record::view::{HealthRecord, State};
 use crate::runtime::plans::running_plan::RunningPlan;
 use crate::runtime::plans::table::WorkerTable;
+use crate::runtime::status::annotations::{Annotations, Circumstances};
+use crate::runtime::status::outage::{Run, Work};
+use crate::runtime::status::rows::RuntimeDetails;
 
 /// While it is broken, it cannot be started.
 pub(crate) const BROKER: &str = "t/broker";

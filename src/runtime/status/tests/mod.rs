@@ -1,0 +1,3 @@
+//! Fixtures that the tests of other modules use.
+
+pub(crate) mod virtual_host;
