@@ -12,7 +12,6 @@ use crate::os::{ExitStatus, TreeGroup, clock};
 use crate::plan::ChildPath;
 use crate::plan::container::is_internal_hook;
 use crate::plan::mounts::{Words, directory_after_stop};
-use crate::record::events::fact::FactLine;
 use crate::runtime::command;
 use crate::runtime::hosts::groups::pending_hooks::{self, PendingHooks};
 use crate::util::sort::StableSort;
@@ -71,14 +70,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                 let why = crate::util::secrets::hide(&plan.secrets, &why);
                 let text = format!("the after_stop hook {} failed after the lease expired: {why}", hook[0]);
                 let record = means.dispatcher.record();
-                record.fact(FactLine::note(
-                    clock::wall(),
-                    0,
-                    &hooks.path,
-                    hooks.generation,
-                    "hook_failed",
-                    text,
-                ));
+                record.note(&hooks.path, hooks.generation, "hook_failed", text);
                 record.keep();
             }
 

@@ -17,7 +17,6 @@ use super::{failovers, fence};
 use crate::os::{Os, clock};
 use crate::plan::failover::Agent;
 use crate::record::Record;
-use crate::record::events::fact::FactLine;
 use crate::runtime::Handle;
 use crate::util::sort::StableSort;
 use crate::util::task::spawn;
@@ -194,7 +193,7 @@ impl AgentChecks {
     /// Logs an event for each result that has changed.
     fn record_changes(&self, looks: &[Look]) {
         for text in describe_changes(&self.last.load(), looks) {
-            self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "fence_agent", text));
+            self.record.note("", 0, "fence_agent", text);
             self.record.keep();
         }
     }

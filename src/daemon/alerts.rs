@@ -8,9 +8,8 @@ use tokio::task::JoinHandle;
 use super::member::{Member, alert_settings};
 use crate::alert::monitor::{Monitor, Options, Unstarted};
 use crate::alert::{Alerter, DeadMan, Tester};
-use crate::os::{Os, clock};
+use crate::os::Os;
 use crate::record::Record;
-use crate::record::events::fact::FactLine;
 use crate::runtime::Handle;
 use crate::settings::{Loaded, Settings};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -102,7 +101,7 @@ pub(super) fn prepare(
         let events = record.clone();
         post.check_files(move |why| {
             let text = format!("alerts cannot be delivered: {why}");
-            events.fact(FactLine::note(clock::wall(), 0, "", 0, "settings_refused", text));
+            events.note("", 0, "settings_refused", text);
             events.keep();
         });
     }

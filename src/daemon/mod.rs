@@ -48,9 +48,8 @@ use woodward_engine::effect::TreeEnd;
 
 use crate::control::{BindError, ServerConfig, Upgrade, bind, serve};
 use crate::os::channels::notify::{NotifyServer, UnauthorizedSender};
-use crate::os::{self, Os, clock};
+use crate::os::{self, Os};
 use crate::plan::supervisord::Level;
-use crate::record::events::fact::FactLine;
 use crate::record::{Places, Record};
 use crate::runtime::embedding::task::Tasks;
 use crate::runtime::faults::Faults;
@@ -390,7 +389,7 @@ fn open_record(
     // A subscriber is already set only if this runs twice in one process, as in a test.
     let _ = tracing::dispatcher::set_global_default(record.diagnostics());
     for why in refused {
-        record.fact(FactLine::note(clock::wall(), 0, "", 0, "settings_refused", why));
+        record.note("", 0, "settings_refused", why);
     }
     record.keep();
     Ok(record)
@@ -482,7 +481,7 @@ fn report_unauthorized(record: Record) -> impl FnMut(UnauthorizedSender) + Send 
             let text = format!(
                 "ignored a message from an unauthorized process: pid {pid}, user {uid} ({count} so far)"
             );
-            record.fact(FactLine::note(clock::wall(), 0, "", 0, "stranger", text));
+            record.note("", 0, "stranger", text);
             record.keep();
         }
     }

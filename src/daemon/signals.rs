@@ -28,9 +28,8 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use woodward_engine::spec;
 
 use super::terminal::Terminal;
-use crate::os::{Os, clock};
+use crate::os::Os;
 use crate::plan::supervisord::{Level, with_program_names};
-use crate::record::events::fact::FactLine;
 use crate::record::format;
 use crate::record::view::State;
 use crate::runtime::apply::{Operation, Wanted};
@@ -67,7 +66,7 @@ async fn forward(handle: &Handle, signal: i32) -> bool {
     {
         let text =
             format!("signal {signal} was not forwarded: no `essential` service is running to receive it");
-        handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "signal", text));
+        handle.record().note("", 0, "signal", text);
         handle.record().keep();
     }
     !reached && signal == libc::SIGQUIT
@@ -240,7 +239,7 @@ async fn apply_on_sighup(
     {
         let text =
             "the terminal was closed; the trees keep running, and their files are not applied".to_owned();
-        handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "signal", text));
+        handle.record().note("", 0, "signal", text);
         return handle.record().keep();
     }
 
@@ -266,7 +265,7 @@ async fn apply_on_sighup(
             let text = refusal.failure.message;
             print_stderr(&text);
             let last = text.lines().last().unwrap_or_default().to_owned();
-            handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "apply_refused", last));
+            handle.record().note("", 0, "apply_refused", last);
             handle.record().keep();
         }
     }

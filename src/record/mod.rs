@@ -315,6 +315,11 @@ impl Record {
         self.0.record_event(line);
     }
 
+    /// Records a [`FactLine::note`] with the current time and no incident.
+    pub(crate) fn note(&self, path: &str, generation: u64, kind: &str, text: String) {
+        self.fact(FactLine::note(clock::wall(), 0, path, generation, kind, text));
+    }
+
     /// Sets the observer. Only the first one is kept.
     pub(crate) fn set_observer(&self, observer: Arc<dyn Observer>) {
         let _ = self.0.observer.set(observer);

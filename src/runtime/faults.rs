@@ -434,7 +434,7 @@ impl Faults {
     }
 
     fn note(&self, path: &str, generation: u64, text: String) {
-        self.0.record.fact(FactLine::note(clock::wall(), 0, path, generation, "chaos", text));
+        self.0.record.note(path, generation, "chaos", text);
         self.0.record.keep();
     }
 

@@ -20,7 +20,6 @@ use woodward_engine::cluster::{Cluster, Name};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::Record;
-use crate::record::events::fact::FactLine;
 use crate::util::task::boxed;
 #[cfg(any(test, fuzzing))]
 pub(crate) use wire::fuzz;
@@ -82,7 +81,7 @@ impl Port {
                 Ok(socket) => return self.socket.get_or_init(|| socket),
                 Err(error) if !std::mem::replace(&mut is_reported, true) => {
                     let text = format!("cannot listen on the `failsafe_address` {}: {error}", self.address);
-                    record.fact(FactLine::note(clock::wall(), 0, "", 0, "failsafe_unavailable", text));
+                    record.note("", 0, "failsafe_unavailable", text);
                     record.keep();
                 }
                 Err(_) => {}
@@ -168,7 +167,7 @@ impl Failsafe {
         ];
         for (with, without, kind, text) in changes {
             for (group, _) in with.iter().filter(|one| one.1 == Status::Active && !without.contains(one)) {
-                record.fact(FactLine::note(clock::wall(), 0, group, 0, kind, text.to_owned()));
+                record.note(group, 0, kind, text.to_owned());
                 record.keep();
             }
         }

@@ -13,7 +13,6 @@ use crate::cluster::store::StoreError;
 use crate::cluster::{deferral, failovers, fence};
 use crate::os::clock;
 use crate::plan::failover::Agent;
-use crate::record::events::fact::FactLine;
 use crate::runtime::command;
 use crate::util::task::boxed;
 
@@ -153,7 +152,7 @@ impl Task {
             let again = cut.unwrap_or_default();
             if let Err(why) = fence::switch_on(&os, &node, &again).await {
                 let text = format!("{node} was fenced but cannot be switched on again: {why}");
-                record.fact(FactLine::note(clock::wall(), 0, "", 0, "node_stays_off", text));
+                record.note("", 0, "node_stays_off", text);
                 record.keep();
             }
         }));
@@ -196,14 +195,7 @@ impl Task {
                     Err(error @ StoreError::Refused { .. }) => {
                         let why = error.to_string();
                         if refused.as_ref() != Some(&why) {
-                            record.fact(FactLine::note(
-                                clock::wall(),
-                                0,
-                                "",
-                                0,
-                                "store_refused",
-                                why.clone(),
-                            ));
+                            record.note("", 0, "store_refused", why.clone());
                             record.keep();
                             refused = Some(why);
                         }

@@ -11,7 +11,6 @@ use crate::cluster::shutdown::stop_times;
 use crate::cluster::store::Snapshot;
 use crate::os::clock;
 use crate::os::failover::lease::{LeaseEvent, Refusal};
-use crate::record::events::fact::FactLine;
 use crate::runtime::hosts::groups::{Happening, News, pending_hooks};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
@@ -31,7 +30,7 @@ impl Task {
             if is_leaving && failover.is_some_and(|failover| failover.group.fencing != Fencing::None) {
                 let text =
                     "warning: its cleanup has failed, so the node that takes over will power off this host";
-                self.record.fact(FactLine::note(clock::wall(), 0, group, 0, "hook_failed", text.to_owned()));
+                self.record.note(group, 0, "hook_failed", text.to_owned());
             }
         }
 

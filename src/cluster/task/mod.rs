@@ -56,7 +56,6 @@ use crate::cluster::store::{Snapshot, Store};
 use crate::os::failover::lease::{Lease, LeaseEvent};
 use crate::os::{Os, clock};
 use crate::record::Record;
-use crate::record::events::fact::FactLine;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::{Deployment, Releases};
 use crate::runtime::hosts::directory;
@@ -323,7 +322,7 @@ impl Task {
 
     fn record_network_events(&self, events: Vec<(Name, String)>) {
         for (group, text) in events {
-            self.record.fact(FactLine::note(clock::wall(), 0, &group, 0, "network_mended", text));
+            self.record.note(&group, 0, "network_mended", text);
             self.record.keep();
         }
     }
@@ -342,7 +341,7 @@ impl Task {
     }
 
     fn record_note(&self, kind: &str, text: String) {
-        self.record.fact(FactLine::note(clock::wall(), 0, "", 0, kind, text));
+        self.record.note("", 0, kind, text);
         self.record.keep();
     }
 }

@@ -8,8 +8,6 @@ use woodward_engine::cluster::{Epoch, Event, Key, Name, Register};
 use super::Task;
 use crate::cluster::memory::Aftermath;
 use crate::cluster::problems::texts;
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
 
 impl Task {
     /// Returns whether an input event may change what this node remembers of etcd.
@@ -50,14 +48,7 @@ impl Task {
                 && epoch > *stopped
             {
                 let alert = texts::overridden_stop(group, node);
-                self.record.fact(FactLine::note(
-                    clock::wall(),
-                    0,
-                    group,
-                    0,
-                    "order_lost",
-                    alert.cause.clone(),
-                ));
+                self.record.note(group, 0, "order_lost", alert.cause.clone());
                 self.record.keep();
                 self.mail.announce(alert);
             }

@@ -600,7 +600,15 @@ mod tests {
             |word: &&str| word.len() > 3 && word.chars().all(|c| c.is_ascii_lowercase() || c == '_');
         let mut missing = Vec::new();
         for text in &sources {
-            for start in ["back.note(", "::note(", "WorkerEvent::Note(", "Outcome::Fact("] {
+            for start in [
+                "back.note(",
+                "record.note(",
+                "record().note(",
+                "events.note(",
+                "::note(",
+                "WorkerEvent::Note(",
+                "Outcome::Fact(",
+            ] {
                 for (at, _) in text.match_indices(start) {
                     let call = text[at..].split(");").next().unwrap_or_default();
                     let first = call.split('"').skip(1).step_by(2).find(is_kind);

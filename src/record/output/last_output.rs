@@ -7,8 +7,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::stream::Source;
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::{Record, format};
 use crate::util::sync::Locked;
@@ -80,7 +78,7 @@ impl Record {
         let waited = format::span(self.0.places.settings.flush_within.0);
         let text = format!("{loss} did not accept them within {waited} (the setting flush_within)");
 
-        self.fact(FactLine::note(clock::wall(), 0, "", 0, EventKind::OutputLost.name(), text));
+        self.note("", 0, EventKind::OutputLost.name(), text);
         self.keep();
         let _ = timeout(LAST_EVENT_TIMEOUT, self.0.sinks.events_flushed()).await;
     }

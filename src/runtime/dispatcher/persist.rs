@@ -13,8 +13,6 @@ use woodward_engine::{Effect, Gen, Output, PathId};
 
 use super::{Dispatcher, LiveGeneration};
 use crate::os::channels::notify::NotifyServer;
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
 use crate::runtime::durable::Durable;
 use crate::runtime::probes::busy::{SavedOperations, SavedWait};
 use crate::runtime::recovery::generations::GenerationBound;
@@ -284,7 +282,7 @@ impl Dispatcher {
                 // The disk may have been full, so the applied configuration is saved again too.
                 let _ = self.configuration.applied.load().keep();
                 let text = "saving the run state works again".to_owned();
-                self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "kept_again", text));
+                self.record.note("", 0, "kept_again", text);
             }
             Err(error) => self.report_write_error(Err(error)),
         }
@@ -316,7 +314,7 @@ impl Dispatcher {
     fn report_write_error(&self, written: io::Result<()>) {
         if let Err(error) = written {
             let text = format!("cannot save the run state: {error}");
-            self.record.fact(FactLine::note(clock::wall(), 0, "", 0, "not_kept", text));
+            self.record.note("", 0, "not_kept", text);
         }
     }
 }

@@ -12,10 +12,8 @@ use tokio::sync::oneshot;
 use woodward_engine::Gen;
 
 use super::Dispatcher;
-use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::{Change, Effect};
-use crate::record::events::fact::FactLine;
 use crate::runtime::apply::{Changed, Forecast, What};
 use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
 use crate::runtime::plans::running_plan::WorkerRef;
@@ -129,7 +127,7 @@ impl Dispatcher {
 
             if let Err(error) = applied.keep() {
                 let text = format!("cannot record which files it was started from: {error}");
-                self.record.fact(FactLine::note(clock::wall(), 0, &first, 0, "not_kept", text));
+                self.record.note(&first, 0, "not_kept", text);
             }
             self.configuration.applied.store(Arc::new(applied));
         }

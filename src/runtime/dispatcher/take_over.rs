@@ -24,7 +24,6 @@ use super::Dispatcher;
 use crate::os::{self, Hook, ProcessEvent, Role, Scope, clock};
 use crate::plan::ChildPath;
 use crate::plan::KillMode;
-use crate::record::events::fact::FactLine;
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::embedding::task::panic_message;
 use crate::runtime::probes::health::HealthMonitor;
@@ -117,7 +116,7 @@ impl Dispatcher {
                     Ok(made) => key = made,
                     Err(why) => {
                         let text = format!("cannot recreate this instance: {why}");
-                        self.record.fact(FactLine::note(clock::wall(), 0, &path, 0, "not_kept", text));
+                        self.record.note(&path, 0, "not_kept", text);
                         continue;
                     }
                 }
@@ -387,7 +386,7 @@ impl Dispatcher {
         } else {
             "stopped: it is no longer in any tree".to_owned()
         };
-        self.record.fact(FactLine::note(clock::wall(), 0, &path, generation, "evicted", text));
+        self.record.note(&path, generation, "evicted", text);
 
         let within = self.evict_within;
         spawn(async move {
@@ -436,7 +435,7 @@ impl Dispatcher {
             CurrentInput::Other(what) => (String::new(), Gen(0), *what),
         };
         let text = format!("internal error while handling {what}: {why}; {then}");
-        self.record.fact(FactLine::note(clock::wall(), 0, &path, generation.0, "kernel_failed", text));
+        self.record.note(&path, generation.0, "kernel_failed", text);
     }
 
     /// Builds a new engine from the state that was saved before the input that caused the panic.

@@ -94,7 +94,7 @@ impl Dispatcher {
         if let Err(error) = self.persistence.generation_bound.reserve(generation) {
             let text = format!("cannot save the generation number that identifies this run: {error}");
             let path = self.engine.path(path);
-            self.record.fact(FactLine::note(clock::wall(), 0, &path, generation.0, "not_kept", text));
+            self.record.note(&path, generation.0, "not_kept", text);
         }
         self.note_if_outdated(generation, path, key);
         let Some(child) = self.shared_child(path, key) else {
@@ -160,7 +160,7 @@ impl Dispatcher {
         let stream = self.record.stream(&plan, path);
         if let Err(error) = &stream {
             let text = format!("its output is not captured: {error}");
-            self.record.fact(FactLine::note(clock::wall(), 0, path, 0, "no_stream", text));
+            self.record.note(path, 0, "no_stream", text);
         }
         // The plan of an instance has the path of its template.
         let own = if *entry.plan.path == *path { entry.plan.path.clone() } else { path.into() };
@@ -226,7 +226,7 @@ impl Dispatcher {
             }
             WorkerEvent::MainProcess(text) => {
                 let path = &live.worker.child.path;
-                self.record.fact(FactLine::note(clock::wall(), 0, path, generation.0, "main_process", text));
+                self.record.note(path, generation.0, "main_process", text);
                 self.publisher.touch(self.engine.path_of(generation));
             }
             WorkerEvent::ProbeFailed => self.publisher.touch(self.engine.path_of(generation)),

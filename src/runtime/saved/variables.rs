@@ -4,8 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, variables};
-use crate::os::clock;
-use crate::record::events::fact::FactLine;
 use crate::runtime::apply::{Operation, Purpose, Refused};
 use crate::runtime::changes::release::BY_THE_CLUSTER;
 use crate::runtime::changes::{Following, Terms};
@@ -117,7 +115,7 @@ impl Handle {
                 Err(why) if !std::mem::replace(&mut is_reported, true) => {
                     let text =
                         format!("its start waits until the saved stops and variables can be read: {why}");
-                    self.record.fact(FactLine::note(clock::wall(), 0, group, 0, "saved", text));
+                    self.record.note(group, 0, "saved", text);
                 }
                 Err(_) => {}
             }

@@ -8,9 +8,7 @@ use woodward_engine::view::State;
 use woodward_engine::{Gen, Time};
 
 use super::BusyServices;
-use crate::os::clock;
 use crate::plan::Busy;
-use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::state::Delayed;
 use crate::record::view;
@@ -214,7 +212,7 @@ impl Dispatcher {
     pub(super) fn record_about(&self, generation: Gen, kind: EventKind, text: String) {
         if let Some(live) = self.live.get(&generation) {
             let path = &live.worker.child.path;
-            self.record.fact(FactLine::note(clock::wall(), 0, path, generation.0, kind.name(), text));
+            self.record.note(path, generation.0, kind.name(), text);
         }
     }
 
