@@ -10,6 +10,7 @@ use woodward_engine::cluster::{Group, Name, Timing, View};
 
 use super::failovers;
 use super::network::Network;
+use crate::cluster::lookup::node_of;
 use crate::os::failover::lease::Lease;
 use crate::plan::failover::{self, Failover, Site};
 use crate::plan::{Plan, together};
@@ -96,8 +97,7 @@ impl Changes {
     /// Refuses to take this node off the list of a group that it cannot hand over.
     fn check_nodes(&self, new: &Group) -> Result<(), String> {
         let view = self.view.load();
-        let is_here =
-            view.register.owner(&new.name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(&view.me));
+        let is_here = node_of(&view, &new.name) == Some(&view.me);
         let is_cut_off = view.term.is_some() && self.is_cut_off.load(Ordering::Relaxed);
 
         if is_here && is_cut_off && !new.nodes.contains(&view.me) {

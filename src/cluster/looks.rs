@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use woodward_engine::Time;
 use woodward_engine::cluster::{Name, Sight, View};
 
-use super::{failovers, fence};
+use super::{failovers, fence, fence_agents};
 use crate::os::{Os, clock};
 use crate::plan::failover::Agent;
 use crate::record::Record;
@@ -121,14 +121,7 @@ impl AgentChecks {
 
     /// Returns the agents of this node's trees, without duplicates.
     fn agents(&self) -> Vec<Agent> {
-        let plans = self.dispatcher.plan_headers();
-        let mut agents: Vec<Agent> = Vec::new();
-        for agent in failovers(&plans).flat_map(|failover| &failover.agents) {
-            if !agents.contains(agent) {
-                agents.push(agent.clone());
-            }
-        }
-        agents
+        fence_agents(failovers(&self.dispatcher.plan_headers()))
     }
 
     /// Returns the other nodes that send heartbeats and belong to a group with fence agents.

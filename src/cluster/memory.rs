@@ -21,6 +21,7 @@ use super::store::codec::{self, Prefix};
 use super::store::etcd::Etcd;
 use super::survival::is_active_here;
 use super::survival::self_check::TrackRecord;
+use crate::cluster::lookup::node_of;
 use crate::os::clock;
 use crate::runtime::changes::release::Deployment;
 use crate::runtime::durable::{Data, Durable};
@@ -206,7 +207,7 @@ impl Memory {
         }
 
         // Each change rewrites the membership record, so the owner publishes no time.
-        let is_owner = view.register.owner(group).is_some_and(|(_, it)| it.node.as_ref() == Some(&self.me));
+        let is_owner = node_of(view, group) == Some(&self.me);
         let has_failed = has_failed || run.has_given_up;
         let record =
             TrackRecord { is_deploying: is_under_way, has_failed, ran: run.at.filter(|_| !is_owner) };

@@ -57,6 +57,7 @@ pub use messages as words;
 mod conditions;
 mod deaths;
 pub(crate) mod deferral;
+pub(crate) mod lookup;
 mod memory;
 mod network;
 mod older;
@@ -88,7 +89,7 @@ use crate::os::failover::lease::Lease;
 use crate::os::failover::net::NetError;
 use crate::os::{Os, TreeGroup};
 use crate::plan::Plan;
-use crate::plan::failover::{Failover, Site};
+use crate::plan::failover::{Agent, Failover, Site};
 use crate::record::Record;
 use crate::runtime::hosts::groups::{Groups, News, Token, token};
 use crate::util::sort::StableSort;
@@ -324,6 +325,17 @@ impl Prepared {
 
 fn failovers<P: Borrow<Plan>>(plans: &[P]) -> impl Iterator<Item = &Failover> {
     plans.iter().filter_map(|plan| plan.borrow().failover.as_ref())
+}
+
+/// Returns the fence agents of these groups, without duplicates.
+fn fence_agents<'f>(failovers: impl Iterator<Item = &'f Failover>) -> Vec<Agent> {
+    let mut agents = Vec::new();
+    for agent in failovers.flat_map(|failover| &failover.agents) {
+        if !agents.contains(agent) {
+            agents.push(agent.clone());
+        }
+    }
+    agents
 }
 
 /// Builds the engine's configuration for this node. All its groups have the same timing profile, which

@@ -21,6 +21,7 @@ use woodward_engine::cluster::{Absence, Epoch, Fact, Fenced, Group, Name, Sight,
 use super::messages;
 use super::survival::{EtcdState, Evidence};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
+use crate::cluster::lookup::sight;
 use crate::record::analysis::condition::{Condition, ProblemKind};
 use crate::runtime::recovery::applied::Source;
 pub(super) use release::ReleaseChange;
@@ -93,10 +94,6 @@ fn is_failover(why: &Why) -> bool {
         Why::First | Why::Moved(_) | Why::Drained(_) | Why::Left | Why::Failback | Why::Follows(_) => false,
         Why::Stopped(_) | Why::Broken(_) => false,
     }
-}
-
-fn sight(view: &View, node: &Name) -> Sight {
-    view.seen.iter().find(|(name, _)| name == node).map_or(Sight::Absent, |(_, sight)| *sight)
 }
 
 fn is_alive(view: &View, node: &Name) -> bool {

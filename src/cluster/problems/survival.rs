@@ -10,6 +10,7 @@ use woodward_engine::cluster::{Key, Name, Value};
 
 use super::{CERTAIN, GENERAL, after, texts};
 use crate::alert::monitor::finding::{Survey, key_of};
+use crate::cluster::lookup::node_of;
 use crate::cluster::survival::obstacle::Obstacle;
 use crate::cluster::survival::self_check::Published;
 use crate::cluster::survival::{Evidence, lack_of};
@@ -129,11 +130,7 @@ pub(super) fn survey(evidence: Evidence<'_>) -> Survey {
 fn faults_without_a_group(evidence: Evidence<'_>, nodes: &[&Name]) -> Vec<Obstacle> {
     let view = evidence.view;
     // A group that stays with a dead node has a critical problem, which names the node.
-    let has_group = |node: &Name| {
-        view.groups
-            .iter()
-            .any(|it| view.register.owner(&it.name).is_some_and(|(_, it)| it.node.as_ref() == Some(node)))
-    };
+    let has_group = |node: &Name| view.groups.iter().any(|it| node_of(view, &it.name) == Some(node));
     let absences = nodes.iter().filter(|node| !has_group(node)).filter_map(|node| evidence.absence(node));
     let mut found: Vec<Obstacle> = absences.filter(|absence| matches!(absence, Obstacle::Dead(_))).collect();
 

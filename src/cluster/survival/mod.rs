@@ -29,6 +29,7 @@ use woodward_engine::cluster::release::Comparison;
 use woodward_engine::cluster::{Fencing, Foreseen, Group, Name, Register, Sight, View};
 
 use super::store::etcd::inventory::{Contact, Inventory, Voter};
+use crate::cluster::lookup::{is_in_phase, node_of, sight};
 use crate::record::format::rfc3339;
 use crate::util::sort::CollectMap;
 use obstacle::Obstacle;
@@ -144,14 +145,7 @@ pub(super) fn last_owner<'r>(register: &'r Register, group: &Name) -> Option<&'r
 
 /// Returns whether a group is up on this node.
 pub(super) fn is_active_here(view: &View, group: &Name) -> bool {
-    let Some((epoch, owner)) = view.register.owner(group) else { return false };
-
-    view.term.is_some()
-        && owner.node.as_ref() == Some(&view.me)
-        && view
-            .register
-            .state(group)
-            .is_some_and(|state| state.epoch == epoch && state.phase == Phase::Active)
+    view.term.is_some() && node_of(view, group) == Some(&view.me) && is_in_phase(view, group, Phase::Active)
 }
 
 /// Returns the obstacle that a node has found on its own host, if any.
@@ -325,7 +319,7 @@ impl Evidence<'_> {
         let mut found = Vec::from_iter(release_obstacle(register, &group.name, standby, host));
 
         let patience = register.member(standby).map(|member| member.timing.beat * 4);
-        if let (Sight::Fresh { at }, Some(patience)) = (self.sight(standby), patience)
+        if let (Sight::Fresh { at }, Some(patience)) = (sight(self.view, standby), patience)
             && *standby != self.view.me
             && self.view.now.since(at) > patience
         {
@@ -350,7 +344,7 @@ impl Evidence<'_> {
         // A node that is leaving announces that it has no trees.
         let is_leaving = register.member(node).is_none_or(|member| member.groups.is_empty());
 
-        match self.sight(node) {
+        match sight(self.view, node) {
             _ if register.drained(node).is_some() => Some(Obstacle::Drained(node.clone())),
             _ if is_leaving => Some(Obstacle::Left(node.clone())),
             _ if self.is_alive(node) => None,
@@ -359,15 +353,11 @@ impl Evidence<'_> {
         }
     }
 
-    fn sight(&self, node: &Name) -> Sight {
-        self.view.seen.iter().find(|(name, _)| name == node).map_or(Sight::Absent, |(_, sight)| *sight)
-    }
-
     pub(super) fn is_alive(&self, node: &Name) -> bool {
         if *node == self.view.me {
             self.view.term.is_some()
         } else {
-            matches!(self.sight(node), Sight::Fresh { .. })
+            matches!(sight(self.view, node), Sight::Fresh { .. })
         }
     }
 

@@ -10,9 +10,8 @@ use woodward_engine::cluster::{Effect, Epoch, Event, Fact, Name, Request};
 use super::{Requester, Task, explains_silence};
 use crate::cluster::runner::RunnerMessage;
 use crate::cluster::store::StoreError;
-use crate::cluster::{deferral, failovers, fence};
+use crate::cluster::{deferral, failovers, fence, fence_agents};
 use crate::os::clock;
-use crate::plan::failover::Agent;
 use crate::runtime::command;
 use crate::util::task::boxed;
 
@@ -134,12 +133,7 @@ impl Task {
     fn fence(&mut self, node: Name, groups: &[Name]) {
         let plans = self.dispatcher.plan_headers();
         let of_groups = failovers(&plans).filter(|failover| groups.contains(&failover.group.name));
-        let mut agents: Vec<Agent> = Vec::new();
-        for agent in of_groups.flat_map(|failover| &failover.agents) {
-            if !agents.contains(agent) {
-                agents.push(agent.clone());
-            }
-        }
+        let agents = fence_agents(of_groups);
         let os = self.os.clone();
         let heard = self.event_sender.clone();
         let record = self.record.clone();

@@ -12,6 +12,7 @@ use super::TIMEOUT;
 use super::condition::in_failsafe_mode;
 use super::sheet::Foretold;
 use crate::cluster::Handle;
+use crate::cluster::lookup::{is_in_phase, node_of};
 use crate::control::message::Problem;
 use crate::util::report::Code;
 
@@ -30,12 +31,7 @@ fn promised_groups(handle: &Handle) -> Vec<(Name, Name)> {
 }
 
 fn is_retained(view: &View, group: &Name) -> bool {
-    let Some((epoch, owner)) = view.register.owner(group) else { return false };
-    owner.node.is_some()
-        && view
-            .register
-            .state(group)
-            .is_some_and(|state| state.epoch == epoch && state.phase == Phase::Stopped)
+    node_of(view, group).is_some() && is_in_phase(view, group, Phase::Stopped)
 }
 
 /// Returns why a request cannot be carried out for lack of etcd, and a hint.
@@ -45,7 +41,7 @@ fn obstacle(handle: &Handle, request: &Request) -> Option<(String, String)> {
 
     if let Request::Start { group } = request
         && is_retained(&view, group)
-        && view.register.owner(group).is_some_and(|(_, owner)| owner.node.as_ref() == Some(me))
+        && node_of(&view, group) == Some(me)
     {
         return None;
     }

@@ -5,6 +5,7 @@ use woodward_engine::cluster::failsafe::Status;
 
 use super::sheet::Foretold;
 use crate::cluster::Handle;
+use crate::cluster::lookup::node_of;
 use crate::cluster::survival::Evidence;
 use crate::cluster::survival::obstacle::Obstacle;
 
@@ -48,8 +49,7 @@ pub(super) fn with_obstacles(handle: &Handle, dead: &[Name], mut forecasts: Vec<
     };
 
     for (node, _) in view.seen.iter().filter(|(node, _)| !dead.contains(node)) {
-        let is_here =
-            |group: &&Name| view.register.owner(group).is_some_and(|(_, it)| it.node.as_ref() == Some(node));
+        let is_here = |group: &&Name| node_of(&view, group) == Some(node);
         let groups =
             || view.register.member(node).into_iter().flat_map(|member| &member.groups).filter(is_here);
         // All groups of a node share one lease.

@@ -10,6 +10,7 @@ use woodward_engine::cluster::release::Comparison;
 use woodward_engine::cluster::{Absence, Fenced, Fencing, Foreseen, Group, Key, Name, Sight, Timing, View};
 
 use crate::cluster::looks::Look;
+use crate::cluster::lookup::{node_of, sight};
 use crate::cluster::messages;
 use crate::cluster::store::Seat;
 use crate::control::older;
@@ -393,9 +394,8 @@ fn group_names(view: &View) -> Vec<Name> {
 /// A node whose heartbeats are missing is not reported as alive. It may still be running, during a pause or
 /// because this node is the one cut off, but that cannot be known.
 fn observed_state(view: &View, name: &Name, now: Time) -> (Seen, Option<u64>) {
-    let sight = view.seen.iter().find(|(node, _)| node == name).map_or(Sight::Absent, |(_, sight)| *sight);
     let timing = view.register.member(name).map_or(Timing::NORMAL, |member| member.timing);
-    match sight {
+    match sight(view, name) {
         _ if *name == view.me && view.term.is_some() => (Seen::Alive, None),
         _ if *name == view.me => (Seen::Absent, None),
         Sight::Fresh { at } if now.since(at) >= timing.wait.min(timing.beat * 10) => {
@@ -461,8 +461,7 @@ fn node_status(view: &View, name: &Name, now: Time) -> Node {
         Fenced::Tried => "tried",
         Fenced::Failed(_) => "failed",
     });
-    let has =
-        |group: &Name| view.register.owner(group).is_some_and(|(_, owner)| owner.node.as_ref() == Some(name));
+    let has = |group: &Name| node_of(view, group) == Some(name);
     let timing = member.map(|member| member.timing);
     Node {
         name: name.to_string(),

@@ -18,7 +18,7 @@ use super::machine::Cluster;
 use super::owners::TransactionDraft;
 use super::register::Member;
 use super::term::ActiveTerm;
-use super::transactions::{PendingTransaction, Purpose};
+use super::transactions::Purpose;
 use super::{Condition, Effect, Key, Timing, Transaction, Value, Write};
 use crate::interface::time::Time;
 use std::time::Duration;
@@ -143,13 +143,7 @@ impl Cluster {
         };
         let id = self.commit(transaction, false, effects);
         self.pending.retain(|p| p.what != Purpose::Announce);
-        self.pending.push(PendingTransaction {
-            id,
-            sent: self.now,
-            seen: self.seen,
-            under: 0,
-            what: Purpose::Announce,
-        });
+        self.expect_result(id, Purpose::Announce);
 
         let now = self.now;
         if let Some(standing) = self.active_term_mut() {

@@ -9,7 +9,7 @@ use super::machine::Cluster;
 use super::owners::TransactionDraft;
 use super::place::{Obstacle, Presence};
 use super::register::{Off, Order, Owner, Pause, Why, Wish};
-use super::transactions::{PendingTransaction, Purpose};
+use super::transactions::Purpose;
 use super::{Condition, Effect, Key, Name, Request, Transaction, Value, Write};
 use crate::interface::event::ReqId;
 use std::collections::BTreeSet;
@@ -58,13 +58,7 @@ impl Cluster {
             Ok(transaction) => {
                 self.removing.extend(rest.map(|node| (id, node)));
                 let number = self.commit(transaction, false, effects);
-                self.pending.push(PendingTransaction {
-                    id: number,
-                    sent: self.now,
-                    seen: self.seen,
-                    under: 0,
-                    what: Purpose::Request(id),
-                });
+                self.expect_result(number, Purpose::Request(id));
             }
             Err(why) => effects.push(Effect::Reply { id, result: Err(why) }),
         }
@@ -302,8 +296,7 @@ impl Cluster {
         }
         let number = self.next_id();
         effects.push(Effect::Raise { id: number, beyond: self.seen });
-        let what = Purpose::Request(id);
-        self.pending.push(PendingTransaction { id: number, sent: self.now, seen: self.seen, under: 0, what });
+        self.expect_result(number, Purpose::Request(id));
     }
 
     /// Replies to the requests whose writes the watch has delivered, or continues them if they need another

@@ -248,13 +248,7 @@ impl Cluster {
         let conditions = vec![Condition::At(key.clone(), self.register.revision_of(&key))];
 
         let id = self.commit(Transaction { conditions, writes }, false, effects);
-        self.pending.push(PendingTransaction {
-            id,
-            sent: self.now,
-            seen: self.seen,
-            under: 0,
-            what: Purpose::Join,
-        });
+        self.expect_result(id, Purpose::Join);
 
         self.config.after = term;
         self.membership = Membership::Joining { id, sent: self.now, term };
@@ -542,13 +536,7 @@ impl Cluster {
 
         let id = self.commit(transaction, false, effects);
         self.pending.retain(|p| p.what != Purpose::Leave);
-        self.pending.push(PendingTransaction {
-            id,
-            sent: self.now,
-            seen: self.seen,
-            under: 0,
-            what: Purpose::Leave,
-        });
+        self.expect_result(id, Purpose::Leave);
         self.wake_at(self.now + hold);
     }
 

@@ -90,9 +90,14 @@ impl Cluster {
     ) {
         let id = self.commit(transaction, false, effects);
         self.pending.retain(|p| p.what != what);
-        self.pending.push(PendingTransaction { id, sent: self.now, seen: self.seen, under: 0, what });
+        self.expect_result(id, what);
         *slot(self) = SlotState::Sent { id, since: self.now };
         self.wake_at(self.now + self.config.timing.hold);
+    }
+
+    /// Adds a transaction that has just been sent to the pending ones. It must not be a heartbeat.
+    pub(super) fn expect_result(&mut self, id: u64, what: Purpose) {
+        self.pending.push(PendingTransaction { id, sent: self.now, seen: self.seen, under: 0, what });
     }
 
     pub(super) fn handle_transaction_result(&mut self, id: u64, answer: Answer, effects: &mut Vec<Effect>) {
