@@ -574,30 +574,12 @@ fn replay_rows<'a>(stored: &[&'a LastRow], facts: impl Iterator<Item = &'a FactL
 
     mark_waiting_followers(&mut folded);
 
-    let mut rows: HashMap<&str, ChildState> =
-        folded.into_iter().map(|(path, folded)| (path, folded.row)).collect();
-    let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
-    let mut tops = Vec::new();
-    for path in order {
-        match format::parent(path).filter(|parent| rows.contains_key(parent)) {
-            Some(parent) => children.entry(parent).or_default().push(path),
-            None => tops.push(path),
-        }
+    for parent in order.iter().filter_map(|path| format::parent(path)) {
+        folded.entry(parent).and_modify(|supervisor| supervisor.row.kind = Kind::Supervisor);
     }
 
-    let mut sorted = Vec::with_capacity(rows.len());
-    let mut stack: Vec<&str> = tops.into_iter().rev().collect();
-    while let Some(path) = stack.pop() {
-        let below = children.remove(path);
-        if let Some(mut row) = rows.remove(path) {
-            if below.is_some() {
-                row.kind = Kind::Supervisor;
-            }
-            sorted.push(row);
-        }
-        stack.extend(below.into_iter().flatten().rev());
-    }
-    sorted
+    let sorted = format::in_tree_order(order.iter().copied());
+    sorted.into_iter().filter_map(|path| Some(folded.remove(path)?.row)).collect()
 }
 
 /// Gives the children that an operator's stop has taken down through their `restart_with` the cause that the

@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use woodward_engine::spec::{self, Children, Exhausted, Kind, Restart, Strategy};
-use woodward_engine::{Effect, Engine, Event, Exit, Gen, Key, ReqId, Time, Verb, What};
+use woodward_engine::{Effect, Engine, Event, Exit, Gen, ReqId, Time, Verb, What};
+
+use super::outline;
+use crate::util::sort::CollectMap;
 
 /// How far ahead the prediction looks, in virtual time.
 const HORIZON: Duration = Duration::from_secs(3600);
@@ -29,8 +32,7 @@ pub struct Outcome {
 /// too many steps.
 pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
     let failing: HashSet<&str> = failing.iter().map(String::as_str).collect();
-    let mut workers = BTreeMap::new();
-    collect_workers(&tree.root, &mut workers);
+    let workers = outline::workers(&tree.root).into_iter().map(|worker| (worker.key, worker)).collect_map();
 
     let mut engine = Engine::new();
     let mut now = Time(0);
@@ -108,15 +110,6 @@ fn events_after_start(generation: Gen, worker: Option<&spec::Worker>, fails: boo
         (false, false) => life.push(Event::Ready { generation }),
     }
     life
-}
-
-fn collect_workers<'t>(supervisor: &'t spec::Supervisor, into: &mut BTreeMap<Key, &'t spec::Worker>) {
-    for child in super::outline::children(supervisor) {
-        match &child.kind {
-            Kind::Worker(worker) => drop(into.insert(worker.key, worker)),
-            Kind::Supervisor(inner) => collect_workers(inner, into),
-        }
-    }
 }
 
 /// Returns the path of each `one_for_one` supervisor, with the services that share its restart budget.

@@ -1,9 +1,10 @@
 //! Derives properties of a plan without running it: the start order, which children restart together, and how
 //! long starting and stopping can take.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, after};
+use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, Tree, Worker, after};
 #[cfg(feature = "full")]
 use woodward_engine::spec::{Restart, Strategy};
 
@@ -12,6 +13,34 @@ use super::{Plan, WorkerPlan};
 /// Returns the children of a supervisor. A template counts as one child.
 pub fn children(supervisor: &Supervisor) -> &[Child] {
     supervisor.list()
+}
+
+/// Returns the specification of every child of a tree, by path.
+pub(crate) fn children_by_path(tree: &Tree) -> HashMap<String, &Child> {
+    let mut found = HashMap::new();
+    let mut open = vec![(tree.id.to_string(), &tree.root)];
+    while let Some((above, supervisor)) = open.pop() {
+        for child in supervisor.list() {
+            let path = format!("{above}/{}", child.id);
+            if let Kind::Supervisor(below) = &child.kind {
+                open.push((path.clone(), below));
+            }
+            found.insert(path, child);
+        }
+    }
+    found
+}
+
+/// Returns all workers below a supervisor, in the order of the tree.
+pub(crate) fn workers(supervisor: &Supervisor) -> Vec<&Worker> {
+    let mut found = Vec::new();
+    for child in supervisor.list() {
+        match &child.kind {
+            Kind::Worker(worker) => found.push(worker),
+            Kind::Supervisor(inner) => found.extend(workers(inner)),
+        }
+    }
+    found
 }
 
 /// Returns the start wave of each child, counting from 1. In listed order, it is the child's position. In

@@ -1,7 +1,7 @@
 //! Formats times, signals and exit statuses for all messages, and splits paths.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, btree_map};
+use std::collections::{BTreeMap, HashMap, HashSet, btree_map};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -94,6 +94,27 @@ pub fn parent(path: &str) -> Option<&str> {
 /// Returns whether `path` equals `above` or is below it. Every path is below the empty path.
 pub fn is_within(path: &str, above: &str) -> bool {
     above.is_empty() || ChildPath::new(path).is_within(above)
+}
+
+/// Sorts distinct paths so that each supervisor precedes its children. Siblings keep their order.
+pub(crate) fn in_tree_order<'p>(paths: impl Iterator<Item = &'p str> + Clone) -> Vec<&'p str> {
+    let known: HashSet<&str> = paths.clone().collect();
+    let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
+    let mut tops = Vec::new();
+    for path in paths {
+        match parent(path).filter(|above| known.contains(above)) {
+            Some(above) => children.entry(above).or_default().push(path),
+            None => tops.push(path),
+        }
+    }
+
+    let mut sorted = Vec::with_capacity(known.len());
+    let mut stack: Vec<&str> = tops.into_iter().rev().collect();
+    while let Some(path) = stack.pop() {
+        sorted.push(path);
+        stack.extend(children.remove(path).into_iter().flatten().rev());
+    }
+    sorted
 }
 
 /// Returns a range of sorted keys that includes `path`, everything below it, and few others. Callers filter

@@ -14,13 +14,13 @@
 
 use std::collections::BTreeMap;
 
-use woodward_engine::spec::{Child, Children, Kind, Ready, Restart, Supervisor, Worker};
+use woodward_engine::spec::{Children, Kind, Ready, Restart, Worker};
 
 use super::all_deviations::{self, Occurrence, Weight};
 use super::{
     Choice, Deviation, Error, Mode, Options, Rendering, Section, Unit, escape, native, refuse, supervised,
 };
-use crate::plan::{Plan, Probe, WorkerPlan, cut};
+use crate::plan::{Plan, Probe, WorkerPlan, cut, outline};
 use crate::util::sort::{CollectMap, StableSort};
 
 /// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others are
@@ -176,17 +176,7 @@ pub(super) fn enclosing_supervisor(shown: &Plan, path: &str) -> String {
 /// Returns whether the subtree contains an essential worker. Its exit stops the whole tree, which a
 /// supervised subtree cannot do.
 fn has_essential(plan: &Plan, path: &str) -> bool {
-    fn below(supervisor: &Supervisor) -> bool {
-        let children = match &supervisor.children {
-            Children::List(children) => children.as_slice(),
-            Children::Template(child) => std::slice::from_ref(&**child),
-        };
-        children.iter().any(|Child { kind, .. }| match kind {
-            Kind::Worker(worker) => worker.essential,
-            Kind::Supervisor(inner) => below(inner),
-        })
-    }
-    cut::at(plan, path).is_ok_and(|cut| below(&cut.tree.root))
+    cut::at(plan, path).is_ok_and(|cut| outline::workers(&cut.tree.root).iter().any(|it| it.essential))
 }
 
 /// Builds the worker that represents a supervised subtree to its parent.

@@ -13,6 +13,7 @@ use super::{Applier, Forecast, PathForecast, Proposal, Purpose, Refused, What};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::plan::diff::{self, Effect};
+use crate::plan::outline::children_by_path;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::Marks;
 use crate::record::format::{self, parent};
@@ -30,22 +31,6 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the paths of the one-shots that have the key.
 fn marked(plan: &Plan) -> HashSet<&str> {
     plan.workers.iter().filter(|worker| worker.apply_first).map(|worker| worker.path.as_str()).collect()
-}
-
-/// Returns the specification of every child of a tree, by path.
-fn children(tree: &spec::Tree) -> HashMap<String, &spec::Child> {
-    let mut found = HashMap::new();
-    let mut open = vec![(tree.id.to_string(), &tree.root)];
-    while let Some((above, supervisor)) = open.pop() {
-        for child in supervisor.list() {
-            let path = format!("{above}/{}", child.id);
-            if let spec::Kind::Supervisor(below) = &child.kind {
-                open.push((path.clone(), below));
-            }
-            found.insert(path, child);
-        }
-    }
-    found
 }
 
 /// Returns whether an apply changes or adds a child, as far as the engine can tell.
@@ -72,7 +57,7 @@ fn due(
     forecast: &Forecast,
     differs: &HashMap<String, bool>,
 ) -> Vec<String> {
-    let specs = children(&plan.tree);
+    let specs = children_by_path(&plan.tree);
     let by_path: HashMap<&str, &PathForecast> =
         forecast.paths.iter().map(|path| (&*path.path, path)).collect();
 
@@ -173,7 +158,7 @@ impl Applier<'_> {
     async fn changed_since_their_run(&self, proposal: &Proposal) -> Result<HashMap<String, bool>, Refused> {
         let is_oneshot =
             |child: &spec::Child| matches!(&child.kind, spec::Kind::Worker(worker) if worker.oneshot);
-        let all = children(&proposal.plan.tree).into_iter().filter(|(_, child)| is_oneshot(child));
+        let all = children_by_path(&proposal.plan.tree).into_iter().filter(|(_, child)| is_oneshot(child));
         let paths = all.map(|(path, _)| path).collect();
         let (answer, answered) = oneshot::channel();
         self.runtime.inbox.post(Input::ApplyStep(Box::new(ApplyStep::AlreadyRun { paths, answer })));
@@ -226,7 +211,7 @@ impl Applier<'_> {
     async fn run_first(&self, attempt: Attempt<'_>, path: &str) -> Result<(), Refused> {
         let Attempt { id, proposal: Proposal { plan, revision, .. }, who } = attempt;
         let worker = plan.workers.iter().find(|worker| worker.path == path);
-        let kind = children(&plan.tree).get(path).map(|child| &child.kind);
+        let kind = children_by_path(&plan.tree).get(path).map(|child| &child.kind);
         let (Some(worker), Some(spec::Kind::Worker(spec))) = (worker, kind) else { return Ok(()) };
 
         let mut abort = self.progress.abort_signal(id);

@@ -449,17 +449,8 @@ enum Spec<'p> {
 }
 
 fn specs(tree: &spec::Tree) -> BTreeMap<String, Spec<'_>> {
-    fn collect<'p>(above: &str, supervisor: &'p spec::Supervisor, into: &mut BTreeMap<String, Spec<'p>>) {
-        for child in outline::children(supervisor) {
-            let path = format!("{above}/{}", child.id);
-            if let spec::Kind::Supervisor(below) = &child.kind {
-                collect(&path, below, into);
-            }
-            into.insert(path, Spec::Child(child));
-        }
-    }
     let mut all = BTreeMap::from([(tree.id.to_string(), Spec::Root(tree))]);
-    collect(&tree.id, &tree.root, &mut all);
+    all.extend(outline::children_by_path(tree).into_iter().map(|(path, child)| (path, Spec::Child(child))));
     all
 }
 

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use woodward_engine::Time;
-use woodward_engine::spec::{Children, Kind, Supervisor, Tree};
+use woodward_engine::spec::{Kind, Supervisor, Tree};
 use woodward_engine::trial::MIN_UPTIME;
 
 use crate::plan::ChildPath;
@@ -155,11 +155,7 @@ impl Uptimes {
             self.otp_supervisors.insert(path.to_owned());
         }
 
-        let children = match &supervisor.children {
-            Children::List(children) => children.as_slice(),
-            Children::Template(template) => std::slice::from_ref(&**template),
-        };
-        for child in children {
+        for child in supervisor.list() {
             let own_path = || format!("{path}/{}", child.id);
             match &child.kind {
                 Kind::Supervisor(below) => self.collect(&own_path(), below),

@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use woodward_engine::effect::TreeEnd;
-use woodward_engine::spec::{self, Kind};
+use woodward_engine::spec;
 use woodward_engine::view::State;
 use woodward_engine::{
     Effect, Engine, Event, Exit, Fact, FailedStart, Gen, Key, PathId, Reason, ReqId, Time, Verb,
 };
 
 use super::fault::{FaultKind, SimulatedFault};
-use crate::plan::{Plan, WorkerPlan};
+use crate::plan::{Plan, WorkerPlan, outline};
 use crate::record::events::external;
 use crate::record::events::fact::{Extras, FactContext, FactLine};
 
@@ -62,8 +62,7 @@ struct PendingFault {
 impl<'p> World<'p> {
     /// Creates a simulation of a tree that has not been started yet.
     pub fn new(plan: &'p Plan) -> World<'p> {
-        let mut workers = HashMap::new();
-        collect_workers(&plan.tree.root, &mut workers);
+        let workers = outline::workers(&plan.tree.root).into_iter().map(|it| (it.key, it)).collect();
         World {
             plan,
             workers,
@@ -301,14 +300,5 @@ impl<'p> World<'p> {
             external::reword(&mut line, fact.what, None);
         }
         self.facts.push(line);
-    }
-}
-
-fn collect_workers<'p>(supervisor: &'p spec::Supervisor, into: &mut HashMap<Key, &'p spec::Worker>) {
-    for child in crate::plan::outline::children(supervisor) {
-        match &child.kind {
-            Kind::Worker(worker) => drop(into.insert(worker.key, worker)),
-            Kind::Supervisor(inner) => collect_workers(inner, into),
-        }
     }
 }

@@ -90,17 +90,24 @@ pub fn page(page: &Page<'_>) -> String {
 /// Formats the page without the suggested commands, which need a daemon.
 pub(crate) fn tables(page: &Page<'_>) -> String {
     let mut out = String::new();
-    let mut rest = page.rows;
-    while let Some(top) = rest.first() {
-        let end = rest.iter().position(|row| !is_within(&row.path, &top.path)).unwrap_or(rest.len());
-        let (tree, others) = rest.split_at(end);
+    for tree in subtrees(page.rows) {
         if !out.is_empty() {
             out.push('\n');
         }
         page.write_tree(tree, &mut out);
-        rest = others;
     }
     out
+}
+
+/// Splits rows into groups of one row and its descendants.
+fn subtrees(mut rows: &[ChildState]) -> Vec<&[ChildState]> {
+    let mut subtrees = Vec::new();
+    while let Some(top) = rows.first() {
+        let end = rows.iter().position(|row| !is_within(&row.path, &top.path)).unwrap_or(rows.len());
+        subtrees.push(&rows[..end]);
+        rows = &rows[end..];
+    }
+    subtrees
 }
 
 /// Returns the colour in which a condition is displayed.
@@ -440,14 +447,7 @@ impl Page<'_> {
     /// Appends table rows for all descendants of `rows[0]`. In a large group, the healthy children share one
     /// row.
     fn add_child_rows(&self, rows: &[ChildState], depth: usize, entries: &mut Vec<TableRow>) {
-        let mut subtrees = Vec::new();
-        let mut rest = &rows[1..];
-        while let Some(top) = rest.first() {
-            let end = rest.iter().position(|row| !is_within(&row.path, &top.path)).unwrap_or(rest.len());
-            let (subtree, others) = rest.split_at(end);
-            subtrees.push(subtree);
-            rest = others;
-        }
+        let subtrees = subtrees(&rows[1..]);
 
         let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all && self.columns != UNLIMITED;
         let quiet = |subtree: &[ChildState]| {

@@ -125,7 +125,7 @@ impl<'p> Layout<'p> {
         });
 
         if let NodeKind::Supervisor(supervisor) = kind {
-            for child in children(supervisor) {
+            for child in supervisor.list() {
                 let path = format!("{}/{}", self.nodes[at].path, child.id);
                 let what = match &child.kind {
                     Kind::Supervisor(below) => NodeKind::Supervisor(below),
@@ -296,12 +296,5 @@ impl Node<'_> {
     /// Returns the state directory relative to the runtime directory, for `RuntimeDirectory=`.
     pub fn relative_state_dir(&self) -> String {
         format!("woodward-units/{}", self.state_dir_name())
-    }
-}
-
-fn children(supervisor: &Supervisor) -> &[Child] {
-    match &supervisor.children {
-        Children::List(list) => list,
-        Children::Template(template) => std::slice::from_ref(template),
     }
 }

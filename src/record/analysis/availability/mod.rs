@@ -29,12 +29,11 @@ mod tests;
 pub(crate) mod timeline;
 
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::record::events::fact::FactLine;
-use crate::record::format::{is_within, parent};
+use crate::record::format::{in_tree_order, is_within};
 use timeline::{Span, Timelines};
 
 /// The windows over which availability targets are evaluated, as a name and a length in milliseconds.
@@ -155,7 +154,7 @@ pub(crate) fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availabil
     let begin = lines.begin;
     let since = asked.since.unwrap_or(begin).clamp(begin, asked.now.max(begin));
     let mut rows = Vec::new();
-    for path in paths_in_tree_order(lines) {
+    for path in in_tree_order(lines.order.iter().map(String::as_str)) {
         if !is_within(path, asked.path) {
             continue;
         }
@@ -217,24 +216,4 @@ fn figures_with_goals(
         }
     });
     Figures { supervisor, goals: goals.collect(), ..figures::summarize(path, spans, since, now) }
-}
-
-/// Returns all paths, with supervisors before their children and otherwise in order of first appearance.
-fn paths_in_tree_order(lines: &Timelines) -> Vec<&str> {
-    let known: HashSet<&str> = lines.order.iter().map(String::as_str).collect();
-    let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
-    let mut tops = Vec::new();
-    for path in &lines.order {
-        match parent(path).filter(|above| known.contains(above)) {
-            Some(above) => children.entry(above).or_default().push(path),
-            None => tops.push(path.as_str()),
-        }
-    }
-    let mut sorted = Vec::with_capacity(lines.order.len());
-    let mut stack: Vec<&str> = tops.into_iter().rev().collect();
-    while let Some(path) = stack.pop() {
-        sorted.push(path);
-        stack.extend(children.remove(path).into_iter().flatten().rev());
-    }
-    sorted
 }

@@ -4,8 +4,8 @@
 use serde::Serialize;
 
 use super::timeline::{Condition, Span, Timelines};
-use super::{Asked, figures, paths_in_tree_order, timeline_for};
-use crate::record::format::is_within;
+use super::{Asked, figures, timeline_for};
+use crate::record::format::{in_tree_order, is_within};
 
 /// The number of slots in a strip. Over a day, each is half an hour long.
 const SLOTS: usize = 48;
@@ -33,7 +33,8 @@ pub(crate) fn strips(timelines: &Timelines, asked: &Asked<'_>) -> Vec<Strip> {
         let slots = slots(&spans, since, asked.now);
         Strip { path: figures.path, slots, ratio: figures.ratio, interruptions: figures.interruptions }
     };
-    paths_in_tree_order(timelines).into_iter().filter(|path| is_within(path, asked.path)).map(strip).collect()
+    let paths = in_tree_order(timelines.order.iter().map(String::as_str));
+    paths.into_iter().filter(|path| is_within(path, asked.path)).map(strip).collect()
 }
 
 fn slots(spans: &[Span], since: u64, until: u64) -> String {
