@@ -18,7 +18,7 @@ use nix::fcntl::OFlag;
 
 use crate::control::message::Problem;
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
-use crate::plan::{Identity, KillMode, Stdin};
+use crate::plan::KillMode;
 use crate::util::input::{READ_TIMEOUT, hang};
 use crate::util::report::{self, Code, Failure, end};
 
@@ -92,19 +92,9 @@ pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
 
     let (sender, mut events) = tokio::sync::mpsc::unbounded_channel();
     let generation = clock::wall();
+    let command = [program, "trial".to_owned()].into_iter().chain(arguments).collect();
     os.launch(Launch {
-        program: Arc::new(Program {
-            path: NAME.into(),
-            command: [program, "trial".to_owned()].into_iter().chain(arguments).collect(),
-            environment: Arc::new(crate::os::own_environment().collect()),
-            identity: Identity::default(),
-            working_directory: None,
-            directories: Vec::new(),
-            stdin: Stdin::Null,
-            resources: Default::default(),
-            sandbox: Default::default(),
-            bound: Default::default(),
-        }),
+        program: Arc::new(Program::plain(NAME, command)),
         generation,
         role: Role::Main,
         additions: Vec::new(),

@@ -598,6 +598,24 @@ pub struct Program {
     pub bound: Bound,
 }
 
+impl Program {
+    /// Returns a program that runs with woodward's user and environment, without input, limits or a sandbox.
+    pub(crate) fn plain(path: &str, command: Vec<String>) -> Program {
+        Program {
+            path: path.into(),
+            command,
+            environment: Arc::new(own_environment().collect()),
+            identity: Identity::default(),
+            working_directory: None,
+            directories: Vec::new(),
+            stdin: Stdin::Null,
+            resources: Resources::default(),
+            sandbox: Sandbox::default(),
+            bound: Bound::default(),
+        }
+    }
+}
+
 /// A request to start one process in the cgroup of a service's generation.
 pub struct Launch {
     /// The program to execute.

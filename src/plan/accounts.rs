@@ -31,6 +31,16 @@ pub use etc_files::{group, groups_of, login, user, user_numbered};
 #[cfg(feature = "full")]
 pub use name_service::{group, groups_of, login, user, user_numbered};
 
+/// Returns the user with this UID if `text` is a number, and otherwise the user with this name.
+pub(crate) fn user_by_name_or_id(text: &str) -> io::Result<Option<User>> {
+    text.parse().map_or_else(|_| user(text), user_numbered)
+}
+
+/// Returns the name of a user, or the UID as text if the lookup fails.
+pub(crate) fn name_or_id(uid: u32) -> String {
+    user_numbered(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
+}
+
 #[cfg(feature = "full")]
 mod name_service {
     use nix::errno::Errno;

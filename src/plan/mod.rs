@@ -574,6 +574,17 @@ pub struct Health {
     pub start_after: Duration,
 }
 
+#[cfg(feature = "full")]
+impl Health {
+    /// Returns the probe, if the check is one.
+    pub(crate) fn probe(&self) -> Option<&Probe> {
+        match &self.check {
+            Check::Probe(probe) => Some(probe),
+            Check::Fresh { .. } | Check::Watchdog(_) => None,
+        }
+    }
+}
+
 /// The test that a health check performs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Check {

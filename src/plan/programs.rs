@@ -35,9 +35,7 @@ impl Executor {
     /// Looks up the user of an identity. Returns `None` if the identity has no user or the user does not
     /// exist on this host.
     pub fn of(identity: &Identity) -> Option<Executor> {
-        let text = identity.user.as_deref()?;
-        let number: Option<u32> = text.parse().ok();
-        let user = number.map_or_else(|| accounts::user(text), accounts::user_numbered).ok().flatten()?;
+        let user = accounts::user_by_name_or_id(identity.user.as_deref()?).ok().flatten()?;
         let groups = accounts::groups_of(&user.name, user.gid).unwrap_or_else(|_| vec![user.gid]);
         Some(Executor { uid: user.uid, groups })
     }

@@ -17,7 +17,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
-use crate::plan::{Identity, KillMode, Stdin};
+use crate::plan::KillMode;
 use crate::record::format;
 use woodward_engine::Exit;
 
@@ -111,18 +111,7 @@ pub(crate) async fn run_with(
     // A launch can pass only descriptors from 3 up, so a shell moves descriptor 3 to standard input and then
     // executes the command.
     let script = ["/bin/sh", "-c", "exec \"$@\" <&3 3<&-", "sh"].map(str::to_owned);
-    let program = Program {
-        path: name.into(),
-        command: script.into_iter().chain(command.iter().cloned()).collect(),
-        environment: Arc::new(crate::os::own_environment().collect()),
-        identity: Identity::default(),
-        working_directory: None,
-        directories: Vec::new(),
-        stdin: Stdin::Null,
-        resources: Default::default(),
-        sandbox: Default::default(),
-        bound: Default::default(),
-    };
+    let program = Program::plain(name, script.into_iter().chain(command.iter().cloned()).collect());
     run_program(os, program, variables, vec![(3, Arc::new(read))], within).await
 }
 

@@ -63,8 +63,7 @@ fn send_here() -> Result<Vec<TestResult>, Failure> {
     let tester = tester_without_daemon(loaded).map_err(cannot)?;
 
     let uid = nix::unistd::geteuid().as_raw();
-    let operator =
-        accounts::user_numbered(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name);
+    let operator = accounts::name_or_id(uid);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
 
     Ok(runtime.map_err(|error| cannot(error.to_string()))?.block_on(tester.run(&operator)))

@@ -217,7 +217,7 @@ fn raise_limits(own: &Configuration) -> Result<(), String> {
 
 fn become_user(name: &str) -> Result<(), String> {
     let cannot = |why: &dyn std::fmt::Display| format!("cannot run as {name}: {why}");
-    let user = name.parse().map_or_else(|_| accounts::user(name), accounts::user_numbered);
+    let user = accounts::user_by_name_or_id(name);
     let user = user.map_err(|error| cannot(&error))?.ok_or_else(|| cannot(&"no such user"))?;
     if user.uid == unistd::geteuid().as_raw() {
         return Ok(());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::usage::{Host, Usage};
 use crate::plan::container::{Root, is_internal_hook};
 use crate::plan::programs::{self, DEFAULT_PATH};
-use crate::plan::{Check, Probe, WorkerPlan, accounts, command_line};
+use crate::plan::{Health, Probe, WorkerPlan, accounts, command_line};
 use crate::tree::named_files::had_files;
 use crate::util::input::hang;
 use crate::util::mounts::Mount;
@@ -235,10 +235,7 @@ impl<'a> Needs<'a> {
             }
             None => {
                 self.add_command(worker, &worker.command);
-                let health = worker.health.as_ref().and_then(|health| match &health.check {
-                    Check::Probe(probe) => Some(probe),
-                    _ => None,
-                });
+                let health = worker.health.as_ref().and_then(Health::probe);
                 for probe in worker.ready.iter().chain(health) {
                     if let Probe::Exec(command) = probe {
                         self.add_command(worker, command);

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::os::channels::listeners::Listeners;
 use crate::os::{TreeGroup, clock};
-use crate::plan::{Check, ChildPath, WorkerPlan, accounts, external, sockets};
+use crate::plan::{ChildPath, Health, WorkerPlan, accounts, external, sockets};
 use crate::runtime::probes::readiness::probed_address;
 use crate::util::fstab::{self, BareMounts};
 use crate::util::input::hang;
@@ -88,10 +88,7 @@ fn address_of(worker: &WorkerPlan) -> Option<SocketAddr> {
         sockets::Address::Stream(address) => Some(address.clone()),
         _ => None,
     });
-    let health = worker.health.as_ref().and_then(|health| match &health.check {
-        Check::Probe(probe) => Some(probe),
-        _ => None,
-    });
+    let health = worker.health.as_ref().and_then(Health::probe);
 
     sockets::Address::parse(&socket.or_else(|| worker.ready.iter().chain(health).find_map(probed_address))?)
         .ok()

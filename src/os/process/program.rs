@@ -173,9 +173,7 @@ pub fn group_number(text: &str) -> Result<u32, SpawnError> {
 /// Looks up a user by name or number. A number without a passwd entry yields a nameless user whose group ID
 /// is the same number.
 fn find_user(text: &str) -> Result<User, SpawnError> {
-    let number: Option<u32> = text.parse().ok();
-    let found = number.map_or_else(|| accounts::user(text), accounts::user_numbered);
-    match (found, number) {
+    match (accounts::user_by_name_or_id(text), text.parse().ok()) {
         (Ok(Some(user)), _) => Ok(user),
         (Ok(None), Some(number)) => Ok(User { name: String::new(), uid: number, gid: number }),
         (Ok(None), None) => Err(SpawnError::NoUser(text.to_owned())),

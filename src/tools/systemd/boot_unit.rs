@@ -193,8 +193,7 @@ impl BootUnit {
     /// Makes systemd start the units of an ordinary user at boot, and not only at the first login.
     pub(crate) fn linger(&self) -> Result<(), Failure> {
         let uid = geteuid().as_raw();
-        let user =
-            accounts::user_numbered(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name);
+        let user = accounts::name_or_id(uid);
         if self.scope == Scope::System || Path::new("/var/lib/systemd/linger").join(&user).exists() {
             return Ok(());
         }

@@ -50,7 +50,7 @@ fn runs_as_its_user(unit: &Unit, program: &str) -> bool {
 /// Returns whether the mode of a file keeps `user` from executing or entering it.
 fn is_closed_to(path: &Path, user: &str) -> bool {
     let Ok(file) = path.metadata() else { return false };
-    let account = user.parse().map_or_else(|_| accounts::user(user), accounts::user_numbered).ok().flatten();
+    let account = accounts::user_by_name_or_id(user).ok().flatten();
     let is_let_in = account.is_some_and(|account| {
         [0, file.uid()].contains(&account.uid) || account.gid == file.gid() && file.mode() & 0o010 != 0
     });

@@ -335,9 +335,8 @@ fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, dir
     let named = plan.identity.group.iter().chain(&plan.identity.supplementary_groups);
     user.groups.extend(named.filter_map(|name| name.parse().ok().or_else(|| accounts::group(name).ok()?)));
     if stat.st_uid != user.uid && !user.may_write(&stat) {
-        let name = |uid: u32| accounts::user_numbered(uid).ok().flatten().map_or(uid.to_string(), |u| u.name);
-        let owner = name(stat.st_uid);
-        let user = name(user.uid);
+        let owner = accounts::name_or_id(stat.st_uid);
+        let user = accounts::name_or_id(user.uid);
         // chown follows links, and the service may have made this one in order to get its target.
         let hint = match std::fs::canonicalize(directory) {
             Ok(target) if target != directory => {

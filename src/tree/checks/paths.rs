@@ -103,8 +103,6 @@ fn warn_unexpanded(vars: &mut Variables, plan: &WorkerPlan, span: Span, text: &s
 
 /// Returns the home directory of the service's `user`.
 fn home_directory(plan: &WorkerPlan) -> Option<String> {
-    let text = plan.identity.user.as_deref()?;
-    let number: Option<u32> = text.parse().ok();
-    let user = number.map_or_else(|| accounts::user(text), accounts::user_numbered).ok().flatten()?;
+    let user = accounts::user_by_name_or_id(plan.identity.user.as_deref()?).ok().flatten()?;
     accounts::login(user.uid).ok().flatten().map(|login| login.home)
 }

@@ -72,11 +72,7 @@ impl WorkerState {
         if let Some(Probe::Fd(number)) = &plan.ready {
             match self.newline_pipe() {
                 Ok(writer) => descriptors.push((*number, Arc::new(writer))),
-                Err(source) => {
-                    let step = format!("pipe for descriptor {number}");
-                    self.lock().main = MainProcess::SpawnFailed(SpawnError::Step { step, source }.into());
-                    return;
-                }
+                Err(source) => return self.fail_launch(format!("pipe for descriptor {number}"), source),
             }
         }
 
@@ -85,22 +81,14 @@ impl WorkerState {
                 descriptors.extend(self.error_descriptor());
                 match self.open_output(&mut descriptors) {
                     Ok(output) => output,
-                    Err(source) => {
-                        let step = "pipes for events".to_owned();
-                        self.lock().main = MainProcess::SpawnFailed(SpawnError::Step { step, source }.into());
-                        return;
-                    }
+                    Err(source) => return self.fail_launch("pipes for events", source),
                 }
             }
             Some(Ok(terminal)) => {
                 descriptors.push((0, terminal.clone()));
                 Some(terminal)
             }
-            Some(Err(source)) => {
-                let step = "pseudo-terminal".to_owned();
-                self.lock().main = MainProcess::SpawnFailed(SpawnError::Step { step, source }.into());
-                return;
-            }
+            Some(Err(source)) => return self.fail_launch("pseudo-terminal", source),
         };
 
         let mut program = self.up_to_date(self.child.program(self.first));
@@ -286,6 +274,11 @@ impl WorkerState {
             Some(Arc::new(OpenOptions::new().write(true).open("/dev/null").ok()?.into()))
         };
         Some((libc::STDERR_FILENO, self.child.stream.as_ref().and_then(Stream::errors).or_else(null)?))
+    }
+
+    /// Marks the main process as not started, because `step` of its preparation has failed.
+    fn fail_launch(&self, step: impl Into<String>, source: std::io::Error) {
+        self.lock().main = MainProcess::SpawnFailed(SpawnError::Step { step: step.into(), source }.into());
     }
 
     /// Runs `command` as helper `number` of this generation.

@@ -4,16 +4,13 @@
 //! They are the values of variables with a secret name, and whatever [`crate::util::secrets`] recognises in
 //! the check's arguments. The output of a failed check may repeat them in any form.
 
-use crate::plan::{Check, Health, Probe};
+use crate::plan::{Health, Probe};
 use crate::tree::{is_secret_name, secrets_among};
 
 /// Returns the secrets in the arguments of a readiness probe and a health check. `named` lists additional
 /// secret variables.
 pub(super) fn collect(probe: Option<&Probe>, health: Option<&Health>, named: &[String]) -> Vec<String> {
-    let checked = health.and_then(|health| match &health.check {
-        Check::Probe(probe) => Some(probe),
-        Check::Fresh { .. } | Check::Watchdog(_) => None,
-    });
+    let checked = health.and_then(Health::probe);
     let words: Vec<&str> = [probe, checked].into_iter().flatten().flat_map(probe_arguments).collect();
     // A shorter value, such as that of `SHLVL`, would match unrelated text.
     let variables =
