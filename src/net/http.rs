@@ -294,13 +294,8 @@ pub async fn whole(body: Incoming) -> Result<Bytes, String> {
 
 /// Formats an error with its chain of causes.
 fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text += &format!(": {error}");
-        cause = error.source();
-    }
-    text
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Returns whether traffic to this host name or address stays on this host.

@@ -6,6 +6,8 @@
 
 use std::ops::Range;
 
+use crate::util::values::is_variable_name;
+
 /// The error for syntax that only a shell could execute.
 #[derive(Debug, PartialEq)]
 pub struct NeedsShell {
@@ -216,10 +218,7 @@ fn needs_shell(range: Range<usize>, what: impl Into<String>) -> NeedsShell {
 
 /// Returns whether a shell would treat `word` as a `NAME=value` assignment before a command.
 fn is_assignment(word: &str) -> bool {
-    word.split_once('=').is_some_and(|(name, _)| {
-        name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-    })
+    word.split_once('=').is_some_and(|(name, _)| is_variable_name(name))
 }
 
 #[cfg(test)]

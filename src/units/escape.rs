@@ -16,7 +16,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use crate::util::values::encoding;
+use crate::util::values::{encoding, is_variable_name};
 
 /// Escapes `%` as `%%`, for a value in which systemd expands specifiers.
 pub fn specifiers(text: &str) -> String {
@@ -85,9 +85,7 @@ pub fn is_program(text: &str) -> bool {
 
 /// Returns whether systemd accepts this environment variable. It drops invalid ones with a warning.
 pub fn is_variable(name: &str, value: &str) -> bool {
-    let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let named = !name.is_empty() && name.chars().all(fits) && !name.starts_with(|c: char| c.is_ascii_digit());
-    named && !value.chars().any(is_noncharacter) && !encoding::has_raw_bytes(value)
+    is_variable_name(name) && !value.chars().any(is_noncharacter) && !encoding::has_raw_bytes(value)
 }
 
 /// Escapes a colon-separated search path. Relative directories are not allowed there and are left out.

@@ -60,6 +60,14 @@ pub(crate) fn remove(file: &Path) -> io::Result<()> {
     }
 }
 
+/// Like [`remove`], but a power failure may bring the file back.
+pub(crate) fn remove_unsynced(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
 /// Creates a directory and its missing parents durably.
 pub(crate) fn create_directory(directory: &Path, mode: u32) -> io::Result<()> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();

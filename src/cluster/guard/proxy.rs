@@ -11,7 +11,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
@@ -153,7 +153,7 @@ async fn open_session(
 ) -> Result<Option<Session>, Refusal> {
     let opening = timeout(TIMEOUT, read_preamble(client)).await.map_err(|_| Refusal::TimedOut)??;
     let Some((Preamble { group, epoch }, rest)) = opening else { return Ok(None) };
-    let receiver = lock(newest).admit(&group, epoch).map_err(Refusal::Rejected)?;
+    let receiver = newest.locked().admit(&group, epoch).map_err(Refusal::Rejected)?;
     let connected = async {
         let resource = TcpStream::connect(to).await;
         let resource = resource.map_err(|e| Refusal::Rejected(format!("cannot reach {to}: {e}")))?;
@@ -272,10 +272,6 @@ fn keep_alive(stream: &TcpStream) {
 
 fn outdated_message(epoch: u64, group: &str, newest: u64) -> String {
     format!("token {epoch} of {group} is outdated, {newest} has been seen")
-}
-
-fn lock(newest: &Mutex<TokenStore>) -> MutexGuard<'_, TokenStore> {
-    newest.locked()
 }
 
 /// The newest fencing token of each group.

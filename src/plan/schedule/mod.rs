@@ -23,7 +23,7 @@ pub(crate) use calendar::{Calendar, CalendarError, Zone};
 #[cfg(feature = "full")]
 pub(crate) use expression::Expression;
 
-use crate::util::values::{durations, quantities};
+use crate::util::values::{durations, fnv1a, quantities};
 
 /// The default of `late`. It covers a restart of the daemon or of a dependency.
 pub(crate) const DEFAULT_LATE: Duration = Duration::from_secs(60);
@@ -131,7 +131,6 @@ impl std::fmt::Display for Schedule {
 
 /// Hashes a text with FNV-1a, whose result is the same in every release.
 pub(crate) fn stable_hash(text: &str) -> u64 {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325, step);
+    let hash = fnv1a(text.bytes());
     hash ^ (hash >> 32)
 }

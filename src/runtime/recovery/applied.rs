@@ -503,10 +503,7 @@ pub(crate) fn erase_secrets(run: &Path) {
         erased.keep().or_else(|_| std::fs::remove_file(run.join(FILE)))
     };
 
-    let erased_settings = match std::fs::remove_file(run.join(SETTINGS_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    };
+    let erased_settings = atomic_file::remove_unsynced(&run.join(SETTINGS_FILE));
 
     if let Err(error) = erase_applied().and(store::erase_secrets(run)).and(erased_settings) {
         print_stderr(format_args!("warning: cannot erase the secrets in {}: {error}", run.display()));

@@ -107,7 +107,7 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
         endpoint,
         checker: InvariantChecker::new(&tree, &rows, last.first().map_or(0, |fact| fact.seq)),
         started_at: clock::now().0,
-        expected_up: rows.iter().filter(|row| is_up(row)).map(|row| row.path.clone()).collect(),
+        expected_up: rows.iter().filter(|row| row.is_as_planned()).map(|row| row.path.clone()).collect(),
         rows,
         active_faults: Vec::new(),
         affected: BTreeMap::new(),
@@ -140,10 +140,6 @@ fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
     let mut targets: Vec<_> = rows.iter().filter(wanted).filter_map(target).collect();
     targets.stable_sort_by(|one, other| one.path.cmp(&other.path));
     targets
-}
-
-fn is_up(row: &Row) -> bool {
-    row.is_as_planned()
 }
 
 /// The state of one chaos test.
@@ -316,7 +312,7 @@ impl ChaosRun<'_> {
             });
         }
         let down = self.expected_up.iter().filter(|path| is_within(path, &branch));
-        if let Some(path) = down.into_iter().find(|path| !self.row(path).is_some_and(is_up)) {
+        if let Some(path) = down.into_iter().find(|path| !self.row(path).is_some_and(Row::is_as_planned)) {
             return Some(format!("{path} is not up"));
         }
         let own = self.row(&planned.path)?;
@@ -357,7 +353,7 @@ impl ChaosRun<'_> {
 
     fn not_up_in(&self, branch: &str) -> Vec<&str> {
         let wanted = self.expected_up.iter().filter(|path| is_within(path, branch));
-        wanted.filter(|path| !self.row(path).is_some_and(is_up)).map(String::as_str).collect()
+        wanted.filter(|path| !self.row(path).is_some_and(Row::is_as_planned)).map(String::as_str).collect()
     }
 
     fn has_recovered(&self, case: &ActiveFault, age: u64) -> bool {

@@ -31,7 +31,7 @@ use crate::util::diagnostic::source::Span;
 use crate::util::input::{self, hang};
 use crate::util::secrets::{in_value, is_address, is_path, is_quantity, is_setting, names_a_secret};
 use crate::util::sort::CollectMap;
-use crate::util::values::encoding;
+use crate::util::values::{encoding, is_variable_name};
 
 /// Which of woodward's variables a service inherits.
 #[derive(Debug, Default, PartialEq)]
@@ -452,8 +452,7 @@ fn is_plain(bytes: &[u8]) -> bool {
             }
             _ => Some(value).filter(|value| !value.contains(['"', '\''])),
         };
-        environment_file::is_plain_name(name)
-            && inner.is_some_and(|inner| !inner.contains(['\\', '$', '`', '\0']))
+        is_variable_name(name) && inner.is_some_and(|inner| !inner.contains(['\\', '$', '`', '\0']))
     })
 }
 

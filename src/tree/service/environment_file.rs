@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use crate::plan::command_line;
 use crate::util::input::limits::ERRORS;
 use crate::util::sort::CollectMap;
+use crate::util::values::is_variable_name;
 
 /// The result of parsing an environment file.
 #[derive(Debug, Default, PartialEq)]
@@ -122,7 +123,7 @@ impl<'t> Parser<'t> {
             if !is_name(assignment) {
                 return wrong("no `=`");
             }
-            if is_plain_name(assignment) {
+            if is_variable_name(assignment) {
                 self.parsed.pairs.push((assignment.to_owned(), None));
             } else {
                 self.note_ambiguity(NO_VARIABLE, number);
@@ -177,9 +178,9 @@ impl<'t> Parser<'t> {
         while value.ends_with('\\') && !value.ends_with("\\\\") && self.at < self.text.len() {
             let next = &self.text[self.at..];
             let next = next[..next.find('\n').unwrap_or(next.len())].trim();
-            if assignment(next)
-                .is_none_or(|next| next.split_once('=').is_some_and(|(name, _)| is_plain_name(name.trim())))
-            {
+            if assignment(next).is_none_or(|next| {
+                next.split_once('=').is_some_and(|(name, _)| is_variable_name(name.trim()))
+            }) {
                 self.note_ambiguity(CONTINUATION, number);
                 break;
             }
@@ -274,12 +275,6 @@ fn assignment(line: &str) -> Option<&str> {
 fn is_name(name: &str) -> bool {
     let odd = |c: char| c.is_whitespace() || c.is_control() || "=\"'`$\\#".contains(c);
     !name.is_empty() && !name.contains(odd)
-}
-
-/// Returns whether shells and systemd would also accept `name`.
-pub fn is_plain_name(name: &str) -> bool {
-    let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    !name.is_empty() && name.chars().all(fits) && !name.starts_with(|c: char| c.is_ascii_digit())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use super::text::BLANKS;
+use crate::util::values::is_variable_name;
 
 /// A word of a value, unquoted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,8 +141,7 @@ pub fn variable(word: &Word) -> Result<(&str, &str), Problem> {
         .text
         .split_once('=')
         .ok_or_else(|| fail("not in the form `NAME=value`: systemd ignores this word"))?;
-    let starts = name.chars().next().is_some_and(|c| c.is_ascii_alphabetic() || c == '_');
-    if !starts || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+    if !is_variable_name(name) {
         return Err(fail("not a valid variable name: systemd ignores this word"));
     }
     Ok((name, value))

@@ -40,3 +40,9 @@ pub(crate) fn shell_quote(command: &[String]) -> String {
         .map(|word| if plain(word) { word.clone() } else { format!("'{}'", word.replace('\'', "'\\''")) });
     words.collect::<Vec<_>>().join(" ")
 }
+
+/// Returns whether shells and systemd accept `name` as the name of an environment variable.
+pub(crate) fn is_variable_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}

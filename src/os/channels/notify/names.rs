@@ -23,6 +23,7 @@ use nix::unistd::geteuid;
 
 use crate::os::Os;
 use crate::plan::WorkerPlan;
+use crate::util::atomic_file::remove_unsynced;
 
 /// The public socket directory for root.
 const SYSTEM_DIR: &str = "/run/woodward";
@@ -46,7 +47,7 @@ impl NotifyAddresses {
         let socket = match stored_socket(os, "notify").filter(|_| !is_removed(file)) {
             Some(kept) => kept,
             None => {
-                remove(file)?;
+                remove_unsynced(file)?;
                 bind(os, "notify", file)?
             }
         };
@@ -130,13 +131,6 @@ fn is_temporary(file: &Path) -> bool {
     ["/tmp", "/var/tmp"].iter().any(|tmp| file.starts_with(tmp))
 }
 
-fn remove(file: &Path) -> io::Result<()> {
-    match fs::remove_file(file) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
-        _ => Ok(()),
-    }
-}
-
 /// Returns a socket that an earlier daemon stored in the keeper.
 fn stored_socket(os: &Os, name: &str) -> Option<UnixDatagram> {
     Some(OwnedFd::try_clone(&*os.kept(name)?).ok()?.into())
@@ -199,7 +193,7 @@ fn bind_system_socket(os: &Os, file: &Path) -> Option<UnixDatagram> {
         }
     }
     let name = dir.join(format!("{}.notify", run_state_id(file)?));
-    remove(&name).ok()?;
+    remove_unsynced(&name).ok()?;
     bind(os, "notify system", &name).ok()
 }
 
@@ -207,7 +201,7 @@ fn bind_system_socket(os: &Os, file: &Path) -> Option<UnixDatagram> {
 /// that this user owns.
 fn link_publicly(file: &Path) -> Option<PathBuf> {
     let link = public_link_of(file)?;
-    remove(&link).ok()?;
+    remove_unsynced(&link).ok()?;
     fs::hard_link(file, &link).ok()?;
     Some(link)
 }

@@ -84,10 +84,7 @@ pub(crate) fn forget_failures(run: &Path, group: &str) {
 /// Replaces a record, or removes it if there are no `contents`.
 fn write(file: &Path, contents: Option<Vec<u8>>) -> io::Result<()> {
     let Some(contents) = contents else {
-        return match fs::remove_file(file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        };
+        return atomic_file::remove_unsynced(file);
     };
     fs::create_dir_all(file.parent().unwrap_or(file))?;
     // The environment may contain secrets.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::super::Loaded;
 use super::super::host::Host;
 use super::super::quoting::{self, Command};
+use crate::util::values::shell_quote;
 
 /// A unit's command line, converted for a tree.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -101,7 +102,7 @@ impl ImportedCommand {
     fn to_shell(&self) -> String {
         let words = match kill_signal(&self.line) {
             Some(signal) => format!("kill -{} $MAINPID", signal.trim_start_matches("SIG")),
-            None => self.argv.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "),
+            None => shell_quote(&self.argv),
         };
         if self.may_fail { format!("{{ {words} || :; }}") } else { words }
     }
@@ -110,14 +111,6 @@ impl ImportedCommand {
     pub fn with_failure_ignored(&self) -> ImportedCommand {
         if self.may_fail { ImportedCommand::script(self.to_shell()) } else { self.clone() }
     }
-}
-
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@,+%".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 /// Converts a command line. Fails with the reason if a specifier has no known value.

@@ -7,6 +7,7 @@ use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::{Findings, Level, Pitfall};
 use crate::util::diagnostic::Severity;
+use crate::util::values::is_variable_name;
 
 const STOP_ZERO: Pitfall = Pitfall {
     name: "stop-timeout-zero",
@@ -433,11 +434,6 @@ fn first_variable_name(text: &str) -> Option<String> {
         .take_while(|c| c.is_ascii_alphanumeric() || *c == '_')
         .collect();
     is_variable_name(&name).then_some(name)
-}
-
-fn is_variable_name(text: &str) -> bool {
-    text.chars().next().is_some_and(|c| c.is_ascii_alphabetic() || c == '_')
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 fn check_specifiers(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, runs_date: bool) {
