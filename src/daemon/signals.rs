@@ -38,6 +38,7 @@ use crate::runtime::{Handle, Who};
 use crate::settings::{self, Flag, Loaded, Setting};
 use crate::util::report::print_stderr;
 use crate::util::task::{spawn, spawn_blocking};
+use crate::util::values::list_first;
 
 /// SIGRTMIN+3 as container runtimes number it, regardless of this libc's SIGRTMIN. It is the stop signal of
 /// images that run systemd.
@@ -201,13 +202,10 @@ pub(super) async fn handle_signals(
 /// Lists the services that are stopping, for example `acs/a, acs/b, acs/c and 7 more`.
 fn stopping_services(handle: &Handle, only_names: bool) -> String {
     let view = handle.view();
-    let mut rows = view.rows().filter(|row| row.state == State::Stopping && row.strategy.is_none());
-    let paths = rows.by_ref().take(3).map(|row| row.path.as_str());
-    let first: Vec<&str> = paths.map(|path| if only_names { format::leaf(path) } else { path }).collect();
-    match rows.count() {
-        0 => first.join(", "),
-        more => format!("{} and {more} more", first.join(", ")),
-    }
+    let rows = view.rows().filter(|row| row.state == State::Stopping && row.strategy.is_none());
+    let paths = rows.map(|row| row.path.as_str());
+    let names: Vec<&str> = paths.map(|path| if only_names { format::leaf(path) } else { path }).collect();
+    list_first(&names, 3)
 }
 
 /// Handles SIGHUP as supervisord does, except that the programs keep running if the file is invalid.

@@ -9,6 +9,7 @@ pub(crate) use crate::tree::syntax::head::{is_id, literal_tree_id};
 use crate::tree::{self, Options};
 use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::values::pluralize;
 
 /// The options that select the trees to run.
 #[cfg_attr(feature = "full", derive(clap::Args))]
@@ -67,10 +68,10 @@ pub(crate) fn read<'t>(
     let config = |message| Failure::new(Code::Config, message);
     if errors > 0 {
         all.iter().for_each(print_stderr);
-        let s = if errors == 1 { "" } else { "s" };
+        let errors = pluralize(errors, "error");
         // systemd does not restart woodward after a configuration error.
         let code = if options.files.lacks_mount() { Code::TryAgain } else { Code::Config };
-        return Err(Failure::new(code, format!("cannot run: {errors} error{s}; nothing was started")));
+        return Err(Failure::new(code, format!("cannot run: {errors}; nothing was started")));
     }
 
     for (n, plan) in plans.iter().enumerate() {
@@ -128,8 +129,7 @@ pub(crate) fn cannot_read_settings(refused: Refused) -> Failure {
 }
 
 fn settings_failure(refused: &Refused, summary: impl Fn(&str) -> String) -> Failure {
-    let n = refused.0.len();
-    let errors = if n == 1 { "1 error".to_owned() } else { format!("{n} errors") };
+    let errors = pluralize(refused.0.len(), "error");
     let message = format!("{refused}\n{}", summary(&errors));
     Failure::new(Code::Config, message).hint("fix the settings, then check them with woodward settings")
 }

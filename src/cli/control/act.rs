@@ -25,7 +25,7 @@ use crate::tools::operations::wait::{Timeout, WaitMonitor};
 use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
-use crate::util::values::shell_quote;
+use crate::util::values::{list_first, shell_quote};
 
 /// A message names at most this many paths.
 const MAX_NAMED: usize = 8;
@@ -336,10 +336,7 @@ fn report_left_running(paths: &[String], json: bool) {
         return;
     }
 
-    let mut names = paths[..paths.len().min(MAX_NAMED)].join(", ");
-    if paths.len() > MAX_NAMED {
-        names += &format!(" and {} more", paths.len() - MAX_NAMED);
-    }
+    let names = list_first(paths, MAX_NAMED);
     Failure::from(problem(&names)).report();
 }
 
@@ -347,11 +344,8 @@ fn report_left_running(paths: &[String], json: bool) {
 fn describe_rest(command: &str, path: &str, rest: &[(&Endpoint, String)]) -> String {
     let mut text = format!("interrupted; the {command} of {path} goes on");
     if !rest.is_empty() {
-        let named: Vec<&str> = rest.iter().take(MAX_NAMED).map(|(_, path)| path.as_str()).collect();
-        text += &format!(", but none was requested for {}", named.join(", "));
-    }
-    if rest.len() > MAX_NAMED {
-        text += &format!(" and {} more", rest.len() - MAX_NAMED);
+        let paths: Vec<&str> = rest.iter().map(|(_, path)| path.as_str()).collect();
+        text += &format!(", but none was requested for {}", list_first(&paths, MAX_NAMED));
     }
     text
 }

@@ -17,7 +17,7 @@ use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::input::{self, limits};
 use crate::util::report::{self, Code, Failure};
 use crate::util::secrets::hide;
-use crate::util::values::encoding;
+use crate::util::values::{encoding, pluralize};
 
 /// Check tree files for errors
 #[derive(clap::Args)]
@@ -157,9 +157,9 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
     let note = plan.as_ref().and_then(|plan| escalation_note(plan, file));
     match &plan {
         Some(plan) => {
-            let mut services = count(plan.workers.len() - tasks, "service");
+            let mut services = pluralize(plan.workers.len() - tasks, "service");
             if tasks > 0 {
-                services += &format!(", {}", count(tasks, "task"));
+                services += &format!(", {}", pluralize(tasks, "task"));
             }
             let summary =
                 if diagnostics.is_empty() { "no errors".to_owned() } else { format!("no errors, {summary}") };
@@ -269,12 +269,9 @@ const MAX_BUDGETS_EXAMINED: usize = 8;
 pub fn summary(diagnostics: &[Diagnostic]) -> String {
     let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
     let parts = [(errors, "error"), (diagnostics.len() - errors, "warning")];
-    let parts: Vec<String> = parts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| count(*n, what)).collect();
+    let parts: Vec<String> =
+        parts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| pluralize(*n, what)).collect();
     parts.join(", ")
-}
-
-fn count(n: usize, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
 
 /// Reads a tree file for a command that needs its plan. Errors go to standard output, in the format of

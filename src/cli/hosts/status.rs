@@ -18,6 +18,7 @@ use crate::util::report::{self, Code, Failure};
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
+use crate::util::values::pluralize;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -127,8 +128,7 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
         .chunk_by(|(_, a), (_, b)| a.condition == b.condition)
         .map(|same| format!("{} {}", same.len(), same[0].1.condition.name()))
         .collect();
-    text +=
-        &format!("\n{} host{}: {}\n", rows.len(), if rows.len() == 1 { "" } else { "s" }, counts.join(", "));
+    text += &format!("\n{}: {}\n", pluralize(rows.len(), "host"), counts.join(", "));
 
     for (host, survey) in rows.iter().filter_map(|(host, _)| Some((host, host.survey()?))) {
         let layout =

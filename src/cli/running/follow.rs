@@ -24,6 +24,7 @@ use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::{Style, WIDTH};
 use crate::util::report::{self, Code, Failure};
 use crate::util::secrets::HIDDEN;
+use crate::util::values::list_first;
 
 /// A line names at most this many changed keys, or services that are not up.
 const MAX_NAMED: usize = 3;
@@ -481,11 +482,7 @@ fn changed_keys(path: &PathForecast) -> Option<String> {
         keys.extend(path.values.iter().map(|value| value.key.as_str()));
     }
 
-    match keys.len() {
-        0 => None,
-        1..=MAX_NAMED => Some(keys.join(", ")),
-        all => Some(format!("{} and {} more", keys[..MAX_NAMED].join(", "), all - MAX_NAMED)),
-    }
+    (!keys.is_empty()).then(|| list_first(&keys, MAX_NAMED))
 }
 
 /// Formats a forecast in groups: stay, restart, start and stop. Each group shows its number of services, and

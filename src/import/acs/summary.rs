@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use super::model::Deployment;
 use super::placement::Placement;
+use crate::util::values::pluralize;
 
 /// The maximum number of autostart components that are listed by name. The rest are only counted.
 const MAX_SHOWN: usize = 30;
@@ -34,15 +35,10 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
     let rest = (autostart.len() > MAX_SHOWN).then_some(&*more);
     write_list(&mut text, "components with Autostart: ", &shown.chain(rest).collect::<Vec<_>>());
 
-    let startup: Vec<&str> = deployment.manager.startup.iter().map(String::as_str).collect();
-    write_list(&mut text, "components that the manager starts: ", &startup);
+    write_list(&mut text, "components that the manager starts: ", &deployment.manager.startup);
     let channels: Vec<String> =
         placement.channels.iter().map(|name| format!("{name}EventChannelFactory")).collect();
-    write_list(
-        &mut text,
-        "additional notification services: ",
-        &channels.iter().map(String::as_str).collect::<Vec<_>>(),
-    );
+    write_list(&mut text, "additional notification services: ", &channels);
 
     let seconds = deployment.manager.ping.as_secs_f64();
     let _ = writeln!(text, "instance {}, containers are checked every {seconds} s", placement.instance);
@@ -58,38 +54,22 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
     }
 
     let own: Vec<String> = deployment.left_to_acs.iter().map(|(what, n)| format!("{what} ({n})")).collect();
-    write_list(
-        &mut text,
-        "settings not imported, because ACS applies them itself: ",
-        &own.iter().map(String::as_str).collect::<Vec<_>>(),
-    );
+    write_list(&mut text, "settings not imported, because ACS applies them itself: ", &own);
     let unknown: Vec<String> =
         deployment.unknown.iter().map(|(what, n)| format!("MACI/{what} ({n})")).collect();
-    write_list(
-        &mut text,
-        "skipped unknown directories: ",
-        &unknown.iter().map(String::as_str).collect::<Vec<_>>(),
-    );
-    write_list(
-        &mut text,
-        "skipped files that are not records: ",
-        &deployment.strays.iter().map(String::as_str).collect::<Vec<_>>(),
-    );
+    write_list(&mut text, "skipped unknown directories: ", &unknown);
+    write_list(&mut text, "skipped files that are not records: ", &deployment.strays);
 
     text
 }
 
-fn pluralize(n: usize, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
-}
-
 /// Appends a title and a comma-separated list, wrapped at [`WIDTH`]. An empty list appends nothing.
-fn write_list(text: &mut String, title: &str, items: &[&str]) {
+fn write_list(text: &mut String, title: &str, items: &[impl AsRef<str>]) {
     if items.is_empty() {
         return;
     }
     let mut line = title.to_owned();
-    for (at, item) in items.iter().enumerate() {
+    for (at, item) in items.iter().map(AsRef::as_ref).enumerate() {
         let last = at + 1 == items.len();
         if at > 0 && line.len() + item.len() > WIDTH {
             let _ = writeln!(text, "{}", line.trim_end());

@@ -22,6 +22,7 @@ use crate::record::state::Cause;
 use crate::runtime::hosts::directory::{Claim, Offer, OfferState, split_claim_key};
 use crate::runtime::hosts::stop_order::{Outcome, Provider};
 use crate::util::sort::CollectMap;
+use crate::util::values::list_first;
 
 /// The step by which the provider's own stop timeout is postponed while it waits.
 const EXTENSION: Duration = Duration::from_millis(500);
@@ -117,11 +118,8 @@ fn names(hosts: &BTreeSet<String>) -> Option<Vec<&str>> {
 }
 
 fn list_hosts(hosts: &BTreeSet<String>) -> String {
-    let named = hosts.iter().take(MAX_NAMES).map(|host| printable(host)).collect::<Vec<_>>().join(", ");
-    match hosts.len().saturating_sub(MAX_NAMES) {
-        0 => named,
-        more => format!("{named} and {more} more"),
-    }
+    let names: Vec<_> = hosts.iter().map(|host| printable(host)).collect();
+    list_first(&names, MAX_NAMES)
 }
 
 impl Dispatcher {

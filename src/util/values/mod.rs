@@ -10,6 +10,8 @@ pub mod quantities;
 mod signals;
 pub(crate) mod timestamps;
 
+use std::borrow::Borrow;
+
 pub(crate) use nearest::nearest;
 
 /// Returns the 64-bit FNV-1a hash of the bytes. It detects accidental changes, not tampering. The hashes are
@@ -39,6 +41,19 @@ pub(crate) fn shell_quote(command: &[String]) -> String {
         .iter()
         .map(|word| if plain(word) { word.clone() } else { format!("'{}'", word.replace('\'', "'\\''")) });
     words.collect::<Vec<_>>().join(" ")
+}
+
+/// Formats a count with a noun whose plural ends in `s`, such as `1 error` or `2 errors`.
+pub(crate) fn pluralize(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Joins the first `limit` names and counts the others, such as `a, b and 3 more`.
+pub(crate) fn list_first(names: &[impl Borrow<str>], limit: usize) -> String {
+    if names.len() <= limit {
+        return names.join(", ");
+    }
+    format!("{} and {} more", names[..limit].join(", "), names.len() - limit)
 }
 
 /// Returns whether shells and systemd accept `name` as the name of an environment variable.

@@ -15,7 +15,7 @@ use crate::record::format;
 use crate::ui::story;
 use crate::ui::style::{Style, WIDTH, wrap};
 use crate::util::report::{self, Code, Failure};
-use crate::util::values::quantities;
+use crate::util::values::{pluralize, quantities};
 
 /// The current file of a history directory.
 const HISTORY_FILE: &str = "history.jsonl";
@@ -158,15 +158,14 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     };
 
     let nodes: std::collections::BTreeSet<&str> = audit.lives.iter().map(|life| life.node.as_str()).collect();
-    let lives = audit.lives.len();
-    let s = if audit.lives.len() == 1 { "" } else { "s" };
+    let epochs = pluralize(audit.lives.len(), "epoch");
     let verdict = match (audit.overlaps.len(), audit.unproved.len()) {
         (0, 0) => "no two overlapped".to_owned(),
         (0, n) => format!("no overlap found, but {n} could not be ruled out"),
         (n, _) => format!("{n} OVERLAPPED"),
     };
     let nodes: Vec<&str> = nodes.into_iter().collect();
-    say(&format!("{}: {lives} epoch{s} on {}: {verdict}", audit.group, nodes.join(", ")), 2);
+    say(&format!("{}: {epochs} on {}: {verdict}", audit.group, nodes.join(", ")), 2);
 
     if let (Some(first), Some(last)) = (audit.lives.first(), audit.lives.last()) {
         let when = |at: u64| format!("{} {}", format::day(at, zone(at)), format::clock(at, zone(at)));

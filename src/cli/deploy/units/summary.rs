@@ -12,6 +12,7 @@ use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::manifest::{File, Step, What};
 use crate::units::{Mode, all_deviations};
 use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
+use crate::util::values::pluralize;
 
 /// The report of a rendering.
 #[derive(Debug, Serialize)]
@@ -218,14 +219,9 @@ impl Report {
 
     /// Formats the report as text.
     fn text(&self) -> String {
-        let n = self.units.len();
+        let units = pluralize(self.units.len(), "unit");
         let how = if self.mode == Mode::Auto.name() { String::new() } else { format!(", {}", self.mode) };
-        let mut out = format!(
-            "{}: {n} unit{} for systemd {}{how}\n",
-            self.tree,
-            if n == 1 { "" } else { "s" },
-            self.release
-        );
+        let mut out = format!("{}: {units} for systemd {}{how}\n", self.tree, self.release);
         for Choice { path, mode, reason } in &self.choices {
             if self.lists_common || *mode != Mode::Native.name() {
                 out += &wrap_indented(&format!("{path}: {mode} mode. Reason: {reason}"), 2);

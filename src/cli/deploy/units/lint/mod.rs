@@ -8,6 +8,7 @@ use crate::tools::systemd::search_path::UnitSelection;
 use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::read::lint::{self, Finding, Level};
 use crate::util::report::{self, Code, Failure};
+use crate::util::values::pluralize;
 
 /// Check systemd units for common mistakes
 ///
@@ -66,11 +67,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     } else {
         let units = graph.units.iter().filter(|unit| unit.asked).count();
         let text: String = found.iter().map(|finding| format!("{finding}\n")).collect();
-        report::print(&format!(
-            "{text}{units} unit{}: {}\n",
-            if units == 1 { "" } else { "s" },
-            summary(&found)
-        ));
+        report::print(&format!("{text}{}: {}\n", pluralize(units, "unit"), summary(&found)));
     }
 
     let worst = found.iter().map(|finding| finding.pitfall.level).min();
