@@ -415,14 +415,24 @@ fn draw(
     has_other_trees: bool,
 ) -> String {
     let daemon = &endpoint.daemon;
-    let now = clock::wall();
     let version = daemon.woodward.strip_suffix(".0").unwrap_or(&daemon.woodward);
     page(&Page {
-        rows: &report.rows,
-        conditions: &report.conditions,
         problems: &list.problems,
         host: &daemon.host,
         daemon: &format!("woodward {version}"),
+        ..bare_page(args, report, has_other_trees)
+    })
+}
+
+/// Returns the page of a report for this terminal, without details of the host or the daemon.
+fn bare_page<'a>(args: &Args, report: &'a Report, has_other_trees: bool) -> Page<'a> {
+    let now = clock::wall();
+    Page {
+        rows: &report.rows,
+        conditions: &report.conditions,
+        problems: &[],
+        host: "",
+        daemon: "",
         leftover_processes: None,
         columns: columns(),
         now,
@@ -430,7 +440,7 @@ fn draw(
         show_all: args.all,
         has_other_trees,
         style: Style::for_stdout(),
-    })
+    }
 }
 
 fn draw_problems(args: &Args, list: &ProblemList) -> Option<String> {
@@ -449,8 +459,9 @@ fn last_known_json(last: &LastKnown) -> Report {
     last.report().with_problems(last.problems())
 }
 
-fn json(report: &Report) -> Result<String, Failure> {
-    match serde_json::to_string_pretty(report) {
+/// Formats `value` as JSON with a trailing newline.
+pub(super) fn json(value: &impl serde::Serialize) -> Result<String, Failure> {
+    match serde_json::to_string_pretty(value) {
         Ok(text) => Ok(text + "\n"),
         Err(error) => Err(Failure::new(Code::Failed, format!("cannot write JSON: {error}"))),
     }
@@ -523,19 +534,10 @@ fn summarize_last_known(args: &Args, known: &[LastKnown], now: u64) -> String {
 }
 
 fn draw_last_known(args: &Args, last: &LastKnown, report: &Report, has_other_trees: bool) -> String {
-    let now = clock::wall();
+    let bare = bare_page(args, report, has_other_trees);
     page(&Page {
-        problems: &[],
-        rows: &report.rows,
-        conditions: &report.conditions,
-        host: "",
-        daemon: &format!("last seen {} ago", compact(now.saturating_sub(last.last_seen))),
+        daemon: &format!("last seen {} ago", compact(bare.now.saturating_sub(last.last_seen))),
         leftover_processes: Some(LastKnown::count_live_processes(&report.rows)),
-        columns: columns(),
-        now,
-        zone: clock::zone(now),
-        show_all: args.all,
-        has_other_trees,
-        style: Style::for_stdout(),
+        ..bare
     })
 }

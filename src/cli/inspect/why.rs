@@ -240,10 +240,7 @@ fn print(args: &Args, why: &Why) -> Result<(), Failure> {
 }
 
 fn print_json(value: &impl serde::Serialize) -> Result<(), Failure> {
-    match serde_json::to_string_pretty(value) {
-        Ok(text) => report::print(&(text + "\n")),
-        Err(error) => return Err(Failure::new(Code::Failed, format!("cannot write JSON: {error}"))),
-    }
+    report::print(&super::status::json(value)?);
     Ok(())
 }
 

@@ -5,14 +5,13 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use super::{
-    Args, StatusOutput, absent_tree_note, absent_trees, draw_problems, json, show_all, show_selection,
+    Args, StatusOutput, absent_tree_note, absent_trees, bare_page, draw_problems, json, show_all,
+    show_selection,
 };
 use crate::cli::installed::{Division, Selected};
 use crate::control::target::invalid_response;
-use crate::os::clock;
 use crate::record::analysis::condition::Report;
-use crate::ui::page::{Page, columns, tables};
-use crate::ui::style::Style;
+use crate::ui::page::{Page, tables};
 use crate::util::report::{Code, Failure};
 
 /// Shows the installed trees, followed by what the daemons report.
@@ -93,20 +92,10 @@ fn not_running(args: &Args, division: &Division) -> Option<Failure> {
 }
 
 fn draw(args: &Args, tree: &Selected, top: &str, report: &Report, has_other_trees: bool) -> String {
-    let now = clock::wall();
     let text = tables(&Page {
-        problems: &[],
-        rows: &report.rows,
-        conditions: &report.conditions,
         host: &nix::unistd::gethostname().unwrap_or_default().to_string_lossy(),
         daemon: "systemd units",
-        leftover_processes: None,
-        columns: columns(),
-        now,
-        zone: clock::zone(now),
-        show_all: args.all,
-        has_other_trees,
-        style: Style::for_stdout(),
+        ..bare_page(args, report, has_other_trees)
     });
 
     if args.paths.is_empty() { text } else { format!("{text}details: {}\n", tree.systemctl("status", [top])) }
