@@ -17,9 +17,7 @@ use std::collections::BTreeMap;
 use woodward_engine::spec::{Children, Kind, Ready, Restart, Worker};
 
 use super::all_deviations::{self, Occurrence, Weight};
-use super::{
-    Choice, Deviation, Error, Mode, Options, Rendering, Section, Unit, escape, native, refuse, supervised,
-};
+use super::{Choice, Deviation, Error, Mode, Options, Rendering, Section, native, refuse, supervised};
 use crate::plan::{Plan, Probe, WorkerPlan, cut, outline};
 use crate::util::sort::{CollectMap, StableSort};
 
@@ -212,7 +210,7 @@ fn finish(
         unit.lines.retain(|line| line.section != Section::Service || KEYS_SET_BY_PARENT.contains(&line.key));
         supervised::add_exit_statuses(unit, restart);
         supervised::add_process_lines(unit, &cut, Some(path), restart != Restart::Temporary, options);
-        mark_supervised(unit, reason);
+        supervised::mark(unit, reason, "the mode that `--mode auto` chose for this subtree");
     }
 
     let deviations = all_deviations::find(shown, &rendering, |_| true);
@@ -253,23 +251,6 @@ fn deviation_names(path: &str, all: &[Occurrence<'_>]) -> String {
     names.join(", ")
 }
 
-fn mark_supervised(unit: &mut Unit, reason: &str) {
-    unit.set(
-        Section::Woodward,
-        "Mode",
-        Mode::Supervised.name(),
-        "",
-        "the mode that `--mode auto` chose for this subtree",
-    );
-    unit.set(
-        Section::Woodward,
-        "Reason",
-        escape::text(reason),
-        "",
-        "the reason why native units are not used",
-    );
-}
-
 /// Returns the restart type of the supervisor at `path`, which is below the root.
 fn restart_of(plan: &Plan, path: &str) -> Restart {
     let mut at = &plan.tree.root;
@@ -288,7 +269,7 @@ fn restart_of(plan: &Plan, path: &str) -> Restart {
 mod tests {
     use super::*;
     use crate::tree;
-    use crate::units::{Deviates, names};
+    use crate::units::{Deviates, Unit, names};
 
     const TREE: &str = r#"
         id = "t"

@@ -81,24 +81,18 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
 
     let target = if options.scope == Scope::User { "default.target" } else { "multi-user.target" };
     unit.set(Section::Install, "WantedBy", target, "", "if the unit is enabled, the tree starts at boot");
-    unit.set(
-        Section::Woodward,
-        "Mode",
-        Mode::Supervised.name(),
-        "",
-        "the mode that was requested or that `auto` chose",
-    );
-    unit.set(
-        Section::Woodward,
-        "Reason",
-        escape::text(reason),
-        "",
-        "the reason why native units are not used",
-    );
+    mark(&mut unit, reason, "the mode that was requested or that `auto` chose");
     adapt_to_release(&mut unit, options.release);
 
     let choices = vec![Choice { path, mode: Mode::Supervised, reason: reason.to_owned() }];
     Rendering { units: vec![unit], deviations, choices }
+}
+
+/// Records in a unit that it is supervised, and why. `mode_rule` explains how the mode was chosen.
+pub(super) fn mark(unit: &mut Unit, reason: &str, mode_rule: &'static str) {
+    unit.set(Section::Woodward, "Mode", Mode::Supervised.name(), "", mode_rule);
+    let rule = "the reason why native units are not used";
+    unit.set(Section::Woodward, "Reason", escape::text(reason), "", rule);
 }
 
 /// Leaves out the keys that an older release would warn about, and the command prefix that it would reject.

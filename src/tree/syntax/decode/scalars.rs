@@ -12,6 +12,8 @@ use crate::util::diagnostic::Diagnostic;
 use crate::util::diagnostic::source::Span;
 use crate::util::values::quantities::{self, Misread};
 
+use std::fmt::Display;
+
 impl Decoder<'_, '_> {
     /// Decodes a value that has its own syntax, such as a size, using the parser `read`.
     pub(super) fn parse_with<T>(
@@ -117,13 +119,7 @@ impl Decoder<'_, '_> {
 
     pub(super) fn integer(&mut self, least: i64, most: i64) -> Option<TypedValue> {
         let number = self.any_integer("an integer")?;
-        if (least..=most).contains(&number) {
-            return Some(TypedValue::Integer(number));
-        }
-        let name = self.key.name;
-        let message = format!("`{name}` cannot be {number}");
-        self.vars.report.error(self.value.span, message).allowed(format!("{least} to {most}"));
-        None
+        self.in_range(number, least, most).map(TypedValue::Integer)
     }
 
     fn any_integer(&mut self, what: &str) -> Option<i64> {
@@ -148,11 +144,16 @@ impl Decoder<'_, '_> {
             Data::Float(number) => number,
             _ => self.any_integer("a number")? as f64,
         };
+        self.in_range(number, least, most).map(TypedValue::Number)
+    }
+
+    /// Returns `number` if it is within the bounds, and otherwise reports an error.
+    fn in_range<N: Copy + PartialOrd + Display>(&mut self, number: N, least: N, most: N) -> Option<N> {
         if (least..=most).contains(&number) {
-            return Some(TypedValue::Number(number));
+            return Some(number);
         }
-        let name = self.key.name;
-        let message = format!("`{name}` cannot be {number}");
+
+        let message = format!("`{}` cannot be {number}", self.key.name);
         self.vars.report.error(self.value.span, message).allowed(format!("{least} to {most}"));
         None
     }

@@ -382,17 +382,8 @@ fn drop_waits_for_jobs(supervisor: &mut Node, imported: &mut Imported) {
     let jobs: BTreeSet<String> =
         supervisor.children.iter().filter(is_job).map(|job| job.id.clone()).collect();
     for child in &mut supervisor.children {
-        for id in child.after.extract_if(.., |id| jobs.contains(id)) {
-            let why = "a service cannot wait for a scheduled job".to_owned();
-            child.comments.push(format!("left: after {id}: {why}"));
-            imported.left.push(Left {
-                unit: child.id.clone(),
-                key: "After".into(),
-                value: id,
-                place: None,
-                why,
-            });
-        }
+        let dropped = child.after.extract_if(.., |id| jobs.contains(id)).collect();
+        report_dropped_waits(child, dropped, "a service cannot wait for a scheduled job", imported);
         drop_waits_for_jobs(child, imported);
     }
 }
@@ -414,18 +405,23 @@ fn break_cycles(root: &mut Node, imported: &mut Imported) {
         let (kept, dropped): (Vec<String>, Vec<String>) =
             std::mem::take(&mut child.after).into_iter().partition(|id| started.contains(id));
         child.after = kept;
-        for id in dropped {
-            let why = "this ordering would make two groups of services wait for each other".to_owned();
-            child.comments.push(format!("left: after {id}: {why}"));
-            imported.left.push(Left {
-                unit: child.id.clone(),
-                key: "After".into(),
-                value: id,
-                place: None,
-                why,
-            });
-        }
+        let why = "this ordering would make two groups of services wait for each other";
+        report_dropped_waits(child, dropped, why, imported);
         started.insert(child.id.clone());
+    }
+}
+
+/// Reports the `after` entries that a child has lost, in its comments and in the summary.
+fn report_dropped_waits(child: &mut Node, dropped: Vec<String>, why: &str, imported: &mut Imported) {
+    for id in dropped {
+        child.comments.push(format!("left: after {id}: {why}"));
+        imported.left.push(Left {
+            unit: child.id.clone(),
+            key: "After".into(),
+            value: id,
+            place: None,
+            why: why.to_owned(),
+        });
     }
 }
 
