@@ -303,7 +303,7 @@ fn a_new_failure_leads_the_message_however_many_are_known() {
     let mut faults: Vec<RowFault> = (0..100).map(|n| parked(&format!("t/a{n}"))).collect();
     night.pass(5 * SECOND, &faults);
     faults.push(parked("t/db"));
-    night.pass(HOUR, &faults);
+    night.pass(15 * MINUTE, &faults);
     assert_eq!(night.subjects(), ["t/a0 is parked (99 more open)", "t/db is parked (100 more open)"]);
 }
 
