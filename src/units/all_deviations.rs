@@ -84,7 +84,7 @@ const PLANNED: &[Planned] = &[
     Planned {
         name: "fewer-alerts",
         weight: Weight::Common,
-        means: "alerts report only parked services, failed jobs and supervisors that stay down after giving up",
+        means: "alerts report only parked services, failed jobs or mounts, and supervisors that stay down after giving up",
         paths: |plan| vec![plan.tree.id.to_string()],
     },
     Planned {

@@ -120,7 +120,7 @@ pub struct MaintenanceArgs {
     request: RequestArgs,
 }
 
-/// Allow a group to run again on a node where it gave up
+/// Clear the record that a group gave up or failed to clean up
 #[derive(clap::Args)]
 pub struct ForgiveArgs {
     /// The failover group
