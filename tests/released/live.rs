@@ -64,10 +64,15 @@ ready = { exec = "test ! -e ${release}.unready", within = "1h" }
 /// Returns the program of a release, and builds it unless `target/released/COMMIT/woodward` exists.
 fn released(commit: &str) -> PathBuf {
     static BUILDING: Mutex<()> = Mutex::new(());
-    let _one_at_a_time = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
 
     let directory = repository("target/released").join(commit);
     let file = directory.join("woodward");
+    // The services of a running test could exit while it waits for the build of another release.
+    if file.exists() {
+        return file;
+    }
+
+    let _one_at_a_time = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
     if !file.exists() {
         // The releases share their compiled dependencies. `tar -m` makes Cargo see that the sources are new.
         let script = r#"mkdir -p "$1/source" && git archive "$0" | tar -xm -C "$1/source" && cd "$1/source" &&
