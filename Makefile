@@ -271,9 +271,9 @@ lint-rust:
 # `--all-targets` leaves out the test programs that plain `cargo test` does not run.
 	cargo clippy --profile $(LINT_PROFILE) --workspace --features all-tests --test '*' -- -D warnings
 
-# The small build has modules of its own, which no other build compiles.
+# The small build has modules of its own, which no other build compiles. Its placeholder for the cluster is `Copy`, unlike the real one.
 lint-small:
-	cargo clippy --no-default-features --bin woodward -- -D warnings
+	cargo clippy --no-default-features --bin woodward -- -D warnings -A clippy::clone_on_copy
 
 # Cargo unifies features, so woodward must compile with those of ractor that an embedding program may turn on.
 lint-ractor:
