@@ -28,9 +28,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{AccessFlags, access, geteuid};
 
 use super::container;
@@ -265,14 +267,16 @@ impl Host {
             if !self.is_shared_location(dir) && !is_of_init {
                 found.extend(sockets(dir));
             } else if is_of_init || self.owns(dir) {
-                let linked =
-                    entries(dir).into_iter().filter_map(|run| fs::read_link(run.join(SOCKET_LINK)).ok());
-                // A link matters only if it leads to the directory of a session that this process knows
-                // nothing of.
-                let is_known = |socket: &PathBuf| directories.iter().any(|dir| is_in(socket, dir));
-                let all = sockets(dir).into_iter().chain(linked.filter(|socket| !is_known(socket)));
-                // The init's user can put links there, which must not lead root to another user's daemon.
-                let all = all.filter(|socket| !is_of_init || has_owner_of(socket, dir));
+                let linked = entries(dir).into_iter().filter_map(|run| {
+                    let link = run.join(SOCKET_LINK);
+                    // A link matters only if it leads to the directory of a session that this process knows
+                    // nothing of.
+                    let socket = fs::read_link(&link).ok()?;
+                    let is_known = directories.iter().any(|dir| is_in(&socket, dir));
+                    // Root keeps the name of the link, by which `check_listener` knows whose socket it is.
+                    (!is_known).then_some(if is_of_init { link } else { socket })
+                });
+                let all = sockets(dir).into_iter().chain(linked);
                 found.extend(all.filter(|socket| !container::is_foreign_socket(socket)));
             }
         }
@@ -492,9 +496,19 @@ pub fn sockets(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Returns whether the file that `path` leads to belongs to the owner of `dir`.
-fn has_owner_of(path: &Path, dir: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|file| fs::symlink_metadata(dir).is_ok_and(|dir| dir.uid() == file.uid()))
+/// Fails if root has reached another user's process through a directory of a container's init. The init's user
+/// can replace a socket there with a link at any time, so only the connection shows where it has led.
+pub(crate) fn check_listener<S: AsFd>(socket: &Path, stream: S) -> io::Result<S> {
+    let init = geteuid().is_root().then(container::init_user).flatten();
+    let Some(init) = init.filter(|uid| fallback_dirs(*uid).any(|dir| socket.starts_with(dir))) else {
+        return Ok(stream);
+    };
+    match getsockopt(&stream, PeerCredentials)?.uid() {
+        uid if uid == init => Ok(stream),
+        uid => Err(io::Error::other(format!(
+            "it is in a directory of user {init}, but user {uid} listens on it"
+        ))),
+    }
 }
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
@@ -524,26 +538,6 @@ mod tests {
         assert_eq!(places.socket, good.join("acs.sock"));
         assert_eq!(places.run, good.join("acs"));
         assert_eq!(places.history, None);
-    }
-
-    #[cfg(feature = "all-tests")]
-    #[test]
-    fn root_takes_only_the_sockets_of_the_inits_user_from_its_directory() {
-        let dir = tempfile::tempdir().unwrap();
-        let (of_init, of_root) = (dir.path().join("init"), dir.path().join("root.sock"));
-        let own = of_init.join("box.sock");
-        fs::create_dir_all(of_init.join("box")).unwrap();
-        for socket in [&own, &of_root] {
-            fs::write(socket, "").unwrap();
-        }
-        for link in [of_init.join("box").join(SOCKET_LINK), of_init.join("other.sock")] {
-            std::os::unix::fs::symlink(&of_root, link).unwrap();
-        }
-        for path in [&of_init, &own] {
-            std::os::unix::fs::chown(path, Some(4711), None).unwrap();
-        }
-
-        assert_eq!(Host { others: vec![of_init], ..host(&[], None) }.sockets(), [own]);
     }
 
     #[test]

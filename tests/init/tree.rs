@@ -318,11 +318,29 @@ fn on_a_read_only_root_the_socket_is_in_dev_shm() {
 
 #[test]
 fn root_finds_an_init_that_runs_as_another_user() {
-    assert_root_finds_init("", "woodward-4711/box.sock");
-    assert_root_finds_init("/tmp", "woodward/box.sock");
+    for (session, socket) in [("", "woodward-4711/box.sock"), ("/tmp", "woodward/box.sock")] {
+        let out = as_root_beside(&init_of_another_user(session, socket), &["status"]);
+        assert!(out.status.success() && String::from_utf8_lossy(&out.stdout).contains("box on "), "{out:?}");
+    }
 }
 
-fn assert_root_finds_init(session: &str, socket: &str) {
+#[test]
+fn root_sends_no_request_through_a_link_of_the_inits_user() {
+    let init = init_of_another_user("", "woodward-4711/box.sock");
+    let of_root = std::os::unix::net::UnixListener::bind(init.path().join("root.sock")).unwrap();
+    of_root.set_nonblocking(true).unwrap();
+    // The owner of the file does not show who listens on it.
+    std::os::unix::fs::chown(init.path().join("root.sock"), Some(4711), None).unwrap();
+    std::os::unix::fs::symlink("/tmp/root.sock", init.path().join("woodward-4711/other.sock")).unwrap();
+
+    let out = as_root_beside(&init, &["status", "--socket", "/tmp/woodward-4711/other.sock"]);
+    assert_eq!(out.status.code(), Some(69), "{out:?}");
+    assert!(String::from_utf8_lossy(&out.stderr).contains("but user 0 listens on it"), "{out:?}");
+    let (connection, _) = of_root.accept().expect("the client has connected");
+    assert_eq!(std::io::read_to_string(connection).unwrap(), "");
+}
+
+fn init_of_another_user(session: &str, socket: &str) -> Init {
     let dir = directory();
     fs::write(dir.path().join("tree.toml"), "id = 'box'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n")
         .expect("a file can be written");
@@ -330,10 +348,13 @@ fn assert_root_finds_init(session: &str, socket: &str) {
         exec setpriv --reuid 4711 --regid 4711 --clear-groups env -i PATH=/usr/bin:/bin ${1:+XDG_RUNTIME_DIR=$1} /tmp/w run tree.toml";
     let init = Init::shell(InitMode::Pid1, dir, before, &[session]);
     until("the socket", || init.path().join(socket).exists().then_some(()));
+    init
+}
+
+fn as_root_beside(init: &Init, args: &[&str]) -> std::process::Output {
     let mut inside = Command::new("nsenter");
-    inside.args(["-t", &init.pid().to_string(), "-m", "-p", "env", "-i", "/tmp/w", "status"]);
-    let out = inside.output().expect("nsenter can be started");
-    assert!(out.status.success() && String::from_utf8_lossy(&out.stdout).contains("box on "), "{out:?}");
+    inside.args(["-t", &init.pid().to_string(), "-m", "-p", "env", "-i", "/tmp/w"]).args(args);
+    inside.output().expect("nsenter can be started")
 }
 
 #[test]

@@ -32,6 +32,7 @@ use crate::control::hosts::mux::Mux;
 use crate::control::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request, Revert};
 use crate::control::hosts::revert::{Retiring, describe_named_files};
 use crate::control::message::Problem;
+use crate::control::places::check_listener;
 use crate::record::format::span;
 use crate::util::report::{self, Code, Failure};
 use crate::util::task::{spawn, spawn_blocking};
@@ -101,9 +102,8 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
             return protocol::write(&mut channel, &survey).await;
         }
         Request::Connect(socket) => {
-            return tokio::io::copy_bidirectional(&mut channel, &mut UnixStream::connect(socket).await?)
-                .await
-                .map(drop);
+            let mut daemon = check_listener(&socket, UnixStream::connect(&socket).await?)?;
+            return tokio::io::copy_bidirectional(&mut channel, &mut daemon).await.map(drop);
         }
         request => request,
     };

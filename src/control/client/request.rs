@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::control::message::Problem;
 use crate::control::older;
+use crate::control::places::check_listener;
 use crate::control::transport::{self, Incoming, TransportError};
 use crate::util::report::Code;
 use crate::util::values::durations;
@@ -163,7 +164,8 @@ impl RequestError {
 /// Returns the PID of the process that listens on `socket`, if it is a daemon that a keeper would replace.
 /// Returns `None` for a program that embeds woodward.
 pub(crate) async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
-    let pid = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
+    let pid =
+        check_listener(socket, UnixStream::connect(socket).await.ok()?).ok()?.peer_cred().ok()?.pid()?;
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut words = words.split(|byte| *byte == 0).skip(1);
     (words.next()? == b"daemon" && words.next()? == b"--socket").then_some(pid)
@@ -242,7 +244,7 @@ async fn send_as_is(method: Method, socket: &Path, uri: &str) -> Result<Response
         )));
     }
     let stream = loop {
-        match UnixStream::connect(socket).await {
+        match UnixStream::connect(socket).await.and_then(|stream| check_listener(socket, stream)) {
             // The daemon's listen backlog is full, because it has not accepted connections for a while.
             Err(error) if error.kind() == ErrorKind::WouldBlock => sleep(RETRY_DELAY).await,
             connected => break connected.map_err(RequestError::Connect)?,

@@ -19,6 +19,7 @@ use super::local_terminal::{RawMode, is_interactive};
 use super::{AttachRequest, ExecRequest, INPUT_WINDOW, PROTOCOL};
 use crate::control::client::with_requester;
 use crate::control::message::Problem;
+use crate::control::places::check_listener;
 use crate::os::channels::terminal::WindowSize;
 use crate::os::clock;
 use crate::runtime::{AttachMode, ClientTerminal, ShownOutput};
@@ -183,7 +184,9 @@ impl Connection {
         deadline: Option<Time>,
     ) -> Result<Connection, Failure> {
         let at = service.socket.display();
-        let stream = UnixStream::connect(service.socket).map_err(|error| {
+        let connected =
+            UnixStream::connect(service.socket).and_then(|stream| check_listener(service.socket, stream));
+        let stream = connected.map_err(|error| {
             let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
             let code = if is_denied { Code::NotPermitted } else { Code::NoDaemon };
             Failure::new(code, format!("cannot reach a daemon at {at}: {error}"))
