@@ -97,6 +97,18 @@ fn no_crash_loop_stops_an_example_tree() {
 }
 
 #[test]
+fn a_crash_in_the_readmes_tree_leaves_an_added_service_alone() {
+    let bed = Bed::new();
+    let (_, tree) = example_trees().into_iter().find(|(page, _)| *page == "README.md").unwrap();
+    bed.write("example.toml", &format!("{tree}\n[[child]]\nid = 'added'\ncommand = 'sleep infinity'\n"));
+    let [once, thrice] = ["site/web", "site/web*3"]
+        .map(|fault| bed.client_ok(&["simulate", "example.toml", "--json", "--fault", fault]));
+
+    assert!(thrice.matches("site/feed").count() > once.matches("site/feed").count(), "{thrice}");
+    assert_eq!(thrice.matches("site/added").count(), once.matches("site/added").count(), "{thrice}");
+}
+
+#[test]
 fn postgresql_stops_cleanly_in_the_example_trees() {
     for (page, tree) in example_trees() {
         for service in tree.split("[[child]]").filter(|service| service.contains("postgres -D")) {
