@@ -340,6 +340,31 @@ fn root_sends_no_request_through_a_link_of_the_inits_user() {
     assert_eq!(std::io::read_to_string(connection).unwrap(), "");
 }
 
+#[test]
+fn root_finds_no_other_daemon_through_a_link_of_the_inits_user() {
+    let init = init_of_another_user("", "woodward-4711/box.sock");
+    let run_as_root = |args: &[&str]| {
+        let out = as_root_beside(&init, args);
+        assert!(out.status.success(), "{out:?}");
+        String::from_utf8(out.stdout).unwrap()
+    };
+    fs::write(
+        init.path().join("other.toml"),
+        "id = 'other'\n[[child]]\nid = 'b'\ncommand = '/bin/sleep 1000'\n",
+    )
+    .unwrap();
+    run_as_root(&["run", "-d", "/tmp/other.toml", "--socket", "/run/other.sock", "--state", "/run/state"]);
+    fs::create_dir(init.path().join("woodward-4711/other")).unwrap();
+    for link in ["woodward-4711/other/socket", "woodward-4711/other.sock"] {
+        std::os::unix::fs::symlink("/run/other.sock", init.path().join(link)).unwrap();
+    }
+
+    let found = run_as_root(&["status"]);
+    assert!(found.contains("box on ") && !found.contains("other on "), "{found}");
+    assert!(run_as_root(&["status", "--socket", "/run/other.sock"]).contains("other on "));
+    run_as_root(&["shutdown", "--socket", "/run/other.sock"]);
+}
+
 fn init_of_another_user(session: &str, socket: &str) -> Init {
     let dir = directory();
     fs::write(dir.path().join("tree.toml"), "id = 'box'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n")
