@@ -350,7 +350,7 @@ fn only_the_codec_knows_the_fields_of_events() {
     // The journal gets every field under its name, and `capi` is a client of the released API.
     let except = [
         "record/events/codec.rs",
-        "record/events/older.rs",
+        "record/events/compat/mod.rs",
         "record/events/fact.rs",
         "record/destinations/journal.rs",
         "capi/",
@@ -409,10 +409,10 @@ fn commands_take_their_routes_from_the_client() {
 fn no_code_reads_our_own_messages() {
     let except = [
         // These read what earlier releases have sent or stored.
-        "record/events/older.rs",
-        "record/state/older.rs",
-        "control/older.rs",
-        "cluster/older.rs",
+        "record/events/compat/mod.rs",
+        "record/state/compat.rs",
+        "control/compat.rs",
+        "cluster/compat.rs",
         "cluster/guard/preamble.rs",
         // This reads command lines.
         "units/native/spelled.rs",

@@ -35,7 +35,7 @@ pub fn why(why: &Why) -> String {
         Why::Failback => "failback to a preferred node".to_owned(),
         Why::Rollback(words) => with_detail("its move has failed", words),
         Why::Follows(other) => format!("moved because of its `with` or `apart` rule for {other}"),
-        Why::Stopped(words) => super::older::stop_clause(words),
+        Why::Stopped(words) => super::compat::stop_clause(words),
         Why::Broken(words) => with_detail("no node is able to run it", words),
     }
 }

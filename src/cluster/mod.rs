@@ -38,6 +38,10 @@
 
 pub(crate) mod audit;
 mod changes;
+mod compat;
+mod conditions;
+mod deaths;
+pub(crate) mod deferral;
 pub(crate) mod failsafe;
 pub mod fence;
 pub(crate) mod guard;
@@ -46,27 +50,20 @@ pub(crate) mod job_claims;
 mod late_hooks;
 mod links;
 pub mod looks;
-pub mod mail;
-pub mod messages;
-mod runner;
-#[doc(hidden)]
-pub mod store;
-/// The name of [`messages`] in version 0.1.
-#[doc(hidden)]
-pub use messages as words;
-mod conditions;
-mod deaths;
-pub(crate) mod deferral;
 pub(crate) mod lookup;
+pub mod mail;
 mod memory;
+pub mod messages;
 mod network;
-mod older;
 mod problems;
+mod runner;
 mod saved;
 mod shutdown;
 pub(crate) mod starts;
 mod state_watch;
 mod stops;
+#[doc(hidden)]
+pub mod store;
 pub(crate) mod survival;
 mod task;
 #[cfg(test)]
@@ -94,6 +91,8 @@ use crate::record::Record;
 use crate::runtime::hosts::groups::{Groups, News, Token, token};
 use crate::util::sort::StableSort;
 use crate::util::task::spawn;
+#[doc(hidden)]
+pub use compat::words;
 pub use handle::Handle;
 use mail::Mail;
 use network::Network;

@@ -21,7 +21,7 @@ use crate::record::analysis::condition::{Encoding, json_array};
 use crate::record::analysis::why::Why;
 use crate::record::events::fact::FactLine;
 use crate::record::output::stores::Store;
-use crate::record::state::older;
+use crate::record::state::compat;
 use crate::record::view::{Row, View};
 use crate::runtime::apply::{Refused, Reload, Wanted};
 use crate::runtime::faults::{Done, Fault, FaultError};
@@ -46,7 +46,7 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     fn status_json(&self, top: &str) -> Vec<u8> {
         let view = self.view();
         json_array(
-            || view.rows().cloned().map(older::read).map(Cow::Owned),
+            || view.rows().cloned().map(compat::read).map(Cow::Owned),
             top,
             &Default::default(),
             |path| self.dropped(path),

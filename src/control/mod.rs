@@ -71,6 +71,7 @@ pub mod client;
 #[cfg(feature = "full")]
 pub mod cluster;
 mod commands;
+pub(crate) mod compat;
 mod container;
 mod follow;
 #[cfg(feature = "full")]
@@ -81,7 +82,6 @@ pub(crate) mod impact;
 mod incidents;
 pub mod message;
 pub(crate) mod offline;
-pub(crate) mod older;
 mod params;
 pub mod places;
 #[cfg(feature = "full")]
@@ -114,15 +114,13 @@ pub mod usage;
 pub(crate) mod wait;
 mod waits;
 
-/// The name of [`DaemonApi`] in version 0.1.
-#[cfg(feature = "full")]
-#[doc(hidden)]
-pub use DaemonApi as House;
-/// The name of [`ServerConfig`] in version 0.1.
-#[doc(hidden)]
-pub use ServerConfig as Door;
 pub use api::DaemonApi;
 pub use bind::{BindError, bind};
+#[doc(hidden)]
+pub use compat::Door;
+#[cfg(feature = "full")]
+#[doc(hidden)]
+pub use compat::House;
 pub(crate) use follow::comes_after;
 #[cfg(feature = "full")]
 pub(crate) use follow::json_lines_response;

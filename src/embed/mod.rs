@@ -149,6 +149,7 @@ mod actor;
 mod actor_handle;
 mod check;
 mod child;
+mod compat;
 mod control;
 mod directory;
 mod dropped;
@@ -189,14 +190,8 @@ pub use ractor;
 pub use running::Running;
 pub use woodward_engine::spec::{Backoff, Restart, Shutdown, Strategy};
 
-// These were released directly in this module.
 #[doc(hidden)]
-pub use details::{
-    ActorError, AnyChild, AutoShutdown, BuildError, Check, Checks, ChildError, ChildHandle, Condition, Event,
-    Events, Exhausted, FailedStop, Health, InitialStart, KillMode, Kind, Lost, Order, Output, OwnCheck,
-    ReadError, Refused, Reply, Resources, Row, Sandbox, StartError, Statuses, Stop, StopFailure, TreeEnd,
-    TreeError, Verb, View, Worker, WorkerPlan, error_chain,
-};
+pub use compat::*;
 
 pub mod details {
     //! The errors, streams and less common options that the methods of [`embed`](super) take and return.

@@ -37,8 +37,11 @@ pub use cgroups::tree_group::TreeGroup;
 #[cfg(feature = "full")]
 pub use cgroups::usage;
 pub use channels::{held_sockets, notify, pipe};
+#[cfg(feature = "full")]
 #[doc(hidden)]
-pub use compat::*;
+pub use compat::{aside, fuse};
+#[doc(hidden)]
+pub use compat::{bank, guard};
 #[cfg(feature = "full")]
 pub use failover::dead_man_timer;
 pub use failover::lease;
@@ -377,12 +380,6 @@ impl Os {
     /// without cgroups.
     pub fn processes(&self) -> Option<Vec<Members>> {
         self.client.processes()
-    }
-
-    /// The name of [`Os::processes`] in version 0.1.
-    #[doc(hidden)]
-    pub fn census(&self) -> Option<Vec<Members>> {
-        self.processes()
     }
 
     /// Sends a signal to one process of this generation, and fails with `ESRCH` if the process does not

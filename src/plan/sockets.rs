@@ -10,9 +10,6 @@ use super::Plan;
 /// are needed for other purposes.
 pub const MAX_SOCKETS: usize = crate::util::input::limits::SOCKETS.max;
 
-/// The name of [`MAX_SOCKETS`] in version 0.1.
-#[doc(hidden)]
-pub use MAX_SOCKETS as MOST;
 /// The file descriptor of a service's first socket. See sd_listen_fds(3).
 pub const FIRST: i32 = 3;
 

@@ -15,6 +15,7 @@
 //! the stream that lacks it. Only a service with `log_overflow = "wait"` is slowed down instead.
 
 pub(crate) mod analysis;
+mod compat;
 pub(crate) mod destinations;
 pub(crate) mod events;
 mod files;
@@ -29,9 +30,6 @@ pub use analysis::tally;
 pub use analysis::{availability, why};
 pub use destinations::console;
 pub use events::{fact, history, kinds, recent, steady};
-/// The name of the `format` module in version 0.1.
-#[doc(hidden)]
-pub use format as words;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
@@ -60,6 +58,8 @@ use crate::util::task::{spawn, spawn_blocking};
 #[cfg(feature = "full")]
 use analysis::tally::{Counts, Tally};
 use analysis::why::{Known, Why};
+#[doc(hidden)]
+pub use compat::words;
 pub(crate) use destinations::journal::severity;
 use destinations::sinks::Sinks;
 #[cfg(feature = "full")]
@@ -425,7 +425,7 @@ impl Record {
     /// Answers `woodward why PATH` from the events, the view and the last output. `zone` is the UTC offset in
     /// seconds.
     pub fn why(&self, path: &str, view: &View, zone: i32) -> Why {
-        let children: Vec<_> = view.rows().cloned().map(state::older::read).collect();
+        let children: Vec<_> = view.rows().cloned().map(state::compat::read).collect();
         self.explain(path, &children, zone)
     }
 

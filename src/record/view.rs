@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use super::compat::Pulse;
 use super::format::{clock, from_rfc3339, rfc3339};
 use crate::util::sync::Locked;
 
@@ -214,10 +216,6 @@ pub struct Failure {
     /// The reason in one clause, such as `tcp 127.0.0.1:3201: connection refused`.
     pub text: String,
 }
-
-/// The name of `HealthRecord` in version 0.1.
-#[doc(hidden)]
-pub use HealthRecord as Pulse;
 
 impl HealthRecord {
     /// Returns a copy of the current results.

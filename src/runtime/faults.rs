@@ -207,12 +207,6 @@ impl Faults {
         Ok(self.0.os.processes())
     }
 
-    /// The name of [`Faults::processes`] in version 0.1.
-    #[doc(hidden)]
-    pub fn census(&self) -> Result<Option<Vec<Members>>, FaultError> {
-        self.processes()
-    }
-
     /// Injects a fault. `row` is the target's current status. It must be called inside a tokio runtime.
     pub fn inject(&self, fault: &Fault, row: Option<&Row>) -> Result<Done, FaultError> {
         self.check_allowed()?;

@@ -348,12 +348,6 @@ impl Handle {
         answered.await.map_err(|_| Closed)?
     }
 
-    /// The name of [`Handle::act`] in version 0.1.
-    #[doc(hidden)]
-    pub async fn nudge(&self, path: &str, action: ServiceAction, who: Who) -> Result<(), ServiceActionError> {
-        self.act(path, action, who).await
-    }
-
     /// Forwards a signal that woodward received as an init process. If the service exits because of it,
     /// everything else is stopped.
     ///

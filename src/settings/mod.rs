@@ -15,6 +15,7 @@
 //! reported with its position. The keeper, which is the parent of all other processes, reads no settings.
 
 pub(crate) mod boot;
+mod compat;
 pub mod file;
 pub(crate) mod headers;
 #[cfg(feature = "config")]
@@ -31,6 +32,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::util::secrets;
+#[doc(hidden)]
+pub use compat::Said;
 pub use read::{Flag, Sources};
 pub(crate) use read::{file_to_edit, home, ignore_personal_file};
 
@@ -292,10 +295,6 @@ pub struct Refused(pub Vec<String>);
 pub fn load(flags: &[Flag]) -> Result<Loaded, Refused> {
     load_from(&Sources::here(), flags)
 }
-
-/// The name of [`Setting`] in version 0.1.
-#[doc(hidden)]
-pub use Setting as Said;
 
 /// Rebuilds the settings from a saved [`Loaded::said`], skipping keys and values that this version rejects.
 /// Returns `None` if the rest cannot be used.

@@ -15,6 +15,7 @@
 //! The keys, their types and their defaults are listed in the tables of the `keys` module.
 
 mod checks;
+mod compat;
 mod expansion;
 pub mod failover;
 #[cfg(any(test, fuzzing))]
@@ -22,13 +23,10 @@ pub(crate) mod fuzz;
 pub(crate) mod keys;
 pub(crate) mod named_files;
 pub(crate) mod packaged;
-mod released;
 pub mod schema;
 pub(crate) mod service;
 mod supervisor;
 pub(crate) mod syntax;
-#[doc(hidden)]
-pub mod units;
 
 use crate::util::values::{fnv1a, fnv1a_continued, nearest};
 use std::collections::{BTreeMap, HashSet};
@@ -57,9 +55,6 @@ pub(crate) use syntax::layers::describe_io_error;
 #[cfg(feature = "full")]
 pub(crate) use syntax::written_keys::UnprovedKey;
 pub use syntax::written_keys::WrittenKey;
-/// The name of [`WrittenKey`] in version 0.1.
-#[doc(hidden)]
-pub use syntax::written_keys::WrittenKey as Said;
 pub(crate) use syntax::written_keys::{ChildKeys, TreeKeys};
 
 #[cfg(feature = "full")]
@@ -67,6 +62,8 @@ pub(crate) use service::environment::{is_secret_name, secrets_among};
 
 use crate::util::secrets::{hide, names_a_secret};
 use crate::util::sort::CollectMap;
+#[doc(hidden)]
+pub use compat::{Said, units};
 use expansion::expand::{Level, Reader};
 use expansion::variables::{Context, Datum, Mode, Origin, Variable, Variables, default_value};
 use service::environment::EnvironmentKeys;

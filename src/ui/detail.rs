@@ -258,7 +258,7 @@ mod tests {
     fn the_details_show_state_settings_runs_and_output() {
         let looks = RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
         let shown = manager_details();
-        let row = &crate::record::state::older::read(shown.rows[0].clone());
+        let row = &crate::record::state::compat::read(shown.rows[0].clone());
         let verdict =
             &crate::record::analysis::condition::RowCondition::new(Condition::Starting, "It is starting.");
         insta::assert_snapshot!(format_detail(&shown, Some(Status { row, verdict }), "", looks), @r#"

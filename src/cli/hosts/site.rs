@@ -12,11 +12,11 @@ use tokio::sync::Semaphore;
 
 use super::invocation::Invocation;
 use crate::cli::control::selection::is_pattern;
+use crate::control::compat::Hint;
 use crate::control::hosts::link::{Link, Transport};
 use crate::control::hosts::names::{self, is_node};
 use crate::control::hosts::protocol::{self, Command, Group, Match, Output, Query, Request, Survey};
 use crate::control::message::Problem;
-use crate::control::older::Hint;
 use crate::daemon::trees::cannot_read_settings;
 use crate::record::format::printable;
 use crate::settings::hosts::{Groups, check_host_name};

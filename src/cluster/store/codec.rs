@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use super::compat::Nonsense;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use woodward_engine::cluster::register::{
@@ -17,10 +19,6 @@ use woodward_engine::cluster::{Epoch, Key, Name, Term, Timing, Value};
 /// The common prefix of one cluster's keys. It lets several clusters share a store without seeing each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prefix(String);
-
-/// The name of [`MalformedValue`] in version 0.1.
-#[doc(hidden)]
-pub use MalformedValue as Nonsense;
 
 /// The error for a key or value in the store that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

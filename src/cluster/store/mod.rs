@@ -9,9 +9,7 @@
 //! | `renewed` | certificates and passwords that are rotated at run time |
 
 pub mod codec;
-/// The name of [`codec`] in version 0.1.
-#[doc(hidden)]
-pub use codec as words;
+mod compat;
 pub mod etcd;
 pub mod memory;
 
@@ -24,6 +22,8 @@ use woodward_engine::cluster::{Answer, Key, Name, Transaction, Value};
 
 #[doc(hidden)]
 pub use crate::net::{http, tls};
+#[doc(hidden)]
+pub use compat::words;
 pub use memory::Memory;
 
 /// The boxed future that the methods of a [`Store`] return.

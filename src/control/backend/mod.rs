@@ -22,7 +22,7 @@ use crate::record::Line;
 use crate::record::analysis::condition::Encoding;
 use crate::record::format::is_within;
 use crate::record::state::Moment;
-use crate::record::state::{ChildState, older};
+use crate::record::state::{ChildState, compat};
 use crate::record::view::{Row, State, View};
 use crate::runtime::probes::busy::{Deferral, Interruption};
 use crate::runtime::verdict::{Judge, Proof, Uptimes, Verdict, Wake};
@@ -91,7 +91,7 @@ impl<H: DaemonApi> Backend<H> {
     pub(super) fn states_around(&self, top: &str) -> Vec<ChildState> {
         match &self.runtime {
             Some(runtime) => runtime.states_around(top),
-            None => self.view().rows().cloned().map(older::read).collect(),
+            None => self.view().rows().cloned().map(compat::read).collect(),
         }
     }
 

@@ -11,8 +11,8 @@ use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use crate::control::compat;
 use crate::control::message::Problem;
-use crate::control::older;
 use crate::control::places::check_listener;
 use crate::control::transport::{self, Incoming, TransportError};
 use crate::util::report::Code;
@@ -229,7 +229,7 @@ async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError
 async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
     if let Some(named) = with_requester(uri).filter(|_| method == Method::POST) {
         match send_as_is(method.clone(), socket, &named).await {
-            Err(RequestError::Refused(problem)) if older::refuses_parameter(&problem, "by") => {}
+            Err(RequestError::Refused(problem)) if compat::refuses_parameter(&problem, "by") => {}
             response => return response,
         }
     }

@@ -13,7 +13,7 @@ use crate::cluster::looks::Look;
 use crate::cluster::lookup::{node_of, sight};
 use crate::cluster::messages;
 use crate::cluster::store::Seat;
-use crate::control::older;
+use crate::control::compat;
 use crate::util::sort::StableSort;
 
 /// The cluster status as one node sees it.
@@ -46,7 +46,7 @@ pub struct Sheet {
     /// All known nodes, sorted by name.
     pub nodes: Vec<Node>,
     /// All known failover groups, in start order.
-    #[serde(deserialize_with = "older::groups")]
+    #[serde(deserialize_with = "compat::groups")]
     pub groups: Vec<Part>,
     /// The result of the last test of each fence agent.
     #[serde(default)]

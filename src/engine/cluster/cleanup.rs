@@ -12,7 +12,7 @@ use super::place::{Obstacle, Presence};
 use super::register::{Avoid, Owner, Why};
 use super::watch::WatchState;
 use super::{Fencing, Key, Name, Register, Value, Write};
-use crate::interface::released::{join_failed_cleanup, split_failed_cleanup};
+use crate::interface::compat::{join_failed_cleanup, split_failed_cleanup};
 
 /// The released [`Key`] cannot gain a variant, so the record is a [`Key::Avoid`] for a name that no node can
 /// have. Earlier releases ignore it in placement, and their `forgive` deletes it.

@@ -74,7 +74,7 @@ mod trial;
 mod watch;
 
 #[doc(hidden)]
-pub use crate::interface::released::split_failed_cleanup;
+pub use crate::interface::compat::split_failed_cleanup;
 pub use config::{Absence, Config, Fenced, Held, Saved, Sight, View};
 pub use effect::Effect;
 pub use event::{Answer, Down, Event, Request};

@@ -23,6 +23,8 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::os::compat::{Fuse, Guarded};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigEvent, SigSet, SigevNotify, SigmaskHow, Signal, kill, sigprocmask};
@@ -44,10 +46,6 @@ const FORWARDED: [Signal; 8] = [
     Signal::SIGWINCH,
 ];
 
-/// The names that these types had in version 0.1.
-#[doc(hidden)]
-pub use {BoundCommand as Guarded, DeadManTimer as Fuse};
-
 /// A kernel timer that kills this process unless it is renewed in time, whatever the process is doing.
 pub struct DeadManTimer {
     timer: Timer,
@@ -62,12 +60,6 @@ impl DeadManTimer {
         let mut dead_man_timer = DeadManTimer { timer, timeout };
         dead_man_timer.renew()?;
         Ok(dead_man_timer)
-    }
-
-    /// The name of [`DeadManTimer::arm`] in version 0.1.
-    #[doc(hidden)]
-    pub fn light(lasts: Duration) -> io::Result<DeadManTimer> {
-        DeadManTimer::arm(lasts)
     }
 
     /// Restarts the countdown.

@@ -15,6 +15,7 @@
 )]
 
 mod command;
+mod compat;
 mod forward;
 
 use std::ffi::{CString, OsString};
@@ -37,10 +38,9 @@ use tokio::io::unix::AsyncFd;
 pub use super::cgroups::cgroup::delegation::{child_of, clear_v1, has_guests, kill_with, lend, lent};
 pub(crate) use command::run_probe;
 pub use command::{Running, asked, output, run};
-pub use forward::{Passing, State};
-/// The names that these functions had in version 0.1.
 #[doc(hidden)]
-pub use {output as said, sidecar as aside};
+pub use compat::{aside, said};
+pub use forward::{Passing, State};
 
 /// systemd's exit code for a command that could not be executed (`systemd.exec(5)`).
 pub const CANNOT_EXECUTE: u8 = 203;

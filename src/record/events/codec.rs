@@ -8,10 +8,10 @@ use serde_json::{Map, Value, json};
 use woodward_engine::spec::{Exhausted, Strategy};
 use woodward_engine::{Exit, Reason, RestartReason};
 
+use super::compat;
 use super::external::Change;
 use super::fact::FactLine;
 use super::kinds::EventKind;
-use super::older;
 use super::typed::{
     CauseAndIntent, End, Event, LastLines, Marks, ProgramError, Restart, RevisionCause, RevisionState,
     StartFailure, TreeOutcome,
@@ -42,7 +42,7 @@ impl FactLine {
     /// Decodes the event, whichever release has recorded it.
     pub(crate) fn event(&self) -> Event<'_> {
         let mut event = Event::decode(self);
-        older::complete(&mut event, self);
+        compat::complete(&mut event, self);
         event
     }
 
@@ -113,7 +113,7 @@ impl FactLine {
         }
 
         let event = self.event();
-        let cause = stated_cause(&event).or_else(|| older::cause(&event, self));
+        let cause = stated_cause(&event).or_else(|| compat::cause(&event, self));
         match event {
             Event::DependencyDown { .. } if self.marks().own_failure => None,
             _ if cause.is_some() => Some(CauseAndIntent { cause, wanted: None }),
@@ -355,7 +355,7 @@ with_names! {
 impl Field<'_> for Option<Exit> {
     fn read(line: &FactLine, name: &str) -> Self {
         let number = |name| Option::<i32>::read(line, name);
-        let is_unobserved = || line.flag("unobserved") || older::was_unobserved(line);
+        let is_unobserved = || line.flag("unobserved") || compat::was_unobserved(line);
 
         (number("exit_code").map(Exit::Code))
             .or_else(|| number("exit_signal").map(Exit::Signal))

@@ -21,6 +21,8 @@ use super::kinds::{EventKind, FactKind};
 use super::typed::{End, Event, Marks, ProgramError, Restart, StartFailure, TreeOutcome};
 use crate::plan::{Probe, WorkerPlan, container};
 use crate::record::Who;
+#[doc(hidden)]
+pub use crate::record::compat::Scene;
 use crate::record::format::{self, leaf, span};
 
 /// A recorded event: one line of `woodward events`, one step of `woodward why`, and one line of the history.
@@ -49,10 +51,6 @@ pub struct FactLine {
 const ENDED: &str = "ended: ";
 const START_FAILED: &str = "start failed: ";
 const TREE_ENDED: &str = "tree ended: ";
-
-/// The name of `FactContext` in version 0.1.
-#[doc(hidden)]
-pub use FactContext as Scene;
 
 /// Translates the engine's clock and path IDs for one event.
 pub struct FactContext<'a> {

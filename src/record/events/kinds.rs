@@ -6,7 +6,7 @@
 
 use std::sync::LazyLock;
 
-pub use super::released_kinds::FactKind;
+pub use super::compat::kinds::FactKind;
 use crate::util::hash::FastMap;
 
 /// The severity of an event, as a syslog priority.

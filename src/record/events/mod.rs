@@ -1,6 +1,7 @@
 //! Events: their kinds and texts, and how they are stored in memory and in the history.
 
 mod codec;
+mod compat;
 pub(super) mod event_store;
 pub(crate) mod external;
 pub mod fact;
@@ -8,10 +9,8 @@ pub mod history;
 pub(crate) mod history_tail;
 pub mod kinds;
 pub(crate) mod meaning;
-mod older;
 pub(crate) mod other_histories;
 pub(super) mod packed;
 pub mod recent;
-mod released_kinds;
 pub mod steady;
 pub(crate) mod typed;

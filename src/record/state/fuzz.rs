@@ -1,6 +1,6 @@
 //! The properties that the fuzz target checks for the rows of earlier releases.
 
-use super::{Cause, older};
+use super::{Cause, compat};
 use crate::record::view::{Row, State, blank};
 
 /// Reads three lines as `reason`, `waits_for` and `status_text`. The row must stay as it is, and its cause must
@@ -10,7 +10,7 @@ pub(crate) fn older_row(text: &str) {
 
     for state in [State::Up, State::Starting, State::Waiting, State::Stopped, State::Done] {
         let row = Row { state, reason: field(0), waits_for: field(1), status_text: field(2), ..blank("t/g") };
-        let child = older::read(row.clone());
+        let child = compat::read(row.clone());
         assert_eq!(child.row, row);
 
         if let Some(cause) = child.cause() {
@@ -23,7 +23,7 @@ pub(crate) fn older_row(text: &str) {
 /// Checks that an operator's comment is never mistaken for a part of the reason.
 pub(crate) fn comment(text: &str) {
     let reason = format!("stopped by root: \"{text}\"");
-    let child = older::read(Row { reason: Some(reason.clone()), ..blank("t/g") });
+    let child = compat::read(Row { reason: Some(reason.clone()), ..blank("t/g") });
 
     assert!(child.is_stopped_by_operator());
     assert_eq!(child.cause().map(Cause::to_string), Some(reason));

@@ -11,9 +11,9 @@
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
 mod cause;
+pub(crate) mod compat;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(crate) mod fuzz;
-pub(crate) mod older;
 mod proof;
 mod text;
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::plan::schedule::ledger::JobLedger;
 use crate::plan::schedule::stable_hash;
 use crate::record::events::other_histories;
-use crate::record::state::{LastRun, older};
+use crate::record::state::{LastRun, compat};
 use crate::runtime::durable::{Content, Data, Durable, read_json};
 use crate::util::input::{READ_TIMEOUT, hang};
 
@@ -98,7 +98,7 @@ impl JobFiles {
         // Of two copies with the same progress, the later one in this order has the latest result.
         let mut job = copies.into_iter().chain(in_run).max_by_key(|job| job.ledger.settled)?;
         if job.last_run.is_none() {
-            job.last_run = job.result.as_deref().and_then(older::last_run);
+            job.last_run = job.result.as_deref().and_then(compat::last_run);
         }
         Some(job)
     }

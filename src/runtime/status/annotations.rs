@@ -17,7 +17,7 @@ use crate::plan::ChildPath;
 use crate::record::analysis::condition::PROBLEM_AFTER;
 use crate::record::events::fact::Extras;
 use crate::record::format::parent;
-use crate::record::state::{Cause, STEADY_AFTER, older};
+use crate::record::state::{Cause, STEADY_AFTER, compat};
 use crate::runtime::Who;
 use crate::runtime::plans::table::RestartBudget;
 use crate::runtime::recovery::state_log::SavedAnnotation;
@@ -568,7 +568,7 @@ impl Annotations {
         let cause = cause.filter(|cause| *cause.innermost() != Cause::Unknown);
 
         let restored = self.get_or_insert(&path);
-        restored.cause = cause.or_else(|| Some(Box::new(older::cause(&path, &reason?))));
+        restored.cause = cause.or_else(|| Some(Box::new(compat::cause(&path, &reason?))));
         let outage = failing_since.map(|since| Outage::new(Time(since)));
         let has_relapsed = failed_runs.is_some_and(|runs| runs.were_useless());
         restored.outage =

@@ -312,7 +312,7 @@ impl PlainRow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::state::{Moment, older};
+    use crate::record::state::{Moment, compat};
 
     fn plain(path: &str, state: State) -> PlainRow {
         let pid = NonZero::new(7);
@@ -334,10 +334,10 @@ mod tests {
         let supervisor = Row { kind: Kind::Supervisor, ..plain("t", State::Up).to_row() };
         let by_hand = Row { manual: true, ..plain("t/c", State::Stopped).to_row() };
         let rows = [
-            CompactRow::Full(Arc::new(older::read(supervisor))),
+            CompactRow::Full(Arc::new(compat::read(supervisor))),
             CompactRow::Plain(plain("t/a", State::Up)),
             CompactRow::Plain(PlainRow { exit: Some(Exit::Signal(15)), ..plain("t/b", State::Stopped) }),
-            CompactRow::Full(Arc::new(older::read(by_hand))),
+            CompactRow::Full(Arc::new(compat::read(by_hand))),
         ];
         view_of(rows.into())
     }
@@ -392,7 +392,7 @@ mod tests {
                 let other = |at: usize| PATHS.get(at).map(|path| (*path).to_owned());
                 let is_supervisor = ["t", "t/g", "t/g/h"].contains(&path);
                 let reasons = ["shutdown", "stopped by ana", "gave up: t/a: exit 1", "exit 1, 4 times in 10m"];
-                CompactRow::Full(Arc::new(older::read(Row {
+                CompactRow::Full(Arc::new(compat::read(Row {
                     kind: if is_supervisor { Kind::Supervisor } else { Kind::Service },
                     reason: reasons.get(reason).map(|text| (*text).to_owned()),
                     waits_for: other(waits_for),

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::wait::{attempts, block_on};
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{self, Client, Endpoint};
+use crate::control::compat;
 use crate::control::message::{Problem, Step};
-use crate::control::older;
 use crate::control::target::invalid_response;
 use crate::os::own_process::signal_pipe::SignalPipe;
 use crate::record::events::kinds::EventKind;
@@ -116,7 +116,7 @@ pub(super) fn send(
         cancel_on_interrupt(&endpoint.socket, Cancellable::Expected(vec![id.clone()]));
 
         match client.follow(endpoint, route.clone().with("wait_id", id), &mut line) {
-            Err(problem) if older::refuses_parameter(&problem, "wait_id") => {}
+            Err(problem) if compat::refuses_parameter(&problem, "wait_id") => {}
             result => return result,
         }
     }

@@ -6,7 +6,7 @@ use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::util::diagnostic::Report;
 
 #[allow(deprecated, reason = "programs use it from here")]
-pub use crate::tree::released::SELF;
+pub use crate::tree::compat::SELF;
 
 impl Resources {
     /// Reads the limits from a service's decoded table.

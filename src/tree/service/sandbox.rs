@@ -13,7 +13,7 @@ use crate::util::diagnostic::Report;
 use crate::util::values::nearest;
 
 #[allow(deprecated, reason = "programs use it from here")]
-pub use crate::tree::released::user_namespaces;
+pub use crate::tree::compat::user_namespaces;
 
 /// The numbers of the capabilities that woodward itself needs to set up a service.
 const SETGID: u8 = 6;

@@ -5,6 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::super::release::Release;
+#[doc(hidden)]
+pub use super::compat::Scene;
 use super::exclusion::Exclusion;
 use super::host::Host;
 use super::load::{Loaded, SearchPath};
@@ -139,10 +141,6 @@ pub const TYPES: &[(&str, u32)] = &[
 pub const RESTARTS: &[&str] =
     &["no", "on-success", "on-failure", "on-abnormal", "on-watchdog", "on-abort", "always"];
 
-/// The name of this type in version 0.1.
-#[doc(hidden)]
-pub use UnitGraph as Scene;
-
 impl UnitGraph {
     /// Builds the graph of the requested units, all other units on the search path, and every unit that they
     /// name.
@@ -194,12 +192,6 @@ impl UnitGraph {
         let first = self.edges.partition_point(|edge| edge.from < from);
         let own = self.edges[first..].iter().take_while(move |edge| edge.from == from);
         own.filter(move |edge| keys.contains(&edge.key))
-    }
-
-    /// The name of [`UnitGraph::edges_from`] in version 0.1.
-    #[doc(hidden)]
-    pub fn said<'s>(&'s self, from: usize, keys: &'s [&str]) -> impl Iterator<Item = &'s Edge> {
-        self.edges_from(from, keys)
     }
 
     /// Returns the dependencies on this unit that are declared with one of these keys.

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use super::compat::Shelf;
 use super::keys;
 use super::quoting::{self, Command, Escapes, Problem, Word};
 use super::specifiers::Name;
@@ -61,10 +63,6 @@ pub struct Loaded {
     /// Whether systemd would reject one of the files.
     pub refused: bool,
 }
-
-/// The name of this type in version 0.1.
-#[doc(hidden)]
-pub use SearchPath as Shelf;
 
 impl SearchPath {
     /// Appends a directory with the lowest priority, and returns its index for [`SearchPath::put`].

@@ -27,8 +27,8 @@ use crate::control::client::routes::{self, Route};
 use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::Sheet;
+use crate::control::compat;
 use crate::control::message::Problem;
-use crate::control::older;
 use crate::control::target::Target;
 use crate::tools::pacemaker;
 use crate::util::report::{self, Code, Failure};
@@ -231,7 +231,7 @@ impl Connection {
 /// Converts a daemon's refusal into a failure. A daemon that is older than this program may not know the
 /// command, and then the hint is to upgrade.
 fn explain_refusal(problem: Problem) -> Failure {
-    let is_new = older::lacks_cluster_command(&problem);
+    let is_new = compat::lacks_cluster_command(&problem);
     let failure = Failure::from(problem);
     if !is_new {
         return failure;

@@ -26,6 +26,8 @@ use tokio::net::UnixDatagram;
 use tokio::task::AbortHandle;
 
 use crate::os::Os;
+#[doc(hidden)]
+pub use crate::os::compat::Stranger;
 use crate::plan::WorkerPlan;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
@@ -107,10 +109,6 @@ pub enum Notice {
     /// `EXTEND_TIMEOUT_USEC=n`: the service needs this much more time to start or stop.
     Extend(Duration),
 }
-
-/// The name of [`UnauthorizedSender`] in version 0.1.
-#[doc(hidden)]
-pub use UnauthorizedSender as Stranger;
 
 /// A sender that belongs to no running generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,12 +226,6 @@ impl NotifyServer {
     /// Returns the number of messages from unauthorized senders so far.
     pub fn unauthorized(&self) -> u64 {
         self.shared.subscribers.unauthorized.load(Ordering::Relaxed)
-    }
-
-    /// The name of [`NotifyServer::unauthorized`] in version 0.1.
-    #[doc(hidden)]
-    pub fn strangers(&self) -> u64 {
-        self.unauthorized()
     }
 }
 

@@ -32,6 +32,8 @@ use woodward_keeper::wire::{MESSAGE, NAME, Order};
 
 use crate::os::Os;
 use crate::os::cgroups::tree_group::TreeGroup;
+#[doc(hidden)]
+pub use crate::os::compat::{Guard, GuardError, GuardEvent};
 use crate::os::keeper::client::Client;
 use crate::os::keeper::socket::Descriptor;
 use crate::os::process::process_tree;
@@ -45,10 +47,6 @@ use tracker::{BoundGroup, await_confirmation};
 /// The maximum size of a group's netlink messages. It leaves space for the record header and the name in a
 /// message to the keeper.
 const MAX_RENEWALS_SIZE: usize = MESSAGE / 2;
-
-/// The names that these types had in version 0.1.
-#[doc(hidden)]
-pub use {Lease as Guard, LeaseError as GuardError, LeaseEvent as GuardEvent};
 
 /// A handle to the lease that the keeper enforces for this daemon. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -135,12 +133,6 @@ impl Os {
     /// Returns a handle to this node's lease.
     pub fn lease(&self) -> Lease {
         Lease { client: self.client.clone() }
-    }
-
-    /// The name of [`Os::lease`] in version 0.1.
-    #[doc(hidden)]
-    pub fn guard(&self) -> Lease {
-        self.lease()
     }
 
     /// Kills all processes of a failover group and waits up to `within` for them to exit. The error lists the

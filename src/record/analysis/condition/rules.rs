@@ -13,7 +13,7 @@ use woodward_engine::Exit;
 use super::Condition::{self, Degraded, Failed, Healthy, Starting, Stopped};
 use super::{COMPLETED, Count, PROBLEM_AFTER, RUNNING, RowCondition};
 use crate::record::format::{self, parent, span};
-use crate::record::state::{Cause, ChildState, Moment, older};
+use crate::record::state::{Cause, ChildState, Moment, compat};
 use crate::record::view::{Held, Kind, Row, State};
 
 /// A service restarts often when its restart limit has counted this many restarts, or all that it allows.
@@ -76,7 +76,7 @@ pub(crate) fn inputs(row: &ChildState) -> impl Iterator<Item = Input> + use<> {
         (State::Starting | State::Stopping, _) if row.kind == Kind::Supervisor => {
             Some(Input::Children(row.path.clone()))
         }
-        (State::Stopped, _) if older::may_have_given_up(row) => Some(Input::Children(row.path.clone())),
+        (State::Stopped, _) if compat::may_have_given_up(row) => Some(Input::Children(row.path.clone())),
         _ => None,
     };
     for_state.into_iter().chain(awaited_dependency(row).map(Input::Row))
@@ -386,7 +386,7 @@ impl<'a> Forest<'a> {
             // Older daemons only note on the child that the restart limit was exceeded.
             return match node
                 .exhausted_child
-                .filter(|_| older::may_have_given_up(row))
+                .filter(|_| compat::may_have_given_up(row))
                 .map(|child| &self.nodes[child].row)
             {
                 Some(child) => {

@@ -31,7 +31,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::{Command, Failure, Meaning};
 use crate::record::events::typed::{Event, Restart, TreeOutcome};
 use crate::record::format::{is_within, leaf, parent};
-use crate::record::state::{self, ChildState, Moment, RootCause, older};
+use crate::record::state::{self, ChildState, Moment, RootCause, compat};
 use crate::record::view::Row;
 use crate::util::sort::StableSort;
 
@@ -97,7 +97,7 @@ pub struct Step {
 
 /// Explains the last change of a path.
 pub fn explain(known: &Known<'_>) -> Why {
-    let children: Vec<ChildState> = known.rows.iter().map(|&row| older::read(row.clone())).collect();
+    let children: Vec<ChildState> = known.rows.iter().map(|&row| compat::read(row.clone())).collect();
     explain_with(known, &children, |_| known.lines.to_vec())
 }
 

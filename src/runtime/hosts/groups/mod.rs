@@ -220,18 +220,6 @@ impl Handle {
         self.inbox.post(Input::Activate { group: group.clone(), epoch });
     }
 
-    /// The name of [`Handle::activate`] in version 0.1.
-    #[doc(hidden)]
-    pub fn plant(&self, group: &Arc<str>, token: Token) {
-        self.activate(group, token);
-    }
-
-    /// The name of [`Handle::deactivate`] in version 0.1.
-    #[doc(hidden)]
-    pub fn uproot(&self, group: &Arc<str>, epoch: u64, kill: bool) {
-        self.deactivate(group, epoch, kill);
-    }
-
     /// Sets the fencing token of a group that is already running.
     pub fn give_token(&self, group: &Arc<str>, token: Token) {
         self.groups.give(group, token);

@@ -1,10 +1,13 @@
-//! Deprecated names from earlier releases, kept for programs that use them. woodward itself does not use
-//! them.
+//! The names and functions of version 0.1, for programs that were written against it.
 #![allow(deprecated, reason = "they are made here")]
+
+pub mod units;
 
 use woodward_keeper::rights::{Mounting, mounting};
 
 use super::service::resources::{Controller, LEAVES, Resources};
+pub use super::syntax::written_keys::WrittenKey as Said;
+pub use crate::plan::sockets::MAX_SOCKETS as MOST;
 
 /// The first of [`LEAVES`].
 #[doc(hidden)]

@@ -1,11 +1,11 @@
-//! The public enum of event kinds. It is released and cannot gain variants, so woodward itself uses
-//! [`EventKind`].
+//! The public enum of event kinds. It was released with version 0.1 and cannot gain variants, so woodward
+//! itself uses [`EventKind`].
 
-use super::kinds::EventKind;
+use crate::record::events::kinds::EventKind;
 
 macro_rules! released {
     ($($variant:ident)*) => {
-        /// The kind of an event. [`super::kinds::find`] describes each kind.
+        /// The kind of an event. [`crate::record::events::kinds::find`] describes each kind.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum FactKind {
             $(#[doc = concat!("The kind whose name is `", stringify!($variant), "` in snake_case.")] $variant,)*

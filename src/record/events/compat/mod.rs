@@ -1,7 +1,9 @@
-//! The decoder's fallbacks for what earlier releases did not record as a field.
+//! The decoder's fallbacks for what releases before 0.4 did not record as a field.
 //!
 //! The sentences here are those of the released versions, so they must not follow changes of today's wording.
 //! Nothing here adds to an event of this release.
+
+pub(super) mod kinds;
 
 use woodward_engine::{Reason, RestartReason};
 

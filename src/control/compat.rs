@@ -1,5 +1,5 @@
-//! Recovers types from what daemons of earlier releases send only as text. No other code reads the text of a
-//! response. The wording here is that of those releases, and never changes.
+//! Keeps the names of version 0.1, and recovers types from what daemons since that version send only as text.
+//! No other code reads the text of a response. The wording here is that of the releases, and never changes.
 
 #[cfg(feature = "full")]
 use serde::{Deserialize, Deserializer};
@@ -7,6 +7,11 @@ use serde::{Deserialize, Deserializer};
 #[cfg(feature = "full")]
 use super::cluster::sheet::Part;
 use super::message::Problem;
+
+// These are the names of version 0.1.
+#[cfg(feature = "full")]
+pub use super::DaemonApi as House;
+pub use super::ServerConfig as Door;
 
 /// Returns whether a daemon has refused the parameter `name`, which it does before it changes anything.
 pub(crate) fn refuses_parameter(problem: &Problem, name: &str) -> bool {

@@ -1,5 +1,5 @@
-//! What the released API needs besides today's: the encodings for types that cannot grow, and the methods that
-//! change the engine's state, as wrappers around [`Engine::step`].
+//! What the API of versions 0.1 to 0.3 needs besides today's: the encodings for types that cannot grow, and the
+//! methods that change the engine's state, as wrappers around [`Engine::step`].
 
 use crate::changes::trial::Trial;
 use crate::interface::spec;

@@ -1,4 +1,8 @@
-//! Completes the texts that nodes of earlier releases store. Their wording never changes.
+//! Keeps a name of version 0.1, and completes the texts that nodes before version 0.5 store. The wording here
+//! is that of those releases, and never changes.
+
+/// The name of this module in version 0.1.
+pub use super::messages as words;
 
 /// Returns the whole clause for a stopped group. For a group that has finished, earlier releases store only
 /// the part after "stopped".
