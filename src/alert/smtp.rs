@@ -259,11 +259,8 @@ pub(super) async fn send(
 
 /// Returns the `Date` and `Message-ID` headers.
 fn date_and_id_headers(at: u64, node: &str, domain: &str) -> String {
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let now = crate::record::format::rfc3339(at);
-    let month = now[5..7].parse().ok().and_then(|month: usize| MONTHS.get(month.checked_sub(1)?));
-    let date = format!("{} {} {} {} +0000", &now[8..10], month.unwrap_or(&"Jan"), &now[..4], &now[11..19]);
+    let time = jiff::Timestamp::from_millisecond(at.cast_signed()).unwrap_or_default();
+    let date = time.strftime("%d %b %Y %H:%M:%S +0000");
     let node: String = node.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
     format!("Date: {date}\nMessage-ID: <{at}.{}.{node}@{domain}>\n", std::process::id())
 }
@@ -274,6 +271,13 @@ mod tests {
 
     fn server(url: &str) -> Result<Server, String> {
         Server::new(url, &Settings::default())
+    }
+
+    #[test]
+    fn the_date_of_a_mail_is_in_utc() {
+        let headers = date_and_id_headers(1_709_251_199_999, "n1", "mail.test");
+
+        assert_eq!(headers.lines().next(), Some("Date: 29 Feb 2024 23:59:59 +0000"));
     }
 
     #[test]

@@ -122,10 +122,15 @@ pub(crate) fn call(
         .exchange(&request, is_query.then_some(TIMEOUT))
         .map_err(|error| Problem::with_code(Code::NoDaemon, format!("cannot reach {address}: {error}")))?;
 
-    let response = String::from_utf8_lossy(&response);
-    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-    xml::read_response(body).ok_or_else(|| match head.split(' ').nth(1) {
-        Some("401") => Problem::with_code(Code::NotPermitted, WRONG_PASSWORD),
+    let mut headers = [httparse::EMPTY_HEADER; 128];
+    let mut head = httparse::Response::new(&mut headers);
+    let body = match head.parse(&response) {
+        Ok(httparse::Status::Complete(length)) => &response[length..],
+        _ => &[],
+    };
+
+    xml::read_response(&String::from_utf8_lossy(body)).ok_or_else(|| match head.code {
+        Some(401) => Problem::with_code(Code::NotPermitted, WRONG_PASSWORD),
         _ => Problem::with_code(
             Code::Failed,
             format!("cannot call {method}: the server at {address} was not started as `supervisord`"),

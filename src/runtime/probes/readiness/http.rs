@@ -200,12 +200,14 @@ async fn read_response(
     // An interim response, such as 103 Early Hints, precedes the real one.
     while matches!(status, 100 | 102..=199) {
         let head = response.head().await?;
-        response.bytes.drain(..head);
+        response.bytes.drain(..head.length);
         status = response.status().await?;
     }
     let mut location = None;
-    if follows(status) && response.head().await.is_ok() {
-        location = response.header("location");
+    if follows(status)
+        && let Ok(head) = response.head().await
+    {
+        location = head.location;
     }
     // Closing now would give the service a broken pipe. The result does not wait, because a slow body is not
     // a failure.
@@ -231,47 +233,80 @@ impl Response {
         }
     }
 
+    /// Reads only the status line, because a service may send malformed headers or never finish them.
     async fn status(&mut self) -> io::Result<u16> {
-        while !self.bytes.contains(&b'\n') {
-            self.read_more(MAX_HEAD).await?;
-        }
-        let text = String::from_utf8_lossy(&self.bytes);
-        let line = text.lines().next().unwrap_or_default();
-        let code = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split_ascii_whitespace().nth(1));
-        code.and_then(|code| code.parse().ok()).ok_or_else(not_http)
+        let line = loop {
+            match memchr::memchr(b'\n', &self.bytes) {
+                Some(end) => break &self.bytes[..=end],
+                None => self.read_more(MAX_HEAD).await?,
+            }
+        };
+
+        let mut response = httparse::Response::new(&mut []);
+        let is_valid = parse_leniently(&mut response, line).is_ok();
+
+        // The text after the code does not matter, but the parser also takes the first digits of a longer number.
+        let is_whole =
+            |code: &u16| line.split(u8::is_ascii_whitespace).any(|word| word == code.to_string().as_bytes());
+        response.code.filter(|code| is_valid || is_whole(code)).ok_or_else(not_http)
     }
 
-    /// Reads the whole head and returns its length.
-    async fn head(&mut self) -> io::Result<usize> {
+    /// Reads the whole head.
+    async fn head(&mut self) -> io::Result<Head> {
         loop {
-            let mut length = 0;
-            for line in self.bytes.split_inclusive(|byte| *byte == b'\n') {
-                length += line.len();
-                if matches!(line, b"\r\n" | b"\n") {
-                    return Ok(length);
-                }
+            if let Some(head) = Head::parse(&self.bytes)? {
+                return Ok(head);
             }
             self.read_more(MAX_HEAD).await?;
         }
     }
 
-    fn header(&self, name: &str) -> Option<String> {
-        let text = String::from_utf8_lossy(&self.bytes);
-        let mut headers =
-            text.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
-        headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim().to_owned())
-    }
-
     /// Reads the rest of the response, up to [`MAX_BODY`].
     async fn finish(mut self) -> io::Result<()> {
         let head = self.head().await?;
-        let length = self.header("content-length").and_then(|length| length.parse::<usize>().ok());
-        let end = head + length.unwrap_or(MAX_BODY).min(MAX_BODY);
+        let length = head.content_length;
+        let end = head.length + length.unwrap_or(MAX_BODY).min(MAX_BODY);
         while self.bytes.len() < end && (length.is_some() || !self.bytes.ends_with(b"\n0\r\n\r\n")) {
             self.read_more(end).await?;
         }
         Ok(())
     }
+}
+
+/// What the probe needs of a response's head.
+struct Head {
+    /// The number of bytes before the body.
+    length: usize,
+    location: Option<String>,
+    content_length: Option<usize>,
+}
+
+impl Head {
+    /// Returns `None` if the head is incomplete.
+    fn parse(bytes: &[u8]) -> io::Result<Option<Head>> {
+        let mut headers = vec![httparse::EMPTY_HEADER; memchr::memchr_iter(b'\n', bytes).count()];
+        let mut response = httparse::Response::new(&mut headers);
+        let parsed = parse_leniently(&mut response, bytes).map_err(|_| not_http())?;
+        let httparse::Status::Complete(length) = parsed else { return Ok(None) };
+
+        let header = |name: &str| {
+            let found = response.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name))?;
+            Some(String::from_utf8_lossy(found.value).into_owned())
+        };
+        let content_length = header("content-length").and_then(|length| length.parse().ok());
+        Ok(Some(Head { length, location: header("location"), content_length }))
+    }
+}
+
+/// The servers in instruments often bend the syntax, and that does not make them unhealthy.
+fn parse_leniently<'b>(
+    response: &mut httparse::Response<'_, 'b>,
+    bytes: &'b [u8],
+) -> httparse::Result<usize> {
+    httparse::ParserConfig::default()
+        .allow_multiple_spaces_in_response_status_delimiters(true)
+        .ignore_invalid_headers_in_responses(true)
+        .parse_response(response, bytes)
 }
 
 fn not_http() -> io::Error {
@@ -310,6 +345,15 @@ mod tests {
         check("HTTP/1.1\r\n200 OK\r\n\r\n", None, Err("the response is not HTTP")).await;
         check("SSH-2.0-x\r\n", None, Err("the response is not HTTP")).await;
         check("", None, Err("closed without a response")).await;
+    }
+
+    #[tokio::test]
+    async fn only_the_status_code_has_to_be_well_formed() {
+        check("HTTP/1.0 200\n\n", None, Ok(())).await;
+        check("HTTP/1.1  200  OK\r\r\n", None, Ok(())).await;
+        check("HTTP/1.1 200 OK\r\nthe body, without an empty line", None, Ok(())).await;
+        check("HTTP/1.1 100 Continue\r\nno colon\r\n\r\nHTTP/1.1 200 OK\r\n", None, Ok(())).await;
+        check("HTTP/1.1 2000 OK\r\n\r\n", None, Err("the response is not HTTP")).await;
     }
 
     #[test]
