@@ -11,6 +11,7 @@ use crate::control::target::{self, Target};
 use crate::control::{offline, resolve};
 use crate::plan::ChildPath;
 use crate::record::format::is_within;
+use crate::runtime::systemd::properties::ActiveState;
 use crate::tools::systemd::installed::Installed;
 use crate::units::Scope;
 use crate::util::report::{Code, Failure};
@@ -40,8 +41,9 @@ impl Selected {
     pub(super) fn is_stopped(&self) -> bool {
         let roots = self.tops.iter().filter_map(|top| self.units.unit_of(ChildPath::new(top).tree()));
         let states = self.units.manager().properties("ActiveState,Job", roots);
-        states
-            .is_ok_and(|all| all.iter().all(|unit| unit.get("ActiveState") == "inactive" && !unit.has_job()))
+        states.is_ok_and(|all| {
+            all.iter().all(|unit| unit.active_state() == ActiveState::Inactive && !unit.has_job())
+        })
     }
 
     /// Returns the unit of a path, quoted for a shell.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
+use super::properties::{ActiveState, UnitProperties};
 use crate::os::{ExitStatus, Os};
 use crate::runtime::command;
 use crate::util::report::print_stderr;
@@ -81,7 +82,7 @@ impl Display for Unit {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UnitState {
     main: i32,
-    active: String,
+    active: ActiveState,
     sub: String,
     restart: String,
     has_job: bool,
@@ -91,19 +92,15 @@ pub(crate) struct UnitState {
 
 impl UnitState {
     pub fn parse(answer: &str) -> UnitState {
-        let mut state = UnitState::default();
-        for (key, value) in answer.lines().filter_map(|line| line.split_once('=')) {
-            match key {
-                "MainPID" => state.main = value.parse().unwrap_or(0),
-                "ActiveState" => value.clone_into(&mut state.active),
-                "SubState" => value.clone_into(&mut state.sub),
-                "Restart" => value.clone_into(&mut state.restart),
-                "Job" => state.has_job = !["", "0"].contains(&value),
-                "NRestarts" => state.restarts = value.parse().unwrap_or(0),
-                _ => {}
-            }
+        let unit = UnitProperties::parse(answer);
+        UnitState {
+            main: unit.get("MainPID").parse().unwrap_or(0),
+            active: unit.active_state(),
+            sub: unit.get("SubState").to_owned(),
+            restart: unit.get("Restart").to_owned(),
+            has_job: unit.has_job(),
+            restarts: unit.number("NRestarts"),
         }
-        state
     }
 
     /// Returns whether `main` is the unit's main process, and systemd might restart the unit if it exited
@@ -119,16 +116,16 @@ impl UnitState {
 
     /// Returns whether systemd is already stopping or restarting the unit on request.
     fn has_stop_job(&self) -> bool {
-        self.active == "deactivating" && self.has_job
+        self.active == ActiveState::Deactivating && self.has_job
     }
 
     /// Returns whether the unit is stopping.
     pub fn is_stopping(&self) -> bool {
-        self.active == "deactivating"
+        self.active == ActiveState::Deactivating
     }
 
     pub fn is_down(&self) -> bool {
-        ["inactive", "failed"].contains(&&*self.active)
+        self.active.is_down()
     }
 
     /// Returns whether systemd is about to restart the unit, or has done so since its restart count was

@@ -20,7 +20,6 @@
 //!   for the child.
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
-use std::collections::HashMap;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
@@ -30,6 +29,7 @@ use tokio::task::JoinHandle;
 use super::installed::daemon_of;
 use super::this_program;
 use crate::os::sidecar::{self, Manager, Process};
+use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
 use crate::util::report::{Code, Failure};
 use crate::util::task::spawn_blocking;
 use crate::util::values::quantities;
@@ -106,7 +106,7 @@ async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExi
     let failed =
         |what: &str, error: std::io::Error| Failure::new(Code::TryAgain, format!("cannot {what}: {error}"));
     let mut asked = wait_for_stop_signal().map_err(|e| failed("wait for signals", e.into()))?;
-    check_supervisable(unit, &UnitProperties::query(unit)?)?;
+    check_supervisable(unit, &query(unit)?)?;
 
     let begun = async {
         // systemd refuses to start a unit that has failed too often, but the restart limit is the tree's
@@ -120,19 +120,19 @@ async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExi
     }
 
     // The dependents start with this run of the unit, so it must be known before the child is ready.
-    let state = UnitProperties::query(unit)?;
+    let state = query(unit)?;
     if let Some(manager) = Manager::find() {
         manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
     }
 
     let ended = async {
-        let ended = wait_for_exit(unit, state.value("InvocationID")).await?;
+        let ended = wait_for_exit(unit, state.get("InvocationID")).await?;
         if ended == UnitExit::Stopped {
             if let Some(manager) = Manager::find() {
                 // Without the status text, the child is only shown as up.
                 let _ = manager.tell(&format!("STATUS={unit} was stopped manually"));
             }
-            while UnitProperties::query(unit)?.value("ActiveState") != "active" {
+            while query(unit)?.active_state() != ActiveState::Active {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -178,7 +178,7 @@ async fn stop(unit: &str) -> Result<UnitExit, Failure> {
 /// adopted.
 async fn kill_remaining(unit: &str) -> Result<(), Failure> {
     let goes_on = std::env::var("EXIT_STATUS").is_ok_and(|status| status == EXIT_RESTARTED.to_string());
-    if goes_on || UnitProperties::query(unit)?.is_inactive() {
+    if goes_on || query(unit)?.active_state().is_down() {
         return Ok(());
     }
     // This can fail if the unit has exited in the meantime.
@@ -187,11 +187,11 @@ async fn kill_remaining(unit: &str) -> Result<(), Failure> {
     // the unit's `ExecStop=` for a dead process.
     let killed = Instant::now();
     loop {
-        let state = UnitProperties::query(unit)?;
-        if state.is_inactive() {
+        let state = query(unit)?;
+        if state.active_state().is_down() {
             return Ok(());
         }
-        let has_main = state.number("MainPID").is_some_and(|pid| pid > 0);
+        let has_main = state.number("MainPID") > 0;
         if killed.elapsed() > if has_main { KILL_TIMEOUT } else { POLL_INTERVAL } {
             break;
         }
@@ -203,7 +203,7 @@ async fn kill_remaining(unit: &str) -> Result<(), Failure> {
 /// Checks that a tree can supervise the unit: it must be loaded and have `Restart=no`.
 fn check_supervisable(unit: &str, state: &UnitProperties) -> Result<(), Failure> {
     let cannot = |why: &str| Failure::new(Code::Config, format!("cannot start {unit}: {why}"));
-    match (state.value("LoadState"), state.value("Restart")) {
+    match (state.get("LoadState"), state.get("Restart")) {
         ("loaded", "no") => Ok(()),
         ("loaded", other) => {
             let hint = "set Restart=no in the unit, so that only woodward restarts it";
@@ -217,22 +217,31 @@ fn check_supervisable(unit: &str, state: &UnitProperties) -> Result<(), Failure>
 /// Waits until the run with the invocation ID `begun` is over, and returns how it finished.
 async fn wait_for_exit(unit: &str, begun: &str) -> Result<UnitExit, Failure> {
     loop {
-        let state = UnitProperties::query(unit)?;
-        if state.is_inactive() {
+        let state = query(unit)?;
+        if state.active_state().is_down() {
             // systemd immediately unloads a unit that exited successfully if no other unit refers to it.
-            let forgotten = state.value("InvocationID").is_empty();
-            return Ok(if forgotten && journal_shows_stop(begun) { UnitExit::Stopped } else { state.exit() });
+            let forgotten = state.get("InvocationID").is_empty();
+            return Ok(if forgotten && journal_shows_stop(begun) {
+                UnitExit::Stopped
+            } else {
+                exit_of(&state)
+            });
         }
-        if state.value("ActiveState") == "active" && state.value("InvocationID") != begun {
+        if state.active_state() == ActiveState::Active && state.get("InvocationID") != begun {
             return Ok(UnitExit::Restarted);
         }
-        let main = state.number("MainPID").filter(|pid| *pid > 0).and_then(|pid| Process::open(pid).ok());
+        let main = state
+            .get("MainPID")
+            .parse::<i32>()
+            .ok()
+            .filter(|pid| *pid > 0)
+            .and_then(|pid| Process::open(pid).ok());
         match main {
             Some(main) => {
                 main.ended().await;
                 tokio::time::sleep(SHORT_POLL_INTERVAL).await;
             }
-            None if state.value("ActiveState") == "active" => tokio::time::sleep(POLL_INTERVAL).await,
+            None if state.active_state() == ActiveState::Active => tokio::time::sleep(POLL_INTERVAL).await,
             None => tokio::time::sleep(SHORT_POLL_INTERVAL).await,
         }
     }
@@ -251,65 +260,40 @@ fn journal_shows_stop(invocation: &str) -> bool {
     found.is_ok_and(|found| found.status.success() && !found.stdout.is_empty())
 }
 
-/// The properties of a unit, as printed by `systemctl show`.
-struct UnitProperties(HashMap<String, String>);
-
-impl UnitProperties {
-    fn query(unit: &str) -> Result<UnitProperties, Failure> {
-        let wanted = "LoadState,ActiveState,Restart,MainPID,Result,ExecMainCode,ExecMainStatus,InvocationID,\
-                      ActiveExitTimestampMonotonic,ExecMainExitTimestampMonotonic";
-        let mut command = Command::new("systemctl");
-        let out = command.args(scope_args()).args(["show", "-p", wanted, "--", unit]).output();
-        let cannot = |why: String| {
-            let hint = "`unit` in a tree requires a running systemd";
-            Failure::new(Code::TryAgain, format!("cannot query {unit}: {why}")).hint(hint)
-        };
-        match out {
-            Ok(out) if out.status.success() => {
-                Ok(UnitProperties::parse(&String::from_utf8_lossy(&out.stdout)))
-            }
-            Ok(out) => Err(cannot(String::from_utf8_lossy(&out.stderr).trim().to_owned())),
-            Err(error) => Err(cannot(format!("systemctl: {error}"))),
-        }
+fn query(unit: &str) -> Result<UnitProperties, Failure> {
+    let wanted = "LoadState,ActiveState,Restart,MainPID,Result,ExecMainCode,ExecMainStatus,InvocationID,\
+                  ActiveExitTimestampMonotonic,ExecMainExitTimestampMonotonic";
+    let mut command = Command::new("systemctl");
+    let out = command.args(scope_args()).args(["show", "-p", wanted, "--", unit]).output();
+    let cannot = |why: String| {
+        let hint = "`unit` in a tree requires a running systemd";
+        Failure::new(Code::TryAgain, format!("cannot query {unit}: {why}")).hint(hint)
+    };
+    match out {
+        Ok(out) if out.status.success() => Ok(UnitProperties::parse(&String::from_utf8_lossy(&out.stdout))),
+        Ok(out) => Err(cannot(String::from_utf8_lossy(&out.stderr).trim().to_owned())),
+        Err(error) => Err(cannot(format!("systemctl: {error}"))),
     }
+}
 
-    fn parse(text: &str) -> UnitProperties {
-        let pair = |line: &str| line.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
-        UnitProperties(text.lines().filter_map(pair).collect())
-    }
+/// Returns whether the unit was stopped on request. In that case it left the active state before its main
+/// process exited.
+fn was_stopped_on_request(state: &UnitProperties) -> bool {
+    let left = state.number("ActiveExitTimestampMonotonic");
+    let exited = state.number("ExecMainExitTimestampMonotonic");
+    left > 0 && left < exited
+}
 
-    fn value(&self, key: &str) -> &str {
-        self.0.get(key).map_or("", String::as_str)
-    }
-
-    fn number(&self, key: &str) -> Option<i32> {
-        self.value(key).parse().ok()
-    }
-
-    fn is_inactive(&self) -> bool {
-        matches!(self.value("ActiveState"), "inactive" | "failed")
-    }
-
-    /// Returns whether the unit was stopped on request. In that case it left the active state before its main
-    /// process exited.
-    fn was_stopped(&self) -> bool {
-        let time = |key| self.value(key).parse::<u64>().unwrap_or(0);
-        let left = time("ActiveExitTimestampMonotonic");
-        let exited = time("ExecMainExitTimestampMonotonic");
-        left > 0 && left < exited
-    }
-
-    /// Returns how the unit finished. For a failure, this is the status of its main process. `ExecMainCode`
-    /// is the `si_code` of `waitid(2)`.
-    fn exit(&self) -> UnitExit {
-        let status = self.number("ExecMainStatus").unwrap_or(0);
-        match (self.value("Result"), self.number("ExecMainCode")) {
-            (_, _) if self.was_stopped() => UnitExit::Stopped,
-            ("success", _) => UnitExit::Success,
-            (_, Some(libc::CLD_KILLED | libc::CLD_DUMPED)) => UnitExit::Signal(status),
-            // Use exit code 1 if the failure was not in the main process, such as a failed hook or a timeout.
-            (_, _) => UnitExit::Code(u8::try_from(status).ok().filter(|code| *code != 0).unwrap_or(1)),
-        }
+/// Returns how the unit finished. For a failure, this is the status of its main process. `ExecMainCode`
+/// is the `si_code` of `waitid(2)`.
+fn exit_of(state: &UnitProperties) -> UnitExit {
+    let status = state.get("ExecMainStatus").parse::<i32>().unwrap_or(0);
+    match (state.get("Result"), state.get("ExecMainCode").parse::<i32>().ok()) {
+        (_, _) if was_stopped_on_request(state) => UnitExit::Stopped,
+        ("success", _) => UnitExit::Success,
+        (_, Some(libc::CLD_KILLED | libc::CLD_DUMPED)) => UnitExit::Signal(status),
+        // Use exit code 1 if the failure was not in the main process, such as a failed hook or a timeout.
+        (_, _) => UnitExit::Code(u8::try_from(status).ok().filter(|code| *code != 0).unwrap_or(1)),
     }
 }
 
@@ -356,7 +340,8 @@ mod tests {
 
     #[test]
     fn the_exit_status_mirrors_that_of_the_unit() {
-        let check = |text: &str, end: UnitExit| assert_eq!(UnitProperties::parse(text).exit(), end, "{text}");
+        let check =
+            |text: &str, end: UnitExit| assert_eq!(exit_of(&UnitProperties::parse(text)), end, "{text}");
         check("Result=success\nExecMainCode=1\nExecMainStatus=143", UnitExit::Success);
         check("Result=exit-code\nExecMainCode=1\nExecMainStatus=3", UnitExit::Code(3));
         check("Result=signal\nExecMainCode=2\nExecMainStatus=9", UnitExit::Signal(9));

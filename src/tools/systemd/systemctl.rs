@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::runtime::systemd::properties::UnitProperties;
 use crate::units::{Release, Scope};
 use crate::util::report::{Code, Failure};
 use crate::util::sort::StableSort;
@@ -13,61 +14,6 @@ use std::collections::BTreeSet;
 pub struct Manager {
     scope: Scope,
     root: Option<PathBuf>,
-}
-
-/// The properties that show how the last run of a unit has ended.
-pub(crate) const RUN_PROPERTIES: &str = "ActiveState,Result,RemainAfterExit,ExecMainExitTimestampMonotonic,\
-    InactiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic";
-
-/// The output of `systemctl show` for one unit.
-pub(crate) struct UnitProperties(pub(super) String);
-
-impl UnitProperties {
-    /// Returns the value of a property, or an empty string.
-    pub(crate) fn get<'p>(&'p self, name: &'p str) -> &'p str {
-        self.all(name).next().unwrap_or_default()
-    }
-
-    /// Returns the value of a numeric property, or 0.
-    pub(crate) fn number(&self, name: &str) -> u64 {
-        self.get(name).parse().unwrap_or_default()
-    }
-
-    /// Returns whether systemd has queued or begun a start, stop or reload of the unit.
-    pub(crate) fn has_job(&self) -> bool {
-        !["", "0"].contains(&self.get("Job"))
-    }
-
-    pub(crate) fn is_active(&self) -> bool {
-        ["active", "reloading", "refreshing"].contains(&self.get("ActiveState"))
-    }
-
-    /// Returns whether a unit that is down was stopped while it was up. It needs [`RUN_PROPERTIES`].
-    pub(crate) fn was_stopped(&self) -> bool {
-        self.was_up() && !self.has_exited() && self.get("Result") != "watchdog"
-    }
-
-    /// Returns whether a unit that is down has exited normally by itself. It needs [`RUN_PROPERTIES`].
-    pub(crate) fn has_finished(&self) -> bool {
-        self.was_up() && self.has_exited() && self.get("Result") == "success"
-    }
-
-    fn was_up(&self) -> bool {
-        let began = self.number("InactiveExitTimestampMonotonic");
-        began > 0 && self.number("ActiveEnterTimestampMonotonic") >= began
-    }
-
-    /// A stopped unit leaves the active state before its process exits. A process that exits by itself is
-    /// first.
-    fn has_exited(&self) -> bool {
-        self.get("RemainAfterExit") != "yes"
-            && self.number("ExecMainExitTimestampMonotonic") <= self.number("ActiveExitTimestampMonotonic")
-    }
-
-    /// Returns the values of a property that has one line for each.
-    pub(crate) fn all<'p>(&'p self, name: &'p str) -> impl Iterator<Item = &'p str> {
-        self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
-    }
 }
 
 impl Manager {
@@ -145,7 +91,7 @@ impl Manager {
             return Ok(Vec::new());
         }
         let shown = self.systemctl(&["show", &format!("--property=Id,{properties}")], units)?;
-        Ok(shown.split("\n\n").map(|text| UnitProperties(text.to_owned())).collect())
+        Ok(UnitProperties::parse_each(&shown))
     }
 
     /// Returns what must follow `systemctl` or `journalctl` in a hint, to select this manager.

@@ -21,7 +21,7 @@ use crate::runtime::probes::health::WatchdogMessage;
 use crate::runtime::worker::WorkerEvent;
 use crate::runtime::worker::commands::{self, ExtraVariables};
 use crate::runtime::worker::listening::Descriptors;
-use crate::tree::units;
+use crate::util::values::quantities::show_size;
 
 impl WorkerState {
     /// Starts the main process with the result of [`WorkerState::sockets`].
@@ -420,9 +420,9 @@ impl WorkerState {
         let is_unexplained = exit == Exit::Signal(libc::SIGKILL) && self.lock().goal != super::Goal::Kill;
         // A kill for the service's own limit may be counted in the shared cgroup too.
         let shared = self.context.shared_memory_limit.as_ref().filter(|_| is_own_limit || is_unexplained);
-        let shared = shared.and_then(|limit| limit.explain_kill()).map(units::show_size);
+        let shared = shared.and_then(|limit| limit.explain_kill()).map(show_size);
 
-        let (text, limit) = match (self.plan().resources.memory_max.map(units::show_size), shared) {
+        let (text, limit) = match (self.plan().resources.memory_max.map(show_size), shared) {
             (Some(max), _) if is_own_limit => {
                 (format!("exceeding its memory limit: memory_max is {max}"), format!("memory_max {max}"))
             }

@@ -17,9 +17,9 @@ use crate::alert::{Alerter, ChannelStatus};
 use crate::daemon::alerts::channels_without_daemon;
 use crate::record::analysis::condition::{Condition, ProblemKind, RowFault};
 use crate::record::state::LastRun;
+use crate::runtime::systemd::properties::ActiveState;
 use crate::settings::{self, Settings, Sources};
 use crate::tools::systemd::installed::{Installed, Node, Role, exits};
-use crate::tools::systemd::systemctl::UnitProperties;
 use crate::tools::systemd::this_program;
 use crate::util::report::{Code, Failure, print_stderr};
 
@@ -192,7 +192,7 @@ fn culprit<'t>(tree: &'t Installed, node: &'t Node) -> Option<&'t Node> {
     let properties = "ActiveState,InactiveEnterTimestampMonotonic";
     let states = tree.manager().properties(properties, services().map(|it| it.unit.as_str())).ok()?;
 
-    let failed = states.iter().filter(|state| state.get("ActiveState") == "failed");
+    let failed = states.iter().filter(|state| state.active_state() == ActiveState::Failed);
     let last = failed.max_by_key(|state| state.number("InactiveEnterTimestampMonotonic"))?;
     services().find(|it| it.unit == last.get("Id"))
 }
@@ -209,7 +209,7 @@ impl Supervisor {
             return;
         }
 
-        let state = UnitProperties(self.show(&[&self.unit], &["Restart", "RestartPreventExitStatus"]));
+        let state = self.show(&[&self.unit], &["Restart", "RestartPreventExitStatus"]);
         if state.get("Restart") == "no"
             || !state.get("RestartPreventExitStatus").is_empty()
             || is_before_reboot
@@ -226,7 +226,7 @@ impl Supervisor {
         } else {
             format!("woodward-alert-{unit}")
         };
-        if load_channels().is_none() || self.property_of(&name, "ActiveState") == "active" {
+        if load_channels().is_none() || self.active_state(&name) == ActiveState::Active {
             return;
         }
 
@@ -251,16 +251,18 @@ impl Supervisor {
     fn condition_of(&self, unit: &str) -> Condition {
         let is_supervisor_down = unit != self.unit && !self.state_dir.exists();
 
-        match &*self.property_of(unit, "ActiveState") {
-            "" => Condition::Unknown,
+        match self.active_state(unit) {
+            ActiveState::Unknown => Condition::Unknown,
             // The failure itself has stopped the tree, so that stop resolves nothing.
-            "failed" if is_supervisor_down && self.is_essential(unit) => Condition::Failed,
+            ActiveState::Failed if is_supervisor_down && self.is_essential(unit) => Condition::Failed,
             _ if is_supervisor_down => Condition::Stopped,
-            "active" | "reloading" => Condition::Healthy,
-            "failed" | "inactive" if self.was_stopped(unit) => Condition::Stopped,
-            "failed" => Condition::Failed,
-            "inactive" if self.has_failed_launch(unit) || self.is_parked(unit) => Condition::Failed,
-            "inactive" => Condition::Stopped,
+            ActiveState::Active | ActiveState::Reloading => Condition::Healthy,
+            ActiveState::Failed | ActiveState::Inactive if self.was_stopped(unit) => Condition::Stopped,
+            ActiveState::Failed => Condition::Failed,
+            ActiveState::Inactive if self.has_failed_launch(unit) || self.is_parked(unit) => {
+                Condition::Failed
+            }
+            ActiveState::Inactive => Condition::Stopped,
             _ => Condition::Starting,
         }
     }

@@ -8,7 +8,7 @@ use woodward_engine::account::{Account, Dependency, Look};
 use super::launch::{LAUNCH_PROPERTIES, arguments_of, launch_failure};
 use super::{Supervisor, extend_start_timeout};
 use crate::os::clock;
-use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
+use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
 use crate::units::native::waits::{Rule, Wait};
 
 impl Supervisor {
@@ -26,8 +26,7 @@ impl Supervisor {
         };
         // The restart limit is enforced by the admission of the unit that exceeds it, which these never reach.
         let is_unlaunched = |name: &String| {
-            name != unit
-                && launch_failure(&UnitProperties(self.show(&[name], &[LAUNCH_PROPERTIES]))).is_some()
+            name != unit && launch_failure(&self.show(&[name], &[LAUNCH_PROPERTIES])).is_some()
         };
         let (unlaunched, crashed): (Vec<String>, Vec<String>) =
             account.unnoticed(unit, looks).into_iter().partition(is_unlaunched);
@@ -72,9 +71,8 @@ impl Supervisor {
         }
 
         let units: Vec<&str> = waits.iter().flat_map(Wait::units).collect();
-        let text = self.show(&units, &[RUN_PROPERTIES, "Job,Restart"]);
-        let mut states =
-            text.split_terminator("\n\n").map(|unit| dependency(&UnitProperties(unit.to_owned())));
+        let runs = self.show_each(&units, &[RUN_PROPERTIES, "Job,Restart"]);
+        let mut states = runs.iter().map(dependency);
 
         // A pool is missing only if all of its instances are.
         let join = |one: Dependency, other: Dependency| {
@@ -85,7 +83,7 @@ impl Supervisor {
     }
 
     fn waits_of(&self, unit: &str) -> Vec<Wait> {
-        let state = UnitProperties(self.show(&[unit], &["ExecCondition"]));
+        let state = self.show(&[unit], &["ExecCondition"]);
         let words = arguments_of(&state, "ExecCondition", "admit").map(|call| call.words).unwrap_or_default();
 
         words.iter().filter_map(|word| Wait::parse(word)).collect()
@@ -97,10 +95,10 @@ pub(super) fn dependency(run: &UnitProperties) -> Dependency {
     let time = |key| Time(run.number(key) / 1000);
     let (ready, left) = (time("ActiveEnterTimestampMonotonic"), time("ActiveExitTimestampMonotonic"));
 
-    let is_missing = match run.get("ActiveState") {
-        "reloading" | "refreshing" => false,
-        "active" => run.has_job(),
-        "inactive" | "failed" if !run.has_job() => {
+    let is_missing = match run.active_state() {
+        ActiveState::Reloading | ActiveState::Refreshing => false,
+        ActiveState::Active => run.has_job(),
+        ActiveState::Inactive | ActiveState::Failed if !run.has_job() => {
             let has_started = run.number("InactiveExitTimestampMonotonic") > 0;
             has_started && run.get("Restart") != "no" && !run.has_finished()
         }

@@ -2,16 +2,16 @@
 
 use super::launch::arguments_of;
 use super::{Supervisor, block_signals};
-use crate::tools::systemd::systemctl::UnitProperties;
 use crate::units::native::ESSENTIAL;
 use crate::util::report::print_stderr;
 
 impl Supervisor {
     pub(super) fn is_essential(&self, unit: &str) -> bool {
-        let mark = format!(" {ESSENTIAL} ");
-        let state = UnitProperties(self.show(&[unit], &["ExecStopPost"]));
+        let state = self.show(&[unit], &["ExecStopPost"]);
 
-        state.all("ExecStopPost").any(|line| line.contains(" units ended ") && line.contains(&mark))
+        state
+            .commands("ExecStopPost")
+            .any(|command| command.helper_arguments("ended").is_some_and(|words| words.contains(&ESSENTIAL)))
     }
 
     /// Stops the tree of a unit that has failed for good, if the unit is essential.
@@ -20,7 +20,7 @@ impl Supervisor {
             return;
         }
 
-        let state = UnitProperties(self.show(&[unit], &["ExecCondition"]));
+        let state = self.show(&[unit], &["ExecCondition"]);
         let Some(call) = arguments_of(&state, "ExecCondition", "admit") else { return };
         let own = Supervisor::from_state_dir(&call.state);
 

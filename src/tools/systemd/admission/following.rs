@@ -17,7 +17,7 @@ use woodward_engine::Time;
 use super::waiting::{FIRST_INTERVAL, LONGEST_INTERVAL, Sibling};
 use super::{Args, Supervisor};
 use crate::os::clock;
-use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
+use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
 use crate::units::native::followers::{EXTERNAL, FLAG, link_name, watcher_name};
 use crate::units::native::waits::{Rule, Wait};
 use crate::util::report::print_stderr;
@@ -197,14 +197,16 @@ impl<'a> Follower<'a> {
         let own = later.as_ref().unwrap_or(own);
         let is_starting = ["start-pre", "start", "start-post"].contains(&own.get("SubState"));
 
-        match own.get("ActiveState") {
+        match own.active_state() {
             _ if own.is_active() || is_starting => FollowerState::Running,
             _ if own.has_job() => FollowerState::Changing,
-            "inactive" | "failed" | "activating" if self.supervisor.is_waiting(self.unit) => {
+            ActiveState::Inactive | ActiveState::Failed | ActiveState::Activating
+                if self.supervisor.is_waiting(self.unit) =>
+            {
                 FollowerState::Waiting
             }
-            "inactive" if own.has_finished() => FollowerState::Exited,
-            "inactive" | "failed" => FollowerState::Gone,
+            ActiveState::Inactive if own.has_finished() => FollowerState::Exited,
+            ActiveState::Inactive | ActiveState::Failed => FollowerState::Gone,
             _ => FollowerState::Changing,
         }
     }
@@ -356,6 +358,6 @@ impl Supervisor {
     /// Queries systemd for the state of a unit and of its last run.
     pub(super) fn run_of(&self, unit: &str) -> UnitProperties {
         let more = "SubState,Job,Wants,ExecCondition,ExecMainStartTimestampMonotonic";
-        UnitProperties(self.show(&[unit], &[RUN_PROPERTIES, more]))
+        self.show(&[unit], &[RUN_PROPERTIES, more])
     }
 }

@@ -7,7 +7,7 @@
 //! systemd calls a skipped start a success. Cancelling its job makes `systemctl start` fail, without failing the unit.
 
 use super::Supervisor;
-use crate::tools::systemd::systemctl::UnitProperties;
+use crate::runtime::systemd::properties::ActiveState;
 
 /// The job of the start that is being admitted.
 pub(super) struct StartJob<'a> {
@@ -41,8 +41,8 @@ impl<'a> StartJob<'a> {
         supervisor.systemctl(&["cancel"], &ids);
 
         // A restart that has arrived in the meantime keeps the job's number, and must not get lost.
-        let own = UnitProperties(supervisor.show(&[self.unit], &["ActiveState", "Job"]));
-        if own.get("ActiveState") == "deactivating" && !own.has_job() {
+        let own = supervisor.show(&[self.unit], &["ActiveState", "Job"]);
+        if own.active_state() == ActiveState::Deactivating && !own.has_job() {
             self.enqueue();
         }
     }
@@ -129,7 +129,7 @@ impl Supervisor {
 
         while !level.is_empty() {
             let names: Vec<&str> = level.iter().map(String::as_str).collect();
-            let shown = UnitProperties(self.show(&names, &["RequisiteOf", "Wants"]));
+            let shown = self.show(&names, &["RequisiteOf", "Wants"]);
             let targets =
                 shown.all("Wants").flat_map(str::split_whitespace).filter(|it| it.ends_with(".target"));
             found.extend(targets.map(str::to_owned));

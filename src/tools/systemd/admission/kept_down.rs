@@ -17,8 +17,9 @@ use std::path::{Path, PathBuf};
 use woodward_engine::Time;
 
 use super::Supervisor;
+use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
 use crate::tools::systemd::enablement;
-use crate::tools::systemd::systemctl::{Manager, UnitProperties};
+use crate::tools::systemd::systemctl::Manager;
 use crate::units::native::followers::link_name;
 use crate::util::report::print_stderr;
 
@@ -68,24 +69,26 @@ impl Supervisor {
         let runs: Vec<(&str, UnitProperties)> =
             children(&self.unit, anchor.get("Wants")).map(|unit| (unit, self.run_of(unit))).collect();
         let is_needed = |unit: &str| {
-            let option = format!("--after={unit} ");
-            runs.iter().any(|(_, run)| run.all("ExecCondition").any(|line| line.contains(&option)))
+            let option = format!("--after={unit}");
+            runs.iter().any(|(_, run)| run.commands("ExecCondition").any(|it| it.words.contains(&&*option)))
         };
 
         for (unit, run) in &runs {
             let is_new = run.number("InactiveExitTimestampMonotonic") == 0;
             let exited = Time(run.number("ActiveExitTimestampMonotonic") / 1000);
 
-            match run.get("ActiveState") {
+            match run.active_state() {
                 _ if self.was_stopped(unit) => fs::write(note(into, unit), "")?,
                 _ if is_new || run.has_job() || self.is_waiting(unit) || self.has_failed_launch(unit) => {}
                 _ if self.is_parked(unit) => {}
-                "active" => self.of_anchor(unit).write_notes(&note(into, unit), lost)?,
-                "inactive" if has_finished(&self.state_dir, unit) => fs::write(note(into, unit), FINISHED)?,
-                "inactive" if run.has_finished() && (exited >= lost || is_needed(unit)) => {}
-                "inactive" if run.has_finished() => fs::write(note(into, unit), FINISHED)?,
-                "inactive" => fs::write(note(into, unit), "")?,
-                "failed" if run.was_stopped() => fs::write(note(into, unit), "")?,
+                ActiveState::Active => self.of_anchor(unit).write_notes(&note(into, unit), lost)?,
+                ActiveState::Inactive if has_finished(&self.state_dir, unit) => {
+                    fs::write(note(into, unit), FINISHED)?
+                }
+                ActiveState::Inactive if run.has_finished() && (exited >= lost || is_needed(unit)) => {}
+                ActiveState::Inactive if run.has_finished() => fs::write(note(into, unit), FINISHED)?,
+                ActiveState::Inactive => fs::write(note(into, unit), "")?,
+                ActiveState::Failed if run.was_stopped() => fs::write(note(into, unit), "")?,
                 _ => {}
             }
         }
@@ -102,7 +105,7 @@ impl Supervisor {
         // A timer may have triggered its job already, and a supervisor has queued the starts below it.
         let mut next = 0;
         while let Some(unit) = units.get(next).cloned() {
-            let shown = UnitProperties(self.show(&[&unit], &["Triggers"]));
+            let shown = self.show(&[&unit], &["Triggers"]);
             let triggered = shown.get("Triggers").split_whitespace().map(str::to_owned);
             let mut more: Vec<String> = triggered.collect();
             if unit.ends_with(".service") {

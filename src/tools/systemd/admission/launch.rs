@@ -23,7 +23,8 @@ use super::trial::limit_on_trial;
 use super::{Args, LockedBudget, Supervisor, describe_limit, fail_first_start};
 use crate::os::clock;
 use crate::record::state::{Cause, LastRun};
-use crate::tools::systemd::systemctl::{Manager, UnitProperties};
+use crate::runtime::systemd::properties::{ActiveState, ExecCommand, UnitProperties};
+use crate::tools::systemd::systemctl::Manager;
 use crate::units::native::START_INTERVAL;
 use crate::units::native::gate::Admission;
 use crate::util::report::print_stderr;
@@ -103,7 +104,7 @@ fn wait_for_launch(root: &Supervisor, unit: &str) -> UnitProperties {
     let mut pause = SHORTEST_PAUSE;
 
     loop {
-        let state = UnitProperties(root.show(&[unit], PROPERTIES));
+        let state = root.show(&[unit], PROPERTIES);
         let is_pending = match state.get("SubState") {
             "condition" => state.get("StatusText").is_empty(),
             "start-pre" => launch_failure(&state).is_some(),
@@ -122,8 +123,8 @@ fn wait_for_launch(root: &Supervisor, unit: &str) -> UnitProperties {
 /// Returns why the last start of a unit has not reached its admission, if it has not.
 fn failure_of(root: &Supervisor, state: &UnitProperties, log_unit: Option<&str>) -> Option<String> {
     let cannot_open = |socket: &&str| {
-        let socket = UnitProperties(root.show(&[socket], &["ActiveState,Result"]));
-        socket.get("ActiveState") == "failed" && socket.get("Result") != "service-start-limit-hit"
+        let socket = root.show(&[socket], &["ActiveState,Result"]);
+        socket.active_state() == ActiveState::Failed && socket.get("Result") != "service-start-limit-hit"
     };
     let mut sockets = state.get("TriggeredBy").split_whitespace().filter(|name| name.ends_with(".socket"));
     if let Some(socket) = sockets.find(cannot_open) {
@@ -131,7 +132,7 @@ fn failure_of(root: &Supervisor, state: &UnitProperties, log_unit: Option<&str>)
     }
 
     match log_unit {
-        Some(other) => (root.property_of(other, "ActiveState") == "failed")
+        Some(other) => (root.active_state(other) == ActiveState::Failed)
             .then(|| format!("{other} cannot create its log files")),
         None => launch_failure(state),
     }
@@ -143,10 +144,10 @@ fn failed_mount(root: &Supervisor, state: &UnitProperties) -> Option<String> {
     let mounts =
         Manager::new(root.scope(), None).properties("ActiveState", names.iter().map(String::as_str)).ok()?;
     // A mount whose device is missing stays inactive. But a unit with `OnSuccess=` also gets here after a stop.
-    let is_after_failure = !state.get("ExecCondition").contains("ignore_errors=no");
+    let is_after_failure = state.commands("ExecCondition").next().is_none_or(|it| it.ignores_errors);
 
     let has_failed = |mount: &&UnitProperties| {
-        mount.get("ActiveState") == "failed" || is_after_failure && !mount.is_active()
+        mount.active_state() == ActiveState::Failed || is_after_failure && !mount.is_active()
     };
     mounts.iter().find(has_failed).map(|mount| mount.get("Id").to_owned())
 }
@@ -162,9 +163,12 @@ pub(crate) fn describe_mount(mount: &str) -> String {
     format!("it needs {mount}, which is not mounted")
 }
 
-/// Returns the first command of a child's unit, as `systemctl show` prints it. Auxiliary units have none.
-fn first_helper(state: &UnitProperties) -> Option<&str> {
-    state.all("ExecCondition").chain(state.all("ExecStartPre")).find(|line| line.contains(" units "))
+/// Returns the first command of a child's unit. Auxiliary units have none.
+fn first_helper(state: &UnitProperties) -> Option<ExecCommand<'_>> {
+    state
+        .commands("ExecCondition")
+        .chain(state.commands("ExecStartPre"))
+        .find(|it| it.words.contains(&"units"))
 }
 
 /// Returns why systemd could not execute the first command of a child's last start.
@@ -172,20 +176,19 @@ pub(crate) fn launch_failure(state: &UnitProperties) -> Option<String> {
     let helper = first_helper(state)?;
 
     match state.get("Result") {
-        "resources" if helper.contains(" pid=0 ") => Some(
+        "resources" if helper.pid.is_none() => Some(
             "systemd cannot create its process, for example because an EnvironmentFile= is missing"
                 .to_owned(),
         ),
         "start-limit-hit" => Some("systemd has refused to start it so often".to_owned()),
-        _ => setup_failure(helper),
+        _ => setup_failure(&helper),
     }
 }
 
 /// Explains the status of a command from `systemctl show`, if it is one that systemd.exec(5) gives to a
 /// failure before the program is executed.
-pub(crate) fn setup_failure(command: &str) -> Option<String> {
-    let (_, status) = command.rsplit_once("code=exited ; status=")?;
-    let status: u8 = status.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?;
+pub(crate) fn setup_failure(command: &ExecCommand<'_>) -> Option<String> {
+    let status = command.exit_code?;
 
     let what = match status {
         200 => "enter its working directory",
@@ -203,9 +206,8 @@ pub(crate) fn setup_failure(command: &str) -> Option<String> {
 
 /// Returns the arguments with which the lines of `key` call `woodward units COMMAND`.
 pub(super) fn arguments_of(state: &UnitProperties, key: &str, command: &str) -> Option<Args> {
-    let call = format!(" units {command} ");
-    let (_, rest) = state.all(key).find_map(|line| line.split_once(&call))?;
-    let mut words = rest.split(' ').take_while(|word| *word != ";").map(str::to_owned);
+    let arguments = state.commands(key).find_map(|it| it.helper_arguments(command).map(<[&str]>::to_vec))?;
+    let mut words = arguments.into_iter().map(str::to_owned);
 
     Some(Args { state: words.next()?.into(), words: words.collect() })
 }
@@ -335,7 +337,7 @@ impl Supervisor {
         self.watch_for_stop(unit);
         self.alert(unit, &describe_mount(mount));
 
-        while self.has_failed_launch(unit) && self.property_of(mount, "ActiveState") != "active" {
+        while self.has_failed_launch(unit) && self.active_state(mount) != ActiveState::Active {
             std::thread::sleep(LONGEST_PAUSE);
         }
         self.has_failed_launch(unit)

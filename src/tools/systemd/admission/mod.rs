@@ -60,12 +60,12 @@ use woodward_engine::spec::Restart;
 
 use crate::os::clock;
 use crate::os::sidecar::Manager;
-use crate::tools::systemd::systemctl::UnitProperties;
+use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
 use crate::units::Scope;
 use crate::units::native::gate::GAVE_UP;
 use crate::units::service::COPIES_PREFIX;
 use crate::util::report::{print_stderr, print_stderr_raw};
-use crate::util::sort::{CollectMap, StableSort};
+use crate::util::sort::StableSort;
 use crate::util::values::fnv1a;
 pub use start::admit;
 use stop_signal::{StopSignal, block_signals};
@@ -184,7 +184,7 @@ pub fn ended(args: &Args) -> ExitCode {
     }
 
     // A unit that has a job did not exit on its own, unless that job is the start that has failed.
-    if !["", "0"].contains(&&*supervisor.property_of(unit, "Job")) {
+    if supervisor.show(&[unit], &["Job"]).has_job() {
         if has_run_failed() && !supervisor.is_being_stopped(unit) {
             supervisor.stop_tree_if_essential(unit);
         }
@@ -309,7 +309,7 @@ impl Supervisor {
 
     /// Returns the units of the tree that the anchor starts. It also wants others, such as the network.
     fn wanted_parts(&self) -> Vec<String> {
-        let shown = UnitProperties(self.show(&[&self.unit], &["Wants", "ConsistsOf"]));
+        let shown = self.show(&[&self.unit], &["Wants", "ConsistsOf"]);
         let parts: BTreeSet<&str> = shown.get("ConsistsOf").split_whitespace().collect();
 
         // A socket is a part of only the root.
@@ -319,7 +319,7 @@ impl Supervisor {
 
     /// Returns whether systemd restarts the anchor after any exit.
     fn is_always_restarted(&self) -> bool {
-        let state = UnitProperties(self.show(&[&self.unit], &["Restart", "RestartPreventExitStatus"]));
+        let state = self.show(&[&self.unit], &["Restart", "RestartPreventExitStatus"]);
 
         state.get("Restart") == "always" && state.get("RestartPreventExitStatus").is_empty()
     }
@@ -382,11 +382,8 @@ impl Supervisor {
     /// Records the pool instances that systemd will restart along with the supervisor. Those starts must be
     /// skipped, because instances are only started manually.
     fn record_instances_to_skip(&self, started: &[String]) {
-        let comes = |unit: &&String| {
-            let state = self.property_of(unit, "ActiveState");
-            !["inactive", "failed"].contains(&&*state)
-                || !["", "0"].contains(&&*self.property_of(unit, "Job"))
-        };
+        let comes =
+            |unit: &&String| !self.active_state(unit).is_down() || self.show(&[unit], &["Job"]).has_job();
         let text: String = started.iter().filter(comes).map(|unit| format!("{unit}\n")).collect();
         if !text.is_empty()
             && let Err(error) = fs::write(self.skip_list_path(), text)
@@ -445,8 +442,7 @@ impl Supervisor {
         if units.is_empty() {
             return BTreeMap::new();
         }
-        let text = self.show(&units, STATE_PROPERTIES);
-        text.split("\n\n").filter_map(parse_unit_state).collect()
+        self.show_each(&units, STATE_PROPERTIES).iter().filter_map(look_of).collect()
     }
 
     /// Sorts units into stop order. systemctl enqueues a separate job for each, so a unit listed too early
@@ -464,11 +460,22 @@ impl Supervisor {
 
     /// Returns the value of one property of a unit.
     fn property_of(&self, unit: &str, property: &str) -> String {
-        let text = self.show(&[unit], &[property]);
-        text.trim().split_once('=').map(|(_, value)| value.to_owned()).unwrap_or_default()
+        self.show(&[unit], &[property]).get(property).trim_end().to_owned()
     }
 
-    fn show(&self, units: &[&str], properties: &[&str]) -> String {
+    fn active_state(&self, unit: &str) -> ActiveState {
+        self.show(&[unit], &["ActiveState"]).active_state()
+    }
+
+    fn show(&self, units: &[&str], properties: &[&str]) -> UnitProperties {
+        UnitProperties::parse(&self.run_show(units, properties))
+    }
+
+    fn show_each(&self, units: &[&str], properties: &[&str]) -> Vec<UnitProperties> {
+        UnitProperties::parse_each(&self.run_show(units, properties))
+    }
+
+    fn run_show(&self, units: &[&str], properties: &[&str]) -> String {
         let mut command = self.command();
         command.arg("show");
         command.args(properties.iter().map(|property| format!("--property={property}")));
@@ -567,37 +574,34 @@ const STATE_PROPERTIES: &[&str] = &[
     "ExecMainExitTimestampMonotonic",
 ];
 
-/// Parses the `systemctl show` output for one unit into its name and state.
-fn parse_unit_state(text: &str) -> Option<(String, Look)> {
-    let properties: BTreeMap<&str, &str> = text.lines().filter_map(|line| line.split_once('=')).collect_map();
-    let value = |key: &str| properties.get(key).copied().unwrap_or_default();
-    let list = |key: &str| value(key).split_whitespace().map(str::to_owned).collect();
-    let micros = |key: &str| value(key).parse::<u64>().unwrap_or_default();
-    let time = |key: &str| Time(micros(key) / 1000);
+/// Returns the name and the state of a unit.
+fn look_of(unit: &UnitProperties) -> Option<(String, Look)> {
+    let list = |key: &str| unit.get(key).split_whitespace().map(str::to_owned).collect();
+    let time = |key: &str| Time(unit.number(key) / 1000);
 
-    let lives = !matches!(value("ActiveState"), "inactive" | "failed");
+    let lives = !unit.active_state().is_down();
     // A stopped unit leaves the active state before its process exits. If it exits on its own, the order is
     // reversed.
-    let exited = micros("ExecMainExitTimestampMonotonic");
-    let left = micros("ActiveExitTimestampMonotonic");
-    let by_itself = value("RemainAfterExit") != "yes" && exited > 0 && exited <= left;
+    let exited = unit.number("ExecMainExitTimestampMonotonic");
+    let left = unit.number("ActiveExitTimestampMonotonic");
+    let by_itself = unit.get("RemainAfterExit") != "yes" && exited > 0 && exited <= left;
 
     let look = Look {
-        restart: match value("Restart") {
+        restart: match unit.get("Restart") {
             "no" => Restart::Temporary,
             "on-failure" => Restart::Transient,
             _ => Restart::Permanent,
         },
-        restarts: value("NRestarts").parse().unwrap_or_default(),
+        restarts: unit.get("NRestarts").parse().unwrap_or_default(),
         with: list("PartOf"),
         after: list("After"),
         lives,
-        ended: !lives && by_itself && value("Result") == "success",
+        ended: !lives && by_itself && unit.get("Result") == "success",
         ready: time("ActiveEnterTimestampMonotonic"),
         left: time("ActiveExitTimestampMonotonic"),
         down: time("InactiveEnterTimestampMonotonic"),
     };
-    Some((properties.get("Id")?.to_string(), look))
+    Some((unit.all("Id").next()?.to_owned(), look))
 }
 
 /// Returns whether the exit `end` is final, that is, not followed by a restart. The first matching pattern
@@ -659,7 +663,7 @@ mod tests {
     fn a_spontaneous_exit_is_distinguished_from_a_stop() {
         let check = |text: &str, ended: bool| {
             let text = format!("Id=a.service\nActiveState=inactive\nResult=success\n{text}");
-            assert_eq!(parse_unit_state(&text).unwrap().1.ended, ended, "{text}");
+            assert_eq!(look_of(&UnitProperties::parse(&text)).unwrap().1.ended, ended, "{text}");
         };
         check("ExecMainExitTimestampMonotonic=5\nActiveExitTimestampMonotonic=6", true);
         check("ExecMainExitTimestampMonotonic=6\nActiveExitTimestampMonotonic=5", false);

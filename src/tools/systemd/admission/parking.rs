@@ -88,7 +88,7 @@ impl Supervisor {
     /// Starts a parked child for its timer. After a short delay the unit may still be on its way down, when
     /// systemd would refuse to open its sockets.
     pub(super) fn retry_parked(&self, unit: &str) {
-        while ["activating", "deactivating"].contains(&&*self.property_of(unit, "ActiveState")) {
+        while self.active_state(unit).is_changing() {
             std::thread::sleep(SHORTEST_PAUSE);
         }
 

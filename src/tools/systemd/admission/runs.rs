@@ -12,6 +12,7 @@ use super::{Args, FAILED, Supervisor, env_var, has_run_failed, outlast_stop_time
 use crate::os::{clock, sidecar};
 use crate::record::format::rfc3339;
 use crate::record::state::{Cause, JobState, LastRun};
+use crate::runtime::systemd::properties::ActiveState;
 use crate::tools::systemd::installed::exits::cause_of;
 use crate::units::native::gate::Admission;
 use crate::units::native::guards::MISSED;
@@ -22,7 +23,7 @@ use crate::util::report::print_stderr;
 pub(crate) fn needs(args: &Args) -> ExitCode {
     let Some((other, options)) = args.words.split_last() else { return ExitCode::from(FAILED) };
     let supervisor = Supervisor::from_state_dir(&args.state);
-    if ["active", "reloading"].contains(&&*supervisor.property_of(other, "ActiveState")) {
+    if matches!(supervisor.active_state(other), ActiveState::Active | ActiveState::Reloading) {
         return ExitCode::SUCCESS;
     }
 

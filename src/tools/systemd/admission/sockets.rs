@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::{Args, Supervisor, env_var, is_final, outlast_stop_timeout};
-use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
+use crate::runtime::systemd::properties::RUN_PROPERTIES;
 
 /// A unit that starts this soon after it became inactive was started by a client that was already waiting.
 const AT_ONCE: Duration = Duration::from_millis(50);
@@ -57,7 +57,7 @@ impl Supervisor {
             return Vec::new();
         }
 
-        let shown = UnitProperties(self.show(services, &["TriggeredBy"]));
+        let shown = self.show(services, &["TriggeredBy"]);
         let triggers = shown.all("TriggeredBy").flat_map(str::split_whitespace);
         triggers.filter(|name| name.ends_with(".socket")).map(str::to_owned).collect()
     }
@@ -72,7 +72,7 @@ impl Supervisor {
 
     /// Returns whether the start that is being admitted is for a client that the last run has left waiting.
     pub(super) fn has_left_client_waiting(&self, unit: &str) -> bool {
-        let run = UnitProperties(self.show(&[unit], &[RUN_PROPERTIES, "InactiveEnterTimestampMonotonic"]));
+        let run = self.show(&[unit], &[RUN_PROPERTIES, "InactiveEnterTimestampMonotonic"]);
         let (down, again) =
             (run.number("InactiveEnterTimestampMonotonic"), run.number("InactiveExitTimestampMonotonic"));
 

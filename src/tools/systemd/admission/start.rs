@@ -15,6 +15,7 @@ use super::{
     extend_start_timeout, wait_for_backoff,
 };
 use crate::os::clock;
+use crate::runtime::systemd::properties::ActiveState;
 use crate::units::native::gate::{Admission, VERIFY};
 use crate::units::native::waits::{Rule, Wait};
 use crate::util::report::print_stderr;
@@ -318,7 +319,7 @@ impl Start<'_> {
         if job.is_cancelled || !self.settings.waits.is_empty() {
             let Some(mut book) = self.supervisor.lock_budget().filter(|book| !book.account.over) else {
                 // During a stop, systemd takes any other status for a failed run, and runs `after_stop` again.
-                let is_stopped = self.supervisor.property_of(self.unit, "ActiveState") == "deactivating";
+                let is_stopped = self.supervisor.active_state(self.unit) == ActiveState::Deactivating;
                 return if is_stopped { Outcome::Stopped } else { Outcome::Skip };
             };
             book.account.note_start(self.unit, clock::now());

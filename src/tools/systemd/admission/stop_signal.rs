@@ -14,6 +14,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use super::{FAILED, STOP_WAIT_TIMEOUT, Supervisor, TIMEOUT_MARGIN, extend_start_timeout, notify_systemd};
 use crate::os::clock;
+use crate::runtime::systemd::properties::ActiveState;
 
 /// Blocks all signals, so that this process chooses its exit status. Returns a descriptor that reports them.
 pub(super) fn block_signals() -> Option<SignalFd> {
@@ -45,7 +46,7 @@ impl<'a> StopSignal<'a> {
                 // On a busy host, the query can take longer than the service's `TimeoutStopSec=`.
                 notify_systemd(&format!("EXTEND_TIMEOUT_USEC={}", TIMEOUT_MARGIN.as_micros()));
                 // If systemd does not respond, a stop is by far the likeliest cause.
-                self.has_arrived.set(self.supervisor.property_of(self.unit, "ActiveState") != "activating");
+                self.has_arrived.set(self.supervisor.active_state(self.unit) != ActiveState::Activating);
             }
         }
         self.has_arrived.get()

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use super::waiting::FIRST_INTERVAL;
 use super::{StopSignal, Supervisor, TIMEOUT_MARGIN};
 use crate::os::clock;
+use crate::runtime::systemd::properties::ActiveState;
 use crate::util::report::print_stderr;
 
 /// The exit status of a failed verification, which tells it from a failed hook in the journal.
@@ -58,7 +59,7 @@ impl Supervisor {
     /// Waits until a refused start has reached its verification. An earlier stop would not leave the unit failed.
     pub(super) fn await_verification(&self, unit: &str) {
         let end = clock::now() + TIMEOUT_MARGIN;
-        let is_starting = || self.property_of(unit, "ActiveState") == "activating";
+        let is_starting = || self.active_state(unit) == ActiveState::Activating;
 
         while self.is_parked(unit)
             && self.unadmitted_file(unit).exists()

@@ -23,7 +23,7 @@ use woodward_engine::account::Dependency;
 use super::job::StartJob;
 use super::{StopSignal, Supervisor, TIMEOUT_MARGIN, blame, extend_start_timeout, kept_down, stops};
 use crate::os::clock;
-use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
+use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
 use crate::units::native::waits::{Rule, Wait};
 use crate::util::report::print_stderr;
 use crate::util::sort::CollectMap;
@@ -66,14 +66,21 @@ impl UnitState {
         self.0.get(property)
     }
 
-    fn is(&self, state: &str) -> bool {
-        self.get("ActiveState") == state
+    fn is(&self, state: ActiveState) -> bool {
+        self.0.active_state() == state
+    }
+
+    fn has_failed_setup(&self) -> bool {
+        let admission = self.0.commands("ExecCondition").next();
+        admission.is_some_and(|command| super::launch::setup_failure(&command).is_some())
     }
 
     fn is_changing(&self) -> bool {
         let has_job = !["", "0"].contains(&self.get("Job"));
         // The job of a reloading unit does not make it unready.
-        self.is("activating") || self.is("deactivating") || has_job && !self.is("reloading")
+        self.is(ActiveState::Activating)
+            || self.is(ActiveState::Deactivating)
+            || has_job && !self.is(ActiveState::Reloading)
     }
 
     /// Returns when the unit last became active, in microseconds.
@@ -182,7 +189,7 @@ impl Supervisor {
     }
 
     fn is_lingering(&self, unit: &str, state: &UnitState) -> bool {
-        state.is("activating") && !state.0.has_job() && self.lingering_file(unit).exists()
+        state.is(ActiveState::Activating) && !state.0.has_job() && self.lingering_file(unit).exists()
     }
 
     fn lingering_file(&self, unit: &str) -> PathBuf {
@@ -205,8 +212,7 @@ impl Supervisor {
 
             // systemd would merge a new start into the skipped one until that has finished.
             let end = clock::now() + SKIP_TIMEOUT;
-            let is_being_skipped =
-                || ["activating", "deactivating"].contains(&&*self.property_of(&waiter, "ActiveState"));
+            let is_being_skipped = || self.active_state(&waiter).is_changing();
             while self.is_waiting(&waiter) && is_being_skipped() && clock::now() < end {
                 extend_start_timeout(TIMEOUT_MARGIN, "");
                 std::thread::sleep(FIRST_INTERVAL);
@@ -253,7 +259,7 @@ impl Supervisor {
     /// Returns the first sibling that is not ready, with its state.
     pub(super) fn first_unready<'w>(&self, waits: &'w [Wait]) -> Option<(&'w Wait, Sibling)> {
         let states = self.unit_states(&waits.iter().flat_map(Wait::units).collect::<Vec<_>>());
-        let unknown = UnitState(UnitProperties(String::new()));
+        let unknown = UnitState(UnitProperties::default());
         let best = |wait: &Wait| {
             let judge = |unit: &str| {
                 self.judge(
@@ -274,7 +280,7 @@ impl Supervisor {
     fn judge(&self, wait: &Wait, state: &UnitState) -> Sibling {
         let last_start = || self.lock_budget().and_then(|book| book.account.started_at(&wait.unit));
         let ready = Time(state.active_since() / 1000);
-        let has_failed = state.is("failed") || self.is_parked(&wait.unit);
+        let has_failed = state.is(ActiveState::Failed) || self.is_parked(&wait.unit);
         let has_failed_to_start = || has_failed && last_start().is_none_or(|start| ready < start);
         match wait.rule {
             // If systemd does not respond, the sibling may be in any state.
@@ -283,16 +289,12 @@ impl Supervisor {
             rule if rule != Rule::First && state.is_changing() => Sibling::Starting,
             Rule::Blame if blame::dependency(&state.0).missing_since.is_some() => Sibling::Down,
             Rule::Blame => Sibling::Ready,
-            _ if state.is("active") || state.is("reloading") => {
-                if self.is_starting_below(&wait.unit, state) {
-                    Sibling::Starting
-                } else {
-                    Sibling::Ready
-                }
+            _ if state.is(ActiveState::Active) || state.is(ActiveState::Reloading) => {
+                if self.is_starting_below(&wait.unit, state) { Sibling::Starting } else { Sibling::Ready }
             }
             Rule::First => Sibling::Ready,
             _ if self.is_waiting(&wait.unit) || has_failed_to_start() => Sibling::Down,
-            _ if super::launch::setup_failure(state.get("ExecCondition")).is_some() => Sibling::Down,
+            _ if state.has_failed_setup() => Sibling::Down,
             _ if self.has_failed_launch(&wait.unit) => Sibling::Down,
             Rule::Behind => Sibling::Ready,
             // A temporary child leaves its supervisor when it exits, and no sibling waits for it any more.
@@ -311,7 +313,7 @@ impl Supervisor {
         let children: Vec<&str> = kept_down::children(unit, state.get("Wants")).collect();
         is_over
             || self.unit_states(&children).iter().any(|(name, child)| {
-                if child.is("active") {
+                if child.is(ActiveState::Active) {
                     self.is_starting_below(name, child)
                 } else {
                     child.is_changing()
@@ -325,10 +327,7 @@ impl Supervisor {
         if units.is_empty() {
             return BTreeMap::new();
         }
-        let parse = |text: &str| {
-            let state = UnitState(UnitProperties(text.to_owned()));
-            (state.get("Id").to_owned(), state)
-        };
-        self.show(units, PROPERTIES).split("\n\n").map(parse).collect_map()
+        let shown = self.show_each(units, PROPERTIES);
+        shown.into_iter().map(|unit| (unit.get("Id").to_owned(), UnitState(unit))).collect_map()
     }
 }

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 use super::ready::health;
 use super::search_path::unit_directories;
-use super::systemctl::{Manager, UnitProperties, unit_patterns};
+use super::systemctl::{Manager, unit_patterns};
 use crate::control::client::{Client, Endpoint};
 use crate::control::target;
 use crate::daemon::existing::keeper_of;
@@ -28,6 +28,7 @@ use crate::record::analysis::condition::Report;
 use crate::record::analysis::problems::ProblemList;
 use crate::record::format::is_within;
 use crate::record::state::ChildState;
+use crate::runtime::systemd::properties::UnitProperties;
 use crate::units::forecast::Model;
 use crate::units::{Scope, escape, manifest};
 use crate::util::input;
@@ -165,7 +166,7 @@ impl Installed {
 }
 
 fn is_down(unit: &UnitProperties) -> bool {
-    matches!(unit.get("ActiveState"), "inactive" | "failed")
+    unit.active_state().is_down()
 }
 
 /// Returns the loaded instances of the templates among `names`.

@@ -10,9 +10,9 @@ use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent, rfc3339};
 use crate::record::state::{Cause, ChildState, LastRun, Moment, STEADY_AFTER, Wanted};
 use crate::record::view::{Kind, State, blank};
+use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
 use crate::tools::systemd::admission::{kept_down, launch, parking, stops, waiting};
 use crate::tools::systemd::ready::health;
-use crate::tools::systemd::systemctl::UnitProperties;
 use crate::util::report::{Code, Failure};
 
 const PROPERTIES: &str = "ActiveState,SubState,Job,Result,NRestarts,Restart,RemainAfterExit,MainPID,StatusText,\
@@ -202,10 +202,10 @@ impl Installed {
         child.row.state = match self.manager().properties("ActiveState,Job", name)?.first() {
             _ if is_unmounted => State::Parked,
             Some(retry) if retry.has_job() => State::Starting,
-            Some(retry) if retry.get("ActiveState") == "inactive" && child.state == State::Stopped => {
+            Some(retry) if retry.active_state() == ActiveState::Inactive && child.state == State::Stopped => {
                 return Ok(());
             }
-            Some(retry) if retry.get("ActiveState") == "active" => {
+            Some(retry) if retry.active_state() == ActiveState::Active => {
                 if noted.is_some() {
                     State::Backoff
                 } else {
@@ -223,12 +223,12 @@ impl Installed {
 
     /// Corrects the record of a child whose state depends on its timer, its sockets or its log files.
     fn add_auxiliaries(&self, node: &Node, states: &States<'_>, child: &mut ChildState) {
-        let is = |name: &str, state| states.get(name).is_some_and(|unit| unit.get("ActiveState") == state);
+        let is = |name: &str, state| states.get(name).is_some_and(|unit| unit.active_state() == state);
         let trigger = node
             .auxiliaries
             .iter()
             .find(|name| name.ends_with(".timer") || node.started_through.as_ref() == Some(*name));
-        let is_armed = trigger.is_some_and(|name| is(name, "active"));
+        let is_armed = trigger.is_some_and(|name| is(name, ActiveState::Active));
         let is_down = matches!(child.state, State::Stopped | State::Parked);
 
         if is_down && trigger.and_then(|name| states.get(&**name)).is_some_and(|unit| unit.has_job()) {
@@ -248,7 +248,9 @@ impl Installed {
             child.row.state = State::Up;
             child.wanted = Wanted::Idle;
             child.set_cause(None);
-        } else if is_down && let Some(failed) = node.auxiliaries.iter().find(|name| is(name, "failed")) {
+        } else if is_down
+            && let Some(failed) = node.auxiliaries.iter().find(|name| is(name, ActiveState::Failed))
+        {
             child.row.state = State::Parked;
             child.wanted = Wanted::Running;
             child.set_cause(Some(Cause::StartFailed { detail: format!("{failed} has failed") }));
@@ -259,8 +261,8 @@ impl Installed {
     /// or the admission command waits for it.
     fn awaited_sibling(&self, node: &Node, states: &States<'_>) -> Option<String> {
         let unit = states[node.unit.as_str()];
-        let is_idle =
-            unit.get("ActiveState") == "inactive" || unit.get("SubState") == "condition" && !unit.has_job();
+        let is_idle = unit.active_state() == ActiveState::Inactive
+            || unit.get("SubState") == "condition" && !unit.has_job();
         if !is_idle || node.role == Role::Job {
             return None;
         }
@@ -268,7 +270,9 @@ impl Installed {
         let after = self.model.unit(&node.unit)?.units("After").into_iter().map(|(name, ..)| name);
         let mut earlier = node.needs.iter().cloned().chain(after);
         let is_starting = |name: &String| {
-            states.get(&**name).is_some_and(|unit| unit.has_job() || unit.get("ActiveState") == "activating")
+            states
+                .get(&**name)
+                .is_some_and(|unit| unit.has_job() || unit.active_state() == ActiveState::Activating)
         };
         if unit.has_job() {
             return earlier.find(is_starting);
@@ -281,7 +285,8 @@ impl Installed {
 
         // A sibling that is starting removes the note before it starts this child.
         let has_note = |name: &String| waiting::has_note(&directory, &node.unit, name);
-        let is_down = |name: &String| states.get(&**name).is_some_and(|it| it.get("ActiveState") != "active");
+        let is_down =
+            |name: &String| states.get(&**name).is_some_and(|it| it.active_state() != ActiveState::Active);
         let earlier: Vec<String> = earlier.chain(states.keys().map(|name| (*name).to_owned())).collect();
         let noted = earlier.iter().find(|name| is_down(name) && has_note(name));
         noted.or_else(|| earlier.iter().find(|name| is_starting(name))).cloned()
@@ -335,23 +340,27 @@ fn standing(node: &Node, unit: &UnitProperties) -> (State, Option<Wanted>, Optio
     let phase = unit.get("SubState");
     let was_stopped = unit.was_stopped();
 
-    match unit.get("ActiveState") {
-        "active" if unit.has_job() => (State::Stopping, None, None),
-        "active" if node.role == Role::Oneshot => (State::Done, None, None),
-        "active" | "reloading" | "refreshing" => (State::Up, None, crash),
-        "activating" if node.role == Role::External => (State::Starting, None, Some(Cause::ExternalDown)),
-        "activating" if phase.starts_with("auto-restart") || has_crashed && phase == "condition" => {
+    match unit.active_state() {
+        ActiveState::Active if unit.has_job() => (State::Stopping, None, None),
+        ActiveState::Active if node.role == Role::Oneshot => (State::Done, None, None),
+        ActiveState::Active | ActiveState::Reloading | ActiveState::Refreshing => (State::Up, None, crash),
+        ActiveState::Activating if node.role == Role::External => {
+            (State::Starting, None, Some(Cause::ExternalDown))
+        }
+        ActiveState::Activating
+            if phase.starts_with("auto-restart") || has_crashed && phase == "condition" =>
+        {
             (State::Backoff, None, Some(failure(unit)))
         }
-        "activating" => (State::Starting, None, crash),
-        "deactivating" => (State::Stopping, None, crash),
+        ActiveState::Activating => (State::Starting, None, crash),
+        ActiveState::Deactivating => (State::Stopping, None, crash),
         _ if unit.has_job() => (State::Starting, None, crash),
 
-        "failed" if !was_stopped && node.role == Role::Anchor => {
+        ActiveState::Failed if !was_stopped && node.role == Role::Anchor => {
             let last = Box::new(Cause::Ended { detail: "its children kept failing".to_owned() });
             (State::Parked, None, Some(Cause::GaveUp { path: None, essential: false, last }))
         }
-        "failed" if !was_stopped => (State::Parked, None, Some(failure(unit))),
+        ActiveState::Failed if !was_stopped => (State::Parked, None, Some(failure(unit))),
         _ if unit.has_finished() && !node.is_supervisor() => {
             (State::Stopped, Some(Wanted::Completed), Some(failure(unit)))
         }

@@ -5,9 +5,9 @@ use std::collections::HashSet;
 
 use super::records::States;
 use super::{Installed, Node, Role};
+use crate::runtime::systemd::properties::UnitProperties;
 use crate::tools::systemd::admission::launch::{describe_mount, required_mounts};
 use crate::tools::systemd::enablement;
-use crate::tools::systemd::systemctl::UnitProperties;
 
 /// systemd unmounts a file system within this many microseconds after it has stopped the services that need it.
 const UNMOUNT_DELAY: u64 = 1_000_000;

@@ -37,7 +37,7 @@ use crate::runtime::probes::health::outage::DependencyOutage;
 use crate::runtime::probes::health::watch::{StepContext, Watch, WatchAction};
 use crate::runtime::probes::health::{LATE_AFTER, describe_failure};
 use crate::runtime::probes::readiness::{LastObservation, NotReady, still_fresh};
-use crate::tools::systemd::systemctl::{RUN_PROPERTIES, UnitProperties};
+use crate::runtime::systemd::properties::{ActiveState, RUN_PROPERTIES, UnitProperties};
 use crate::units::readiness::{RELIES_ON, STOP_SCRIPT};
 use crate::util::report::print_stderr;
 use crate::util::secrets::hide;
@@ -285,9 +285,7 @@ impl Dependencies {
             return DependencyState::default();
         }
         let properties = [RUN_PROPERTIES, "StatusText", "Job", "Requisite"];
-        let output = systemctl_show(prober, &properties, &self.0).await.unwrap_or_default();
-        let units: Vec<UnitProperties> =
-            output.split_terminator("\n\n").map(|unit| UnitProperties(unit.to_owned())).collect();
+        let units = systemctl_show(prober, &properties, &self.0).await.unwrap_or_default();
         let doubt = units.iter().any(|unit| unit.get("StatusText").starts_with(FAILING_PREFIX));
 
         // systemd forgets the timestamps of a stopped unit that no other unit names. A generated unit is never
@@ -314,9 +312,11 @@ impl Dependencies {
         let own: Vec<String> = sidecar::own_unit().into_iter().collect();
         let above = systemctl_show(prober, &["PartOf"], &own).await.filter(|_| !own.is_empty());
         let is_sibling = |unit: &&UnitProperties| {
-            above
-                .as_ref()
-                .is_none_or(|above| above.split(['=', ' ', '\n']).any(|it| it == unit.get("Requisite")))
+            above.as_ref().is_none_or(|above| {
+                let supervisor = unit.get("Requisite");
+                supervisor.is_empty()
+                    || above.iter().flat_map(|own| own.get("PartOf").split(' ')).any(|it| it == supervisor)
+            })
         };
 
         let outage =
@@ -348,14 +348,18 @@ async fn is_being_stopped(prober: &Prober) -> bool {
     let Some(unit) = sidecar::own_unit() else { return false };
     systemctl_show(prober, &["ActiveState"], &[unit])
         .await
-        .is_some_and(|output| output.contains("ActiveState=deactivating"))
+        .is_some_and(|units| units.iter().any(|unit| unit.active_state() == ActiveState::Deactivating))
 }
 
 /// Returns the output of `systemctl show`, or `None` if the command fails.
 ///
 /// There is no timeout beyond that of `systemctl`. With a shorter one, a busy machine could make a service
 /// look hung when it is shutting down or a dependency is down.
-async fn systemctl_show(prober: &Prober, properties: &[&str], units: &[String]) -> Option<String> {
+async fn systemctl_show(
+    prober: &Prober,
+    properties: &[&str],
+    units: &[String],
+) -> Option<Vec<UnitProperties>> {
     let scope = if std::env::var_os("MANAGERPID").is_some() { "--user" } else { "--system" };
     let properties = format!("--property={}", properties.join(","));
     let mut command = ["systemctl", scope, "show", &properties, "--"].map(str::to_owned).to_vec();
@@ -364,7 +368,7 @@ async fn systemctl_show(prober: &Prober, properties: &[&str], units: &[String]) 
     tokio::pin!(answer);
     loop {
         match tokio::time::timeout(PING_INTERVAL, &mut answer).await {
-            Ok(answer) => return answer.ok(),
+            Ok(answer) => return answer.ok().map(|text| UnitProperties::parse_each(&text)),
             Err(_) => prober.notify("WATCHDOG=1"),
         }
     }

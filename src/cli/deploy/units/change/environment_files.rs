@@ -7,9 +7,10 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::os::clock;
+use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
 use crate::safe_path;
 use crate::tools::systemd::environment::is_copy_current;
-use crate::tools::systemd::systemctl::{Manager, UnitProperties};
+use crate::tools::systemd::systemctl::Manager;
 use crate::tree::service::environment_file;
 use crate::units::Scope;
 use crate::units::forecast::{Model, is_job};
@@ -57,7 +58,7 @@ pub(super) fn outdated(manager: &Manager, units: &Model, scope: Scope) -> Result
         "ActiveState,MainPID,ExecMainStartTimestampMonotonic,InactiveExitTimestampMonotonic,EnvironmentFiles";
     let states = manager.properties(properties, units.names().filter(has_files))?;
     let outdated = states.iter().filter(|state| {
-        state.get("ActiveState") != "inactive"
+        state.active_state() != ActiveState::Inactive
             && units.unit(state.get("Id")).is_some_and(|unit| is_outdated(unit, state, scope))
     });
     Ok(outdated.map(|state| state.get("Id").to_owned()).collect())

@@ -26,6 +26,7 @@ use woodward_engine::spec::Tree;
 use crate::record::format::is_within;
 use crate::record::state::ChildState;
 use crate::record::view::State;
+use crate::runtime::systemd::properties::ActiveState;
 use crate::tools::systemd::installed::{Installed, Node, Role, UnitTexts, instances};
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::{claim, enablement};
@@ -104,7 +105,12 @@ impl<'r> Change<'r> {
         let is_running = manager.is_running();
         let names: Vec<&str> = names.into_iter().filter(|name| is_running && !name.contains("@.")).collect();
         let mut running = undecided::properties_when_decided(&manager, &new, &names)?;
-        running.retain(|unit| matches!(unit.get("ActiveState"), "active" | "activating" | "reloading"));
+        running.retain(|unit| {
+            matches!(
+                unit.active_state(),
+                ActiveState::Active | ActiveState::Activating | ActiveState::Reloading
+            )
+        });
 
         let started_from = progress.update(&running, &request.old, &request.new);
         let old = Installed::new(request.scope, &started_from, &instances);

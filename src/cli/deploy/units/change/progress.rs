@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::Names;
+use crate::runtime::systemd::properties::UnitProperties;
 use crate::tools::systemd::admission::trial;
 use crate::tools::systemd::installed::{UnitTexts, runtime_directory};
-use crate::tools::systemd::systemctl::UnitProperties;
 use crate::tools::systemd::unit_dir::file_error;
 use crate::units::Scope;
 use crate::util::atomic_file;

@@ -8,8 +8,9 @@ use std::time::Duration;
 use super::Names;
 use crate::control::client::Client;
 use crate::os::clock;
+use crate::runtime::systemd::properties::{ActiveState, UnitProperties};
 use crate::tools::systemd::installed::{Installed, Role};
-use crate::tools::systemd::systemctl::{Manager, UnitProperties};
+use crate::tools::systemd::systemctl::Manager;
 use crate::util::report::Failure;
 
 const PROPERTIES: &str = "ActiveState,SubState,MainPID,NRestarts,StatusText,InvocationID,Markers";
@@ -41,8 +42,8 @@ pub(super) fn properties_when_decided(
 }
 
 fn is_undecided(unit: &UnitProperties) -> bool {
-    match (unit.get("ActiveState"), unit.get("SubState")) {
-        ("deactivating", _) => unit.number("MainPID") == 0,
+    match (unit.active_state(), unit.get("SubState")) {
+        (ActiveState::Deactivating, _) => unit.number("MainPID") == 0,
         // An admission that waits for a backoff or a sibling reports that in the status text.
         (_, "condition") => unit.number("NRestarts") > 0 && unit.get("StatusText").is_empty(),
         (_, phase) => phase == "auto-restart",
