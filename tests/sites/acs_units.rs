@@ -84,7 +84,7 @@ fn install(host: &str, mode: &str) -> Bed {
     );
     let output = bed.sh(&script);
     assert!(output.ends_with("\n0"), "{output}");
-    let supervised = bed.sh("grep -l Mode=supervised /etc/systemd/system/acs*.service");
+    let supervised = bed.sh_unchecked("grep -l Mode=supervised /etc/systemd/system/acs*.service");
     assert_eq!(supervised.is_empty(), mode == "auto", "{supervised}");
     bed
 }

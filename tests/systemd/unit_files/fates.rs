@@ -246,7 +246,7 @@ fn load(bed: &mut Bed, units: &[(String, String)]) {
 
 fn wait(bed: &mut Bed, condition: &str) -> bool {
     let deadline = wait::Deadline::long();
-    while !bed.sh(&format!("{{ {condition}; }} >/dev/null && echo yes")).ends_with("yes") {
+    while !bed.sh_unchecked(&format!("{{ {condition}; }} >/dev/null && echo yes")).ends_with("yes") {
         if deadline.has_passed() {
             return false;
         }
@@ -272,8 +272,9 @@ fn the_effects_that_lint_predicts_really_happen() {
         load(&mut bed, &units);
         let last =
             units.iter().map(|(name, _)| &**name).find(|name| *name == "d.service").unwrap_or("p.service");
-        bed.sh(&format!("systemctl start {last}"));
-        bed.sh(case.event);
+        // These units are faulty on purpose.
+        bed.sh_unchecked(&format!("systemctl start {last}"));
+        bed.sh_unchecked(case.event);
         if !wait(&mut bed, case.outcome) {
             let state = bed.sh(
                 "systemctl --no-pager list-units --all 'p.*' 'd.*' 'm.*' 'h.*'; journalctl -b -n 20 -o cat",

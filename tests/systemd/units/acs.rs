@@ -61,7 +61,7 @@ impl Acs {
     fn properties(&mut self, name: &str) -> BTreeMap<&'static str, String> {
         let units = SERVICES.map(|(part, _)| unit(part)).join(" ");
         // `grep` drops the blank lines between units, but keeps empty values.
-        let output = self.0.sh(&format!("systemctl show -p {name} {units} | grep ="));
+        let output = self.0.sh_unchecked(&format!("systemctl show -p {name} {units} | grep ="));
         let values: Vec<String> = output
             .lines()
             .filter_map(|line| line.split_once('='))
@@ -80,7 +80,7 @@ impl Acs {
     fn wait_until_up(&mut self) {
         self.wait("everything to be up", |bed| {
             let units = SERVICES.map(|(part, _)| unit(part)).join(" ");
-            let up = bed.sh(&format!("systemctl is-active {units} | grep -cx active"));
+            let up = bed.sh_unchecked(&format!("systemctl is-active {units} | grep -cx active"));
             up == SERVICES.len().to_string() && bed.sh("systemctl list-jobs --no-legend").is_empty()
         });
     }
@@ -118,7 +118,7 @@ impl Acs {
     /// empty, which is slightly before the last process disappears.
     fn wait_until_nothing_is_left(&mut self) {
         self.wait("nothing to be left", |bed| {
-            bed.sh("ps -eo comm=,args= | grep -E '^(omni|miniC|python3|woodward)'").is_empty()
+            bed.sh_unchecked("ps -eo comm=,args= | grep -E '^(omni|miniC|python3|woodward)'").is_empty()
         });
     }
 }
@@ -174,7 +174,7 @@ fn check_units_of_services(flag: &str, top: &str) {
 
 /// Returns the generation of each service, by path.
 fn generations(bed: &mut Bed) -> BTreeMap<String, u64> {
-    let output = bed.sh("woodward status --json");
+    let output = bed.sh_unchecked("woodward status --json");
     let rows: Vec<serde_json::Value> =
         serde_json::from_str(&output).unwrap_or_else(|e| panic!("{e}: {output}"));
     let rows = rows.into_iter().filter(|row| row["kind"] == "service");
@@ -187,7 +187,7 @@ fn generations(bed: &mut Bed) -> BTreeMap<String, u64> {
 fn the_mini_acs_runs_as_one_supervised_unit() {
     let mut acs = Acs::rendered("--mode=supervised");
     acs.0.sh("systemctl start acs.service");
-    acs.wait("woodward to be up", |bed| bed.sh("woodward is-up > /dev/null && echo up") == "up");
+    acs.wait("woodward to be up", |bed| bed.sh_unchecked("woodward is-up > /dev/null && echo up") == "up");
     let before = generations(&mut acs.0);
     assert!(SERVICES.iter().all(|(part, _)| before.contains_key(*part)), "{before:?}");
     acs.wait_until_all_have_logged_in();
@@ -196,7 +196,7 @@ fn the_mini_acs_runs_as_one_supervised_unit() {
     acs.0.sh("woodward signal acs/logging/channel KILL");
     acs.wait("the channel to be started again", |bed| {
         generations(bed)["logging/channel"] > before["logging/channel"]
-            && bed.sh("woodward is-up > /dev/null && echo up") == "up"
+            && bed.sh_unchecked("woodward is-up > /dev/null && echo up") == "up"
     });
     let now = generations(&mut acs.0);
     let new: Vec<&str> =

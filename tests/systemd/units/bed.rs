@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, channel};
 use crate::support::bed::{program, repository};
 use crate::support::wait;
 
-/// The line that marks the end of a script's output.
+/// Marks the end of a script's output, and is followed by its exit status.
 const END_MARKER: &str = "@end@";
 
 /// A script that succeeds if no service is starting or stopping, except for those that wait for a sibling that is down.
@@ -105,9 +105,7 @@ impl Bed {
         let mut bed = Bed::up();
         fs::write(bed.path().join("t.toml"), format!("id = \"t\"\n{keys}")).expect("a tree can be written");
 
-        let output =
-            bed.sh(&format!("{preparation}\nwoodward units install /proof/t.toml {flags} && echo done"));
-        assert!(output.ends_with("done"), "{output}");
+        bed.sh(&format!("{preparation}\nwoodward units install /proof/t.toml {flags}"));
         bed
     }
 
@@ -131,24 +129,36 @@ impl Bed {
     /// Waits until a script succeeds.
     pub fn wait(&mut self, script: &str) {
         let deadline = wait::Deadline::long();
-        while !self.sh(&format!("if {script}; then echo; echo it-is-so; fi")).ends_with("it-is-so") {
+        while self.run(script).0 != 0 {
             deadline.pause(|| {
                 format!("waiting for {script}\n{}", self.sh("systemctl status 't*'; journalctl -n 50"))
             });
         }
     }
 
-    /// Runs a script and returns its standard output and standard error.
+    /// Runs a script that must succeed, and returns its standard output and standard error.
+    #[track_caller]
     pub fn sh(&mut self, script: &str) -> String {
-        writeln!(self.input, "{script}\necho; echo {END_MARKER}").expect("the shell listens");
+        let (status, output) = self.run(script);
+        assert_eq!(status, 0, "{script}\n{output}");
+        output
+    }
+
+    /// Like [`Bed::sh`], for a script that may fail, such as a query or the start of a broken service.
+    pub fn sh_unchecked(&mut self, script: &str) -> String {
+        self.run(script).1
+    }
+
+    fn run(&mut self, script: &str) -> (u8, String) {
+        writeln!(self.input, "{script}\nprintf '\\n{END_MARKER}%s\\n' $?").expect("the shell listens");
         let mut output = String::new();
         loop {
             let line = self
                 .output
                 .recv_timeout(wait::long_timeout())
                 .unwrap_or_else(|_| panic!("no end of: {script}\n{output}"));
-            if line == END_MARKER {
-                return output.trim().to_owned();
+            if let Some(status) = line.strip_prefix(END_MARKER) {
+                return (status.parse().expect("the shell prints a status"), output.trim().to_owned());
             }
             output += &line;
             output.push('\n');

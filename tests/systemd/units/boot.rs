@@ -32,7 +32,7 @@ fn a_failed_first_start_stops_the_services_already_started() {
     let mut bed =
         started(&format!("id = \"t\"\nsemantics = \"otp\"\nintensity = 5\nperiod = \"1h\"\n{a}{b}{c}"));
     bed.wait("[ -e /proof/starts ] && [ -z \"$(systemctl list-jobs --no-legend)\" ] && ! systemctl -q is-active t t-a t-b t-c");
-    assert_eq!((bed.sh(STARTS).trim(), bed.sh("ls /proof/c 2>/dev/null")), ("1", String::new()));
+    assert_eq!((bed.sh(STARTS).trim(), bed.sh_unchecked("ls /proof/c 2>/dev/null")), ("1", String::new()));
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn start_with_deviation(deviation: Deviation, path: &str, tree: &str) -> Bed {
     let mut bed = Bed::up();
     let units = render_with_deviation(deviation, path, tree, super::options());
     bed.load(&units);
-    bed.sh("systemctl start t.service");
+    bed.sh_unchecked("systemctl start t.service");
     bed
 }
 
@@ -208,7 +208,7 @@ fn deviation_parking_does_not_last() {
     bed.wait(RUNS);
     bed.sh("systemctl kill -s KILL t-a");
     bed.wait("systemctl -q is-failed t-a");
-    bed.sh("systemctl restart t");
+    bed.sh_unchecked("systemctl restart t");
     bed.wait(RUNS);
 }
 
@@ -261,7 +261,7 @@ fn deviation_no_stop_command_when_sick() {
     let mut bed =
         start_with_deviation(Deviation::NoStopCommandWhenSick, "t/a", &script("exec sleep infinity", keys));
     bed.wait("journalctl -u t-a | grep -q 'Watchdog timeout'");
-    assert_eq!(bed.sh("ls /run/asked >/dev/null 2>&1 || echo not asked"), "not asked");
+    assert_eq!(bed.sh_unchecked("ls /run/asked >/dev/null 2>&1 || echo not asked"), "not asked");
     bed.wait(RUNS);
     // The watchdog may fire before the stop, so retry.
     bed.wait("systemctl start t-a; systemctl stop t-a; [ -e /run/asked ]");
@@ -583,7 +583,7 @@ fn deviation_failed_after_stop() {
     let tree = script("trap 'exit 1' TERM; touch /run/up; while :; do sleep 0.05; done", "shutdown = \"5m\"");
     let mut bed = start_with_deviation(Deviation::FailedAfterStop, "t", &tree);
     bed.wait("systemctl -q is-active t-a && [ -e /run/up ]");
-    assert_eq!(bed.sh("systemctl stop t-a 2>/dev/null; systemctl is-failed t-a"), "failed");
+    assert_eq!(bed.sh_unchecked("systemctl stop t-a 2>/dev/null; systemctl is-failed t-a"), "failed");
 }
 
 #[test]
@@ -591,7 +591,7 @@ fn deviation_failed_oneshot_runs_again() {
     let tree = script("echo >>/run/runs; exit 1", "kind = \"oneshot\"\nrestart = \"temporary\"");
     let mut bed = start_with_deviation(Deviation::FailedOneShotRunsAgain, "t/a", &tree);
     bed.wait("systemctl -q is-failed t-a");
-    bed.sh("systemctl restart t");
+    bed.sh_unchecked("systemctl restart t");
     bed.wait("[ $(wc -l </run/runs) = 2 ]");
 }
 
@@ -603,7 +603,7 @@ fn deviation_waits_for_parked() {
     let mut bed = start_with_deviation(Deviation::WaitsForParked, "t/f", &tree);
     // Both commands can return before `b` has given up its job and only waits.
     for command in ["systemctl start t.target", "systemctl restart t-a"] {
-        bed.sh(command);
+        bed.sh_unchecked(command);
         bed.wait(AT_REST);
     }
     assert_eq!(bed.sh("systemctl is-active t-a t-f t-b | xargs"), "active failed activating");

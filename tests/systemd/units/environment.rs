@@ -46,11 +46,14 @@ fn files_are_read_as_by_woodward_and_lose_to_the_tree_and_to_drop_ins() {
 #[test]
 fn a_missing_file_counts_toward_the_restart_limit_and_runs_no_hook() {
     let mut bed = Bed::with_tree(WRITE_FILE, TREE, "");
-    bed.sh("rm /run/a.env; systemctl start t");
+    bed.sh_unchecked("rm /run/a.env; systemctl start t");
 
     bed.wait("journalctl -o cat | grep -q 't-a.service stays down' && systemctl -q is-failed t-a");
     bed.wait("[ $(journalctl -o cat | grep -c 'cannot read the environment file') -ge 3 ]");
-    assert_eq!(bed.sh("journalctl -o cat | grep -c 'cannot read the environment file /run/a.env'"), "3");
+    assert_eq!(
+        bed.sh_unchecked("journalctl -o cat | grep -c 'cannot read the environment file /run/a.env'"),
+        "3"
+    );
     assert_eq!(bed.sh("test -e /tmp/stopped || echo none"), "none");
 }
 

@@ -12,7 +12,7 @@ fn start(keys: &str) -> Bed {
     let units: Vec<_> = rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
     let mut bed = Bed::up();
     bed.load(&units);
-    bed.sh("systemctl start t.service");
+    bed.sh_unchecked("systemctl start t.service");
     bed
 }
 

@@ -23,7 +23,7 @@ fn a_service_comes_back_when_its_directory_or_user_does() {
     let mut bed = Bed::with_tree("mkdir /run/release", &tree.concat(), "--mode native");
 
     // The start of the target fails without waiting for `dir`.
-    bed.sh("systemctl start t.target");
+    bed.sh_unchecked("systemctl start t.target");
     bed.wait("systemctl -q is-active t-dir");
     bed.sh("rmdir /run/release; systemctl kill -s KILL t-dir");
     for unit in ["dir", "user", "log"] {
@@ -46,9 +46,12 @@ fn a_missing_directory_parks_its_service_or_makes_the_tree_give_up() {
     );
     let mut bed = Bed::with_tree(CHANNEL, &tree, "");
 
-    bed.sh("systemctl start t");
+    bed.sh_unchecked("systemctl start t");
     bed.wait("systemctl -q is-failed t-a && grep -qx 'parked t/a' /run/alerts");
-    assert_eq!(bed.sh("journalctl --sync; journalctl -o cat | grep -c '^cannot start t-a.service'"), "2");
+    assert_eq!(
+        bed.sh_unchecked("journalctl --sync; journalctl -o cat | grep -c '^cannot start t-a.service'"),
+        "2"
+    );
 
     bed.wait("mkdir -p /run/release; systemctl start t-a");
     assert_eq!(bed.sh("systemctl is-active t-a"), "active");
@@ -59,7 +62,7 @@ fn a_missing_directory_parks_its_service_or_makes_the_tree_give_up() {
     bed.wait("systemctl -q is-failed t-b && grep -qx 'parked t/b' /run/alerts");
     assert_eq!(bed.sh("systemctl is-active t"), "active");
 
-    bed.sh("sed -i /autostart/d /proof/t.toml; systemctl stop t; woodward units install /proof/t.toml; systemctl start t");
+    bed.sh_unchecked("sed -i /autostart/d /proof/t.toml; systemctl stop t; woodward units install /proof/t.toml; systemctl start t");
     bed.wait("systemctl -q is-failed t && grep -qx 'tree_ended t' /run/alerts");
 }
 
@@ -79,7 +82,7 @@ fn a_parked_service_sends_one_alert_and_another_when_it_recovers() {
     "#;
     let mut bed = Bed::with_tree(CHANNEL, tree, "");
 
-    bed.sh("systemctl start t");
+    bed.sh_unchecked("systemctl start t");
     bed.wait("[ $(journalctl -o cat | grep -c '^t-loop.service stays down') -ge 2 ]");
     bed.wait("[ $(grep -c parked /run/alerts) -ge 2 ]");
 
@@ -94,7 +97,7 @@ fn a_job_does_not_run_while_its_dependency_is_down_whatever_its_success_statuses
     let mut bed = Bed::with_tree("", &format!("order = \"dependencies\"\n{}{job}", service("db", "")), "");
     let run_job = "systemctl start t-job 2>/dev/null; echo $?; test -e /run/ran && echo ran";
 
-    assert_eq!(bed.sh(&format!("systemctl start t.target; systemctl stop t-db; {run_job}")), "1");
+    assert_eq!(bed.sh_unchecked(&format!("systemctl start t.target; systemctl stop t-db; {run_job}")), "1");
     bed.wait("woodward status | grep -q 'missed a run: t-db.service was down'");
     bed.wait("[ $(systemctl is-active t-job) = failed ]");
 
@@ -115,7 +118,7 @@ fn a_failed_first_start_stops_the_tree_even_if_that_takes_longer_than_a_stop_tim
         chmod +x /usr/bin/systemctl; systemctl start t; sleep 7"#);
 
     bed.wait("systemctl -q is-failed t");
-    assert_eq!(bed.sh("systemctl is-active t-w"), "inactive");
+    assert_eq!(bed.sh_unchecked("systemctl is-active t-w"), "inactive");
 }
 
 /// From systemd 254 on, `OnFailure=` of a service also fires at a crash that is restarted.
@@ -141,11 +144,11 @@ fn a_failed_oneshot_holds_back_the_units_listed_after_it() {
         "[[child]]\nid = 'step'\nkind = 'oneshot'\ncommand = 'test -e /run/fixed'\nlimit.intensity = 0\n";
     let mut bed = Bed::with_tree(CHANNEL, &format!("{step}{}{}", service("a"), service("b")), "");
 
-    bed.sh("systemctl start t");
+    bed.sh_unchecked("systemctl start t");
     bed.wait("journalctl -o cat | grep -q '^t-b.service does not start until t-step.service is up'");
     bed.wait("[ \"$(systemctl is-active t-a t-b | xargs)\" = 'activating activating' ]");
     bed.wait(AT_REST);
-    assert_eq!(bed.sh("pgrep -cfx '.*sleep 1000'"), "0");
+    assert_eq!(bed.sh_unchecked("pgrep -cfx '.*sleep 1000'"), "0");
 
     bed.sh("touch /run/fixed; systemctl start t-step");
     bed.wait("systemctl -q is-active t-a && systemctl -q is-active t-b");
@@ -163,7 +166,11 @@ fn a_service_in_backoff_neither_fails_nor_runs_its_hooks_when_the_tree_gives_up(
     bed.sh("systemctl kill -s KILL t-a");
     bed.wait("systemctl -q is-failed t");
     assert_eq!(bed.sh("systemctl is-active t-slow; cat /run/hooks"), "inactive\nran");
-    assert_eq!(bed.sh("systemctl is-active network-online.target"), "active", "the tree has started it");
+    assert_eq!(
+        bed.sh_unchecked("systemctl is-active network-online.target"),
+        "active",
+        "the tree has started it"
+    );
 }
 
 #[test]
@@ -171,7 +178,7 @@ fn systemds_start_limit_ends_only_the_restarts_that_reach_no_admission() {
     let crashes = "[[child]]\nid = 'loop'\nbackoff = false\n\
                    command = ['sh', '-c', 'echo >>/run/starts; [ $(wc -l </run/starts) = 20 ] && exec sleep infinity']";
     let mut bed = Bed::with_tree("", &format!("intensity = 20\n{}{crashes}", service("a", "")), "");
-    bed.sh("systemctl start t.target");
+    bed.sh_unchecked("systemctl start t.target");
     bed.wait(
         "[ $(wc -l </run/starts) = 20 ] && grep -qx sleep /proc/$(systemctl show -P MainPID t-loop)/comm",
     );
@@ -199,7 +206,7 @@ fn a_job_without_its_user_fails() {
 
     let run =
         "systemctl start t.target; systemctl start t-job 2>/dev/null; echo $?; systemctl is-active t-job";
-    assert_eq!(bed.sh(run), "1\nfailed");
+    assert_eq!(bed.sh_unchecked(run), "1\nfailed");
     bed.wait("grep -q t/job /run/alerts");
 }
 
@@ -223,14 +230,14 @@ fn a_service_whose_mount_has_failed_is_a_problem_and_starts_with_the_mount() {
     let order = ("late.conf".to_owned(), "[Unit]\nWants=late.service\nAfter=late.service\n".to_owned());
     bed.write(&[order], "/run/systemd/system/t.service.d");
 
-    bed.sh(&format!(
+    bed.sh_unchecked(&format!(
         r#"{CHANNEL}
         printf '#!/bin/sh\ntest -e /run/server && exec mount -t tmpfs share "$2"\n' >/usr/sbin/mount.share
         chmod +x /usr/sbin/mount.share; echo 'files:/export /srv/my-share share nofail 0 0' >/etc/fstab
         woodward units install /run/t.toml; systemctl start t.target"#
     ));
     bed.wait("grep -qx 'parked t/db' /run/alerts && grep -qx 'parked t/stopped' /run/alerts");
-    let status = bed.sh("woodward status");
+    let status = bed.sh_unchecked("woodward status");
     assert!(
         status.contains("not mounted") && status.contains("has not started") && !status.contains("operator"),
         "{status}"

@@ -140,7 +140,8 @@ fn step(bed: &mut Bed, sides: &Sides, subjects: &mut [TreeUnderTest], incidents:
         }
     }
     if !kill.is_empty() {
-        bed.sh(&kill);
+        // The first crash may already have made a supervisor stop the other victims.
+        bed.sh_unchecked(&kill);
         for (subject, incident) in subjects.iter().zip(&incidents).filter_map(|(s, i)| Some((s, i.as_ref()?)))
         {
             super::wait("the victims to end", || subject.have_ended(incident.victims()));

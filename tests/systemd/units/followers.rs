@@ -28,14 +28,14 @@ fn start(children: &str) -> Bed {
         "",
     );
 
-    assert_eq!(bed.sh("grep -l Mode=supervised /etc/systemd/system/t*.service"), "");
+    assert_eq!(bed.sh_unchecked("grep -l Mode=supervised /etc/systemd/system/t*.service"), "");
     bed.sh("systemctl start t.target; : >/run/trace");
     bed
 }
 
 /// Runs a command, waits until the units are at rest, and returns what the services have logged.
 fn trace_of(bed: &mut Bed, command: &str, last: &str) -> String {
-    bed.sh(command);
+    bed.sh_unchecked(command);
     bed.wait(&format!("grep -qx -- '{last}' /run/trace"));
     bed.wait(
         "[ -z \"$(systemctl list-jobs --no-legend; systemctl list-units --no-legend '*.follow*'
@@ -60,7 +60,7 @@ fn a_follower_stops_before_a_planned_stop_and_returns_with_its_dependency() {
     assert_eq!(trace_of(&mut bed, "systemctl restart t-alarm", "+alarm"), "-alarm +alarm");
 
     assert_eq!(trace_of(&mut bed, "systemctl stop t-notify", "-notify"), "-gui -app -notify");
-    let status = bed.sh("woodward status");
+    let status = bed.sh_unchecked("woodward status");
     assert!(status.contains("cannot start because t/notify is stopped"), "{status}");
 
     // The stopped `alarm` does not keep the follower down.
@@ -105,7 +105,7 @@ fn after_a_crash_a_follower_restarts_when_its_dependencies_are_back_and_stops_if
     assert_eq!(trace_of(&mut bed, "rm /run/manager.slow", "+app"), "+manager +app");
 
     assert_eq!(trace_of(&mut bed, &crash_manager, "-app"), "-app");
-    assert_eq!(bed.sh("systemctl is-active t-manager"), "failed");
+    assert_eq!(bed.sh_unchecked("systemctl is-active t-manager"), "failed");
     assert_eq!(trace_of(&mut bed, "systemctl start t-manager", "+app"), "+manager +app");
 
     assert_eq!(trace_of(&mut bed, &signal("USR1", "notify"), "-app"), "-app");
@@ -156,7 +156,12 @@ fn a_following_supervisor_leaves_finished_and_stopped_services_down_and_a_one_sh
     assert_eq!(trace_of(&mut bed, &signal("KILL", "notify"), "once"), "+notify -a +a once");
 
     assert_eq!(trace_of(&mut bed, "systemctl start t-all-stopped", "+stopped"), "+stopped");
-    assert_eq!(bed.sh("woodward is-up t >/dev/null && echo up"), "up", "{}", bed.sh("woodward status"));
+    assert_eq!(
+        bed.sh_unchecked("woodward is-up t >/dev/null && echo up"),
+        "up",
+        "{}",
+        bed.sh_unchecked("woodward status")
+    );
 
     // The services are down long before their supervisor, and the apply must not take that for a failure.
     let slow = ("slow.conf".to_owned(), "[Service]\nExecStopPost=sleep 2\n".to_owned());

@@ -33,7 +33,7 @@ fn a_failed_manual_start_parks_the_service_and_counts_toward_no_supervisor() {
     bed.sh("touch /run/proxy.typo /run/tool.typo /run/inner.typo");
     assert_eq!(status_of(&mut bed, "restart t-proxy"), "1");
     assert_eq!(status_of(&mut bed, "start t-tool"), "1");
-    bed.sh("systemctl restart t-s");
+    bed.sh_unchecked("systemctl restart t-s");
     wait_for_rest(&mut bed);
     assert_eq!(
         bed.sh("systemctl is-active t-proxy t-tool t-s t-s-inner | xargs"),
@@ -41,7 +41,7 @@ fn a_failed_manual_start_parks_the_service_and_counts_toward_no_supervisor() {
     );
     assert_eq!(bed.sh("systemctl show -P MainPID t-db"), database);
 
-    bed.sh("systemctl restart t");
+    bed.sh_unchecked("systemctl restart t");
     wait_for_rest(&mut bed);
     assert_eq!(bed.sh("systemctl is-active t t-db t-proxy | xargs"), "active active failed");
 }
@@ -67,7 +67,7 @@ fn a_start_without_its_dependency_fails_and_a_stop_ends_the_wait() {
     assert_eq!(status_of(&mut bed, "stop t-mail; rm /run/db.typo; systemctl start t-db"), "0");
     bed.wait("systemctl -q is-active t-web && systemctl -q is-active t.target");
     wait_for_rest(&mut bed);
-    assert_eq!(bed.sh("systemctl is-active t-mail"), "inactive");
+    assert_eq!(bed.sh_unchecked("systemctl is-active t-mail"), "inactive");
     assert_eq!(status_of(&mut bed, "start t.target"), "0");
 }
 
@@ -158,7 +158,7 @@ fn a_disabled_child_stays_down_until_it_is_enabled() {
     };
     let boot = "systemctl stop t && systemctl start t.target";
     let disabled = "inactive inactive inactive inactive active";
-    assert_eq!(bed.sh("woodward units import t.service 2>&1 | grep left:"), "");
+    assert_eq!(bed.sh_unchecked("woodward units import t.service 2>&1 | grep left:"), "");
 
     assert_eq!(states_after(&mut bed, "systemctl disable --now t-a t-job.timer t-s-inner"), disabled);
     assert_eq!(states_after(&mut bed, boot), disabled);

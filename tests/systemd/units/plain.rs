@@ -73,7 +73,7 @@ fn a_web_stack_runs_without_woodward() {
 
     let install = "umount /usr/bin/woodward; rm /usr/bin/woodward; cp /run/units/* /etc/systemd/system";
     assert_eq!(bed.sh(&format!("{install}; systemd-analyze verify /etc/systemd/system/site*")), "");
-    bed.sh("systemctl enable --now site.target");
+    bed.sh_unchecked("systemctl enable --now site.target");
     assert_eq!(
         bed.sh("systemctl is-active site-cache site-app site-web | xargs"),
         "active inactive inactive"
@@ -93,7 +93,10 @@ fn a_web_stack_runs_without_woodward() {
     }
     bed.sh("systemctl kill -s KILL site-cache");
     bed.wait("systemctl -q is-failed site-cache");
-    assert_eq!(bed.sh("systemctl start site-backup 2>/dev/null; systemctl is-active site-backup"), "failed");
+    assert_eq!(
+        bed.sh_unchecked("systemctl start site-backup 2>/dev/null; systemctl is-active site-backup"),
+        "failed"
+    );
 
     bed.sh("systemctl stop site.target");
     bed.wait(&format!("{AT_REST} && ! systemctl -q is-active 'site*'"));

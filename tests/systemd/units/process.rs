@@ -301,17 +301,17 @@ fn each_process_gets_the_settings_from_its_tree() {
     assert_eq!(late, "");
     let mut wrong = String::new();
     for (script, expected) in CHECKS {
-        let seen = bed.sh(script);
+        let seen = bed.sh_unchecked(script);
         if seen != *expected {
             wrong += &format!("$ {script}\n{seen}\ninstead of\n{expected}\n\n");
         }
     }
     for (script, expected) in RESTART_STEPS {
-        bed.sh(script);
+        bed.sh_unchecked(script);
         wait(script, || {
             let seen = bed.sh("tr '\\n' ' ' < /proof/again");
             seen.len() >= expected.len()
-                && bed.sh("systemctl list-jobs --no-legend | grep -v '^No jobs'").is_empty()
+                && bed.sh_unchecked("systemctl list-jobs --no-legend | grep -v '^No jobs'").is_empty()
         });
         let seen = bed.sh("tr '\\n' ' ' < /proof/again");
         if seen != *expected {
@@ -371,7 +371,7 @@ fn instances_of_one_template_run_and_restart_independently() {
     assert_eq!(bed.sh("journalctl -o cat -p warning _PID=1"), "");
     let up = "systemctl is-active i-group-b@0 i-group-b@2 i-group-b@3 | sort -u";
     let deadline = crate::support::wait::Deadline::after(crate::support::wait::long_timeout() / 2);
-    wait("three instances to be up", || deadline.has_passed() || bed.sh(up) == "active");
+    wait("three instances to be up", || deadline.has_passed() || bed.sh_unchecked(up) == "active");
     let late =
         format!("[ \"$({up})\" = active ] || {{ systemctl list-jobs; journalctl -o cat | tail -40; }}");
     assert_eq!(bed.sh(&late), "");
@@ -384,7 +384,9 @@ fn instances_of_one_template_run_and_restart_independently() {
     let pids = "systemctl show -P MainPID i-group-a@2 i-group-b@2 i-group-a@0";
     let before = bed.sh(pids);
     bed.sh("systemctl kill -s KILL i-group-b@3");
-    wait("its group to restart", || bed.sh("words i-group-a@3") == "--again=3" && bed.sh(up) == "active");
+    wait("its group to restart", || {
+        bed.sh("words i-group-a@3") == "--again=3" && bed.sh_unchecked(up) == "active"
+    });
     assert_eq!(bed.sh(pids), before);
     bed.sh("systemctl stop i@3");
     assert_eq!(bed.sh("systemctl is-active i-group-a@3 i-group-b@3 i-group@3 | sort -u"), "inactive");

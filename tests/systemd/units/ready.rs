@@ -57,6 +57,7 @@ impl Units {
         Units(bed)
     }
 
+    #[track_caller]
     fn sh(&mut self, script: &str) -> String {
         self.0.sh(script)
     }
@@ -131,7 +132,7 @@ fn woodward_ready_adds_the_probes_that_systemd_lacks() {
     let main = bed.show("MainPID", "log");
     bed.wait(&format!("[ $(cat /proc/{main}/comm) = sleep ]"));
 
-    bed.sh("systemctl start ended late nothing");
+    bed.sh("! systemctl start ended late nothing");
     assert!(bed.journal("ended").contains("has exited; last result: 127.0.0.1:1: connection refused"));
     assert!(
         bed.journal("late").contains("not ready within 10s; last result: 127.0.0.1:1: connection refused")

@@ -24,7 +24,7 @@ fn an_older_systemd_gets_a_supervised_unit_without_newer_syntax() {
         assert!(!unit.contains(newer), "{newer} in {unit}");
     }
 
-    bed.sh("systemctl start t");
+    bed.sh_unchecked("systemctl start t");
     bed.wait("pgrep -x sleep");
     bed.sh("kill -KILL $(pgrep -x sleep)");
     bed.wait("[ $(wc -l </run/starts) = 2 ]");

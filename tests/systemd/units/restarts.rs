@@ -41,7 +41,7 @@ fn a_child_that_stays_down_does_not_delay_the_restart_of_a_later_sibling() {
     }
     crash_web(&mut bed);
 
-    bed.sh("rm /run/outage; systemctl restart t-mailer t-group-a t-weak");
+    bed.sh_unchecked("rm /run/outage; systemctl restart t-mailer t-group-a t-weak");
     bed.wait("[ \"$(systemctl is-active t-db t-mailer t-group-b t-weak-a | sort -u)\" = active ]");
 }
 
@@ -65,7 +65,7 @@ fn a_change_to_the_database_does_not_count_the_exits_of_its_eight_workers() {
 
     bed.sh("sed -i s/100000/200000/ /proof/t.toml; woodward units apply /proof/t.toml");
     bed.wait("[ $(wc -l </run/starts) -ge 16 ] && [ \"$(systemctl is-active t 't-*.service' | sort -u)\" = active ]");
-    assert_eq!(bed.sh("journalctl --sync; journalctl -o cat | grep -c 'gives up'"), "0");
+    assert_eq!(bed.sh_unchecked("journalctl --sync; journalctl -o cat | grep -c 'gives up'"), "0");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn a_start_that_was_skipped_for_a_dependency_does_not_make_the_first_run_a_resta
 
     bed.sh("touch /run/fixed; systemctl start t-migrate");
     bed.wait("pgrep -fx 'sleep 100[12]'");
-    assert_eq!(bed.sh("pgrep -cfx 'sleep 1001'"), "1");
+    assert_eq!(bed.sh_unchecked("pgrep -cfx 'sleep 1001'"), "1");
 
     crash_web(&mut bed);
     bed.wait("pgrep -fx 'sleep 1002'");
@@ -128,10 +128,10 @@ fn a_parked_service_stays_parked_after_reset_failed() {
     bed.sh("systemctl start t.target; systemctl kill -s KILL t-a");
     bed.wait("systemctl -q is-failed t-a");
 
-    let status = bed.sh("systemctl reset-failed; woodward status t/a");
+    let status = bed.sh_unchecked("systemctl reset-failed; woodward status t/a");
     assert!(status.contains("parked"), "{status}");
     let output = bed.sh("woodward units apply /proof/t.toml");
-    assert_eq!(bed.sh("systemctl is-active t-a"), "active", "{output}");
+    assert_eq!(bed.sh_unchecked("systemctl is-active t-a"), "active", "{output}");
 }
 
 #[test]
@@ -217,5 +217,8 @@ fn a_start_ends_the_wait_for_an_indirect_dependency_and_a_kill_ends_no_wait() {
         bed.sh("systemctl kill -s KILL t-app");
         bed.wait(&waits("t-app", restarts));
     }
-    assert_eq!(bed.sh("systemctl stop t-app; systemctl is-active t-app; ls /run | grep -x hook"), "inactive");
+    assert_eq!(
+        bed.sh_unchecked("systemctl stop t-app; systemctl is-active t-app; ls /run | grep -x hook"),
+        "inactive"
+    );
 }

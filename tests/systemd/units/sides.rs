@@ -160,7 +160,7 @@ impl Side for Native {
     }
 
     fn snapshot(&self, bed: &mut Bed) -> Snapshot {
-        let text = bed.sh(&format!(
+        let text = bed.sh_unchecked(&format!(
             "systemctl list-jobs --no-legend --plain; echo units; \
              systemctl list-units --all --no-legend --plain --full {}; ls /run/woodward-units/*/ | grep lingering",
             self.globs()

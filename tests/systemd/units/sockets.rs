@@ -39,7 +39,7 @@ fn a_waiting_client_does_not_start_a_service_that_stays_down() {
 fn a_lazy_service_that_leaves_its_client_waiting_is_parked() {
     let mut bed = Bed::with_tree("", &app("child", "exit 0", ", lazy = true", "limit.intensity = 2"), "");
 
-    assert_eq!(bed.sh(&format!("systemctl start t.target t-app.socket; {CONNECT}")), "True");
+    assert_eq!(bed.sh_unchecked(&format!("systemctl start t.target t-app.socket; {CONNECT}")), "True");
     bed.wait("systemctl -q is-failed t-app.service && [ ! -e /run/app/socket ]");
 }
 
@@ -49,7 +49,7 @@ fn a_client_waits_behind_a_failed_migration_without_repeated_starts() {
                      command = 'test -e /run/fixed'\nlimit.intensity = 0\n";
     let tree = migration.to_owned() + &app("child", "exec sleep infinity", "", "after = ['migrate']");
     let mut bed = Bed::with_tree("", &tree, "");
-    bed.sh("systemctl start t.target");
+    bed.sh_unchecked("systemctl start t.target");
     bed.wait("systemctl -q is-failed t-migrate && [ $(systemctl is-active t-app.service) = activating ]");
 
     assert_eq!(bed.sh(CONNECT), "True");
@@ -89,7 +89,7 @@ fn the_sockets_below_a_supervisor_are_closed_while_it_waits_or_is_stopped() {
     let mut bed =
         Bed::with_tree("", &(head.to_owned() + &app("child.child", "exec sleep infinity", "", "")), "");
 
-    bed.sh("systemctl start t.target");
+    bed.sh_unchecked("systemctl start t.target");
     bed.wait("systemctl -q is-failed t-migrate && [ ! -e /run/app/socket ]");
 
     bed.sh("touch /run/fixed; systemctl start t-migrate");
@@ -104,7 +104,7 @@ fn a_socket_that_cannot_be_opened_is_retried() {
     let tree = format!("intensity = 10000\n{}", app("child", "exec sleep infinity", "", ""));
     let mut bed = Bed::with_tree("touch /run/app", &tree, "");
 
-    bed.sh("systemctl start t");
+    bed.sh_unchecked("systemctl start t");
     bed.wait("[ $(journalctl -o cat | grep -c '^cannot start t-app.service: .* t-app.socket') -ge 2 ]");
     bed.sh("rm /run/app");
     bed.wait("systemctl -q is-active t-app.service && [ -S /run/app/socket ]");

@@ -125,7 +125,7 @@ fn a_real_stack_runs_as_units_and_waits_for_its_migration() {
     assert_eq!(bed.sh("ls /etc/systemd/system/shop-web.service | wc -w"), "1", "{report}");
     let states = "systemctl is-active shop-db shop-migrate shop-php shop-java shop-web | xargs";
     let check = |bed: &mut Bed, script: &str, expected: &str| {
-        let seen = bed.sh(script);
+        let seen = bed.sh_unchecked(script);
         assert!(
             seen == expected,
             "{script}\n{seen}\n{}",
@@ -134,7 +134,7 @@ fn a_real_stack_runs_as_units_and_waits_for_its_migration() {
     };
     let until_idle = |bed: &mut Bed| bed.wait(AT_REST);
 
-    bed.sh("systemctl start shop.target");
+    bed.sh_unchecked("systemctl start shop.target");
     bed.wait("systemctl -q is-failed shop-migrate");
     until_idle(&mut bed);
     check(&mut bed, states, "active failed activating active activating");
