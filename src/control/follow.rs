@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -21,15 +22,20 @@ use super::params::Params;
 use super::rpc::logs::{Cursor, NOT_A_FILE, POLL_INTERVAL};
 pub(crate) use super::server::json_lines_response;
 use super::server::{Response, ServerState, State, json, resolve_recorded};
-use crate::record::Line;
+use crate::os::clock;
 use crate::record::events::fact::FactLine;
+use crate::record::events::history_tail;
 use crate::record::format::is_within;
 use crate::record::output::stores::StoredFile;
+use crate::record::{Line, Record};
 use crate::util::report::Code;
-use crate::util::task::spawn;
+use crate::util::task::{spawn, spawn_blocking};
 
 /// The size in bytes at which a batch is sent.
 const BATCH_SIZE: usize = 64 * 1024;
+
+/// How long a query waits for the disk of the history. Clients consider a daemon hung after ten seconds.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// `GET /v1/events?path=&since=&n=&follow=`. `since` is in milliseconds since the Unix epoch.
 pub(super) async fn events<H: DaemonApi>(
@@ -48,15 +54,51 @@ pub(super) async fn events<H: DaemonApi>(
     // Without `follow`, times are not corrected for changes of the clock. A client that merges these events
     // with the history identifies them by their times, and corrects those itself.
     let mut facts = if follow { record.steady_facts(&top) } else { record.facts(&top) };
+    let oldest = facts.first().map(|fact| fact.at);
+    let n = n.unwrap_or(usize::MAX);
     facts.retain(|fact| since.is_none_or(|since| fact.at >= since));
-    facts.drain(..facts.len() - n.unwrap_or(usize::MAX).min(facts.len()));
+    facts.drain(..facts.len().saturating_sub(n));
+    // The numbers of an earlier run say nothing about the events to come.
+    let last = facts.last().map(|fact| fact.seq);
+
+    if let Some(since) = since
+        && oldest.is_none_or(|oldest| since <= oldest)
+        && facts.len() < n
+        && let Ok(runtime) = server.daemon.handle()
+    {
+        let earlier = earlier_events(runtime.record(), top.clone(), since, n - facts.len()).await;
+        facts.splice(..0, earlier);
+    }
+
     if !follow {
         return Ok(json(StatusCode::OK, &without_arcs(&facts)));
     }
-    let last = facts.last().map(|fact| fact.seq);
     let wanted =
         move |fact: &FactLine| is_within(&fact.path, &top) && last.is_none_or(|last| fact.seq > last);
     Ok(stream(facts, receiver, wanted, server.dropped))
+}
+
+/// Returns the last `n` events about `top` from `since` on that precede those in memory, such as the events of
+/// an earlier run. A history that cannot be read adds nothing, so that the recent events stay available.
+async fn earlier_events(record: &Record, top: String, since: u64, n: usize) -> Vec<Arc<FactLine>> {
+    let Some(directory) = record.history_directory() else { return Vec::new() };
+    let oldest = record.facts(&top).first().map_or((clock::wall(), 0), |fact| (fact.at, fact.seq));
+    let is_wanted = move |fact: &FactLine| {
+        fact.at >= since && (fact.at, fact.seq) < oldest && is_within(&fact.path, &top)
+    };
+
+    let reading = spawn_blocking(move || {
+        let mut count = 0;
+        let facts = history_tail::read_back_to(Some(&directory), None, &mut |fact| {
+            count += usize::from(is_wanted(fact));
+            count == n || fact.at < since
+        });
+        facts.unwrap_or_default().into_iter().filter(is_wanted).map(Arc::new).collect::<Vec<_>>()
+    });
+    match tokio::time::timeout(HISTORY_TIMEOUT, reading).await {
+        Ok(Ok(facts)) => facts,
+        _ => Vec::new(),
+    }
 }
 
 /// `GET /v1/logs?path=A,B&n=&follow=&file=`. The default for `n` is 10.
