@@ -5,22 +5,33 @@
 //! ([`embed::Service`]) and async tasks or ractor actors ([`embed::Task`]).
 //!
 //! ```
-//! use woodward::embed::{Builder, Service, Strategy, Supervisor, Task};
+//! use std::process::ExitCode;
 //!
-//! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-//! // If the driver exits, the poller restarts with it. If the poller fails, it restarts alone.
-//! let tree = Supervisor::new("telescope")
-//!     .strategy(Strategy::RestForOne)
-//!     .child(Service::new("driver", ["sleep", "1000"]))
-//!     .child(Task::new("poller", |task| async move { Ok(task.stopped().await) }));
+//! use woodward::embed::{Builder, Outcome, Service, Strategy, Supervisor, Task};
 //!
-//! let running = Builder::new(tree).start().await?;
-//! assert!(running.ready().await);
-//! running.control().restart("telescope/driver").await?;
-//! running.stop().await?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! # })?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! #[tokio::main(flavor = "current_thread")]
+//! pub async fn main() -> ExitCode {
+//!     let Err(error) = run().await else { return ExitCode::SUCCESS };
+//!     eprintln!("error: {error}");
+//!     ExitCode::FAILURE
+//! }
+//!
+//! async fn run() -> Outcome {
+//!     let poller = Task::new("poller", |task| async move {
+//!         task.stopped().await;
+//!         Ok(())
+//!     });
+//!     // If the driver exits, the poller restarts with it. If the poller fails, it restarts alone.
+//!     let tree = Supervisor::new("telescope")
+//!         .strategy(Strategy::RestForOne)
+//!         .child(Service::new("driver", ["sleep", "1000"]))
+//!         .child(poller);
+//!
+//!     let running = Builder::new(tree).handle_signals().start().await?;
+//! #   running.shut_down();
+//!     // Run until SIGTERM or Ctrl-C. This fails if the tree gives up or a child does not stop cleanly.
+//!     Ok(running.finish().await?)
+//! }
 //! ```
 //!
 //! # Features

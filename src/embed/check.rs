@@ -5,7 +5,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::plan::{Check, Health, Probe};
+use super::BuildError;
+use crate::plan::{Check, Health, Probe, WorkerPlan};
 use crate::runtime::embedding::task::{CHECK_PREFIX, CheckFn};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
@@ -193,6 +194,40 @@ impl From<OwnCheck> for Checks {
 /// Returns the probe that represents a closure in a plan: a command of the form `@NAME`.
 fn closure_probe(name: &str) -> Probe {
     Probe::Exec(vec![format!("{CHECK_PREFIX}{name}")])
+}
+
+/// Fails if a child names a check that the program has not registered, and that could therefore never pass.
+pub(super) fn require_registered(
+    workers: &[WorkerPlan],
+    is_registered: impl Fn(&str) -> bool,
+) -> Result<(), BuildError> {
+    for worker in workers {
+        for name in closure_names(worker) {
+            let key = format!("{CHECK_PREFIX}{name}");
+            // A name with an argument of a template is known only when an instance starts.
+            let has_argument = name.contains("${arg.");
+            if !has_argument && !is_registered(&key) && !is_registered(&format!("{}{key}", worker.path)) {
+                let why = format!("it uses {key}, but the program has not registered a check named {name:?}");
+                return Err(BuildError { path: worker.path.clone(), why });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the names of the closures that a child calls, without their prefix.
+fn closure_names(worker: &WorkerPlan) -> Vec<&str> {
+    let mut names = Vec::from_iter(worker.ready.as_ref().and_then(Probe::closure));
+    if let Some(Health { check: Check::Probe(probe), .. }) = &worker.health {
+        names.extend(probe.closure());
+    }
+    if let Some(busy) = &worker.busy {
+        names.extend(busy.probe.closure());
+        for command in busy.drain.iter().chain(&busy.resume) {
+            names.extend(command.first().and_then(|program| program.strip_prefix(CHECK_PREFIX)));
+        }
+    }
+    names
 }
 
 impl Debug for OwnCheck {

@@ -15,6 +15,7 @@ use super::last_output::with_output;
 use super::work::note_error;
 use super::{Context, Event, State, View};
 use crate::control::resolve;
+use crate::os::own_process::library_thread::spawn_library_thread;
 use crate::record::Who;
 use crate::record::events::kinds::EventKind;
 use crate::record::format::is_within;
@@ -775,8 +776,10 @@ impl Statuses {
 
         // The supervision thread may be gone, and the caller's runtime may have no timers.
         let (mut timer, elapsed) = tokio::sync::oneshot::channel::<()>();
-        let pause = move || crate::runtime::embedding::task::block_on(timer.closed(), LAST_STATUS_INTERVAL);
-        let _ = std::thread::Builder::new().spawn(pause);
+        let pause = move || {
+            crate::runtime::embedding::task::block_on(timer.closed(), LAST_STATUS_INTERVAL);
+        };
+        let _ = spawn_library_thread("woodward-timer", pause);
         let _ = elapsed.await;
         self.handle.view()
     }

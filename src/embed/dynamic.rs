@@ -1,11 +1,13 @@
 //! Adds children to a running tree, and waits for their results.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{broadcast, watch};
 use woodward_engine::spec::Restart;
 
+use super::check::require_registered;
 use super::control::requester;
 use super::events::supervision_ended;
 use super::job::JobValue;
@@ -244,6 +246,10 @@ impl Control {
         drop(child);
         let tasks = &self.stops.tasks;
         branch.isolate_functions(tasks);
+
+        let own_checks: HashSet<&str> = branch.checks.iter().map(|(name, _)| name.as_str()).collect();
+        require_registered(&branch.workers, |name| own_checks.contains(name) || tasks.has_check(name))
+            .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
 
         let (id, after) =
             branch.child.as_ref().map(|it| (it.id.clone(), it.after.clone())).unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Passes the events of a tree to the program: as streams, and to `tracing`.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use tracing::{Dispatch, Level};
 use super::Event;
 use super::last_output::with_output;
 use super::stops::{StopFailure, failure_of_exit};
+use crate::os::own_process::library_thread::spawn_library_thread;
 use crate::record::events::kinds::{EventKind, Weight};
 use crate::record::{self, Record};
 
@@ -29,7 +31,8 @@ pub(super) type Subscribers = broadcast::Sender<Arc<Event>>;
 /// A stream never delays supervision. If it falls more than 1024 events behind, it skips the oldest ones and
 /// counts them in [`Events::missed`].
 ///
-/// The text of a failed process's exit ends with the last lines of its output.
+/// The text of a failed process's exit ends with the last lines of its output. The text of a supervisor's
+/// report ends with the failure that it is about.
 #[derive(Debug)]
 pub struct Events {
     facts: broadcast::Receiver<Arc<Event>>,
@@ -37,6 +40,7 @@ pub struct Events {
     supervised: Option<watch::Receiver<()>>,
     last_seq: Option<u64>,
     missed: u64,
+    texts: EventTexts,
 }
 
 impl Events {
@@ -44,7 +48,7 @@ impl Events {
         facts: broadcast::Receiver<Arc<Event>>,
         supervised: Option<watch::Receiver<()>>,
     ) -> Events {
-        Events { facts, supervised, last_seq: None, missed: 0 }
+        Events { facts, supervised, last_seq: None, missed: 0, texts: EventTexts::default() }
     }
 
     /// Waits for the next event. Returns `None` when the tree is no longer supervised and all its events have
@@ -84,7 +88,7 @@ impl Events {
                     let last = self.last_seq.replace(event.seq);
                     self.missed += last.map_or(0, |last| event.seq.saturating_sub(last + 1));
                     // The forwarder has already completed the events that it passes on.
-                    return Some(if self.supervised.is_some() { add_output(event) } else { event });
+                    return Some(if self.supervised.is_some() { self.texts.complete(event) } else { event });
                 }
                 Err(RecvError::Lagged(count)) if self.last_seq.is_none() => self.missed += count,
                 Err(RecvError::Lagged(_)) => {}
@@ -114,13 +118,38 @@ impl Events {
     }
 }
 
-/// Appends to the text of an event the output that is stored with it.
-fn add_output(event: Arc<Event>) -> Arc<Event> {
-    let lines = event.last_lines();
-    if lines.is_empty() {
-        return event;
+/// Adds the cause of a failure to the texts of consecutive events. It is public only for libwoodward.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct EventTexts {
+    /// The path, generation and text of the last exit or failed check. A supervisor's report follows it.
+    cause: Option<(String, u64, String)>,
+}
+
+impl EventTexts {
+    /// Returns the text of the next event, with the output that is stored with it or the failure that it reports.
+    pub fn describe<'a>(&mut self, event: &'a Event) -> Cow<'a, str> {
+        if event.is_report()
+            && let Some((path, generation, cause)) = &self.cause
+            && *path == event.path
+            && *generation == event.generation
+        {
+            return format!("{}; {cause}", event.text).into();
+        }
+
+        let lines = event.last_lines();
+        if matches!(event.event_kind(), EventKind::Ended | EventKind::StartFailed | EventKind::Sick) {
+            self.cause = Some((event.path.clone(), event.generation, with_output(event.outcome(), &lines)));
+        }
+        if lines.is_empty() { Cow::Borrowed(&event.text) } else { with_output(&event.text, &lines).into() }
     }
-    Arc::new(Event { text: with_output(&event.text, &lines), ..Event::clone(&event) })
+
+    fn complete(&mut self, event: Arc<Event>) -> Arc<Event> {
+        if let Cow::Owned(text) = self.describe(&event) {
+            return Arc::new(Event { text, ..Event::clone(&event) });
+        }
+        event
+    }
 }
 
 /// Resolves when the tree is no longer supervised.
@@ -139,41 +168,42 @@ pub(super) fn subscribe(subscribers: &mut Option<Subscribers>) -> Events {
 /// It has its own thread, because a `tracing` subscriber may block on its output, and the program's runtime
 /// may be blocked by the very task that an event is about.
 pub(super) struct Forwarder {
-    subscribers: Option<Subscribers>,
-    /// The `tracing` subscriber of the thread that started the tree.
-    dispatch: Dispatch,
+    events: oneshot::Sender<Events>,
+    finished: oneshot::Receiver<()>,
 }
 
 impl Forwarder {
-    pub(super) fn new(subscribers: Option<Subscribers>) -> Forwarder {
-        Forwarder { subscribers, dispatch: tracing::dispatcher::get_default(Dispatch::clone) }
-    }
-
-    /// Starts the thread. The returned channel is closed when the last event has been passed on.
-    pub(super) fn start(
-        self,
-        record: &Record,
-        supervised: watch::Receiver<()>,
-    ) -> io::Result<oneshot::Receiver<()>> {
-        let events = Events::new(record.follow_facts(), Some(supervised));
+    /// Starts the thread, which gets the caller's `tracing` subscriber and shares its working directory.
+    pub(super) fn start(subscribers: Option<Subscribers>) -> io::Result<Forwarder> {
+        let dispatch = tracing::dispatcher::get_default(Dispatch::clone);
+        let (events, followed) = oneshot::channel();
         let (finishing, finished) = oneshot::channel();
-        std::thread::Builder::new().name("woodward-events".to_owned()).spawn(move || {
+
+        spawn_library_thread("woodward-events", move || {
             let _finishing = finishing;
+            let Ok(events) = followed.blocking_recv() else { return };
             match tokio::runtime::Builder::new_current_thread().build() {
-                Ok(runtime) => runtime.block_on(self.run(events)),
+                Ok(runtime) => runtime.block_on(Forwarder::run(events, subscribers, dispatch)),
                 Err(error) => tracing::error!(target: TARGET, "cannot pass on the events: {error}"),
             }
         })?;
-        Ok(finished)
+        Ok(Forwarder { events, finished })
     }
 
-    async fn run(self, mut events: Events) {
+    /// Begins to pass on the events of a record. The returned channel is closed after the last one.
+    pub(super) fn follow(self, record: &Record, supervised: watch::Receiver<()>) -> oneshot::Receiver<()> {
+        // This cannot fail, because the thread waits for it.
+        let _ = self.events.send(Events::new(record.follow_facts(), Some(supervised)));
+        self.finished
+    }
+
+    async fn run(mut events: Events, subscribers: Option<Subscribers>, dispatch: Dispatch) {
         // Without a subscriber, the thread follows the global one, which the program may install later.
-        let has_subscriber = !self.dispatch.is::<NoSubscriber>();
-        let _default = has_subscriber.then(|| tracing::dispatcher::set_default(&self.dispatch));
+        let has_subscriber = !dispatch.is::<NoSubscriber>();
+        let _default = has_subscriber.then(|| tracing::dispatcher::set_default(&dispatch));
         let mut reported = 0;
         while let Some(event) = events.next().await {
-            if let Some(subscribers) = &self.subscribers {
+            if let Some(subscribers) = &subscribers {
                 // An error only means that all streams have been dropped.
                 let _ = subscribers.send(event.clone());
             }

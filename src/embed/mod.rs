@@ -124,6 +124,9 @@
 //! [`Builder::handle_signals`]. Supervision runs in its own thread, which runs none of your tasks, checks or
 //! destructors. Keep the default `panic = "unwind"`, because with `abort` a panic in one task ends the whole
 //! program.
+//!
+//! The library's own threads block asynchronous signals, and services start with an empty signal mask. Relative
+//! paths in the tree refer to the working directory at the time of [`Builder::start`].
 
 /// Expands to the hidden lines of a documentation example that define the actor shown at [`Task::actor`].
 macro_rules! example_actor {
@@ -184,6 +187,8 @@ pub use check::check;
 pub use child::{Child, Service, Supervisor, Task};
 pub use control::Control;
 pub use end::FinishError;
+#[doc(hidden)]
+pub use events::EventTexts;
 pub use job::Job;
 /// The version of ractor whose actors can be [children of a tree](Task::actor).
 pub use ractor;
@@ -266,7 +271,6 @@ struct Prepared {
     plan: Plan,
     tasks: Tasks,
     options: RunOptions,
-    forwarder: events::Forwarder,
 }
 
 impl Builder {
@@ -511,7 +515,7 @@ impl Builder {
     /// `@`.
     ///
     /// The check passes if it returns `Ok`. Keep the error message to one short line, because it appears in
-    /// the status and in events.
+    /// the status and in events. [`Builder::start`] fails if the tree names a check that is not registered.
     ///
     /// # Examples
     /// ```
@@ -756,7 +760,7 @@ impl Builder {
     }
 
     fn prepare(self) -> Result<Prepared, BuildError> {
-        let Builder { tree, bodies, actors, mut tasks, options, subscribers, .. } = self;
+        let Builder { tree, bodies, actors, mut tasks, options, .. } = self;
         let plan = match tree {
             TreeSource::Built(tree) => child::to_plan(&tree, &mut tasks)?,
             TreeSource::Read(mut plan) => {
@@ -766,7 +770,8 @@ impl Builder {
         };
         unsupported::check(&plan)?;
         file::assign_tasks(&plan, bodies, &mut tasks)?;
-        Ok(Prepared { plan, tasks, options, forwarder: events::Forwarder::new(subscribers) })
+        check::require_registered(&plan.workers, |name| tasks.has_check(name))?;
+        Ok(Prepared { plan, tasks, options })
     }
 }
 

@@ -18,7 +18,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::sys::signal::{SigSet, Signal};
 use tokio::net::UnixListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -27,13 +26,14 @@ use woodward_engine::effect::TreeEnd;
 use super::control::{Control, start_failure};
 use super::directory::{Directory, Owner};
 use super::dropped::{self, NoteOnDrop};
-use super::events::supervision_ended;
+use super::events::{Forwarder, supervision_ended};
 use super::fingerprints::{self, Fingerprints};
 use super::stops::Stops;
 use super::{BuildError, Builder, Prepared, signals};
 use crate::control::{BindError, ServerConfig, bind, serve};
 use crate::os::channels::notify::{self, NotifyServer};
 use crate::os::keeper::hosted::{self, KeeperError, KeeperOptions};
+use crate::os::own_process::library_thread::{pin_working_directory, spawn_library_thread};
 use crate::os::{self, Os};
 use crate::record::events::kinds::EventKind;
 use crate::record::view::{Kind, Row, State, View};
@@ -140,7 +140,13 @@ pub struct Running {
 
 pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let steers = builder.on_control.take();
-    let prepared = builder.prepare()?;
+    let subscribers = builder.subscribers.take();
+    let mut prepared = builder.prepare()?;
+    // The program's threads read the history too, and their working directory may change.
+    prepared.options.history =
+        prepared.options.history.map(|path| std::path::absolute(&path).unwrap_or(path));
+    let forwarder = Forwarder::start(subscribers).map_err(io_error("start a thread"))?;
+
     prepared.tasks.set_runtime(tokio::runtime::Handle::current());
     prepared.tasks.isolate_functions();
     let root = prepared.plan.tree.id.to_string();
@@ -153,15 +159,14 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let (end, ended) = oneshot::channel();
     let (going, thread_exited) = watch::channel(());
     let dropped = NoteOnDrop { tree: root.clone(), thread: thread_exited };
-    let thread = std::thread::Builder::new().name("woodward".to_owned()).spawn(move || {
+    let thread = spawn_library_thread("woodward", move || {
         let _going = going;
-        // A C program does not ignore SIGPIPE, so a write to a disconnected client would kill it. Threads
-        // that this one starts inherit the mask, and the program's own threads keep theirs.
-        let _ = SigSet::from(Signal::SIGPIPE).thread_block();
+        // Services start in the keeper's working directory, so their relative paths must be resolved there.
+        pin_working_directory();
 
         let tasks = prepared.tasks.clone();
         let ending = EndChannels { end, supervised: watch::Sender::new(()) };
-        run_thread(prepared, predecessors, begun, unneeded, ending);
+        run_thread(prepared, forwarder, predecessors, begun, unneeded, ending);
 
         // The program may exit as soon as this thread has.
         tasks.release_functions();
@@ -223,6 +228,7 @@ fn io_error(what: &'static str) -> impl Fn(io::Error) -> StartError {
 /// ID have stopped.
 fn run_thread(
     prepared: Prepared,
+    forwarder: Forwarder,
     predecessors: Boxed<()>,
     mut begun: oneshot::Sender<Result<Started, StartError>>,
     unneeded: oneshot::Receiver<()>,
@@ -258,7 +264,7 @@ fn run_thread(
             () = begun.closed() => return None,
         };
         let hosted = match waited {
-            Ok(()) => Hosted::start(prepared, &mut directory, &owner, &ending).await,
+            Ok(()) => Hosted::start(prepared, forwarder, &mut directory, &owner, &ending).await,
             Err(error) => Err(error),
         };
 
@@ -308,11 +314,12 @@ struct Hosted {
 impl Hosted {
     async fn start(
         prepared: Prepared,
+        forwarder: Forwarder,
         directory: &mut Directory,
         owner: &Owner,
         ending: &EndChannels,
     ) -> Result<(Hosted, Started), StartError> {
-        let Prepared { plan, tasks, options, forwarder } = prepared;
+        let Prepared { plan, tasks, options } = prepared;
         let root: Arc<str> = Arc::from(&*plan.tree.id);
         let state = &directory.path.clone();
         let ways = KeeperOptions { keep_services: options.outlives, remove_state: directory.is_temporary };
@@ -346,8 +353,7 @@ impl Hosted {
         let stops = Arc::new(Stops::new(tasks.clone()));
         record.set_observer(stops.clone());
         directory.release_when(stops.is_ending());
-        let forwarded =
-            forwarder.start(&record, ending.supervised.subscribe()).map_err(io_error("start a thread"))?;
+        let forwarded = forwarder.follow(&record, ending.supervised.subscribe());
         let last_old_event = record.facts("").last().map_or(0, |fact| fact.seq);
         if let Some(fallback) = keeper.fallback {
             record.fact(super::Event::note(os::clock::wall(), 0, "", 0, "keeper_fallback", fallback));

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::Control;
 use super::events::supervision_ended;
+use crate::os::own_process::library_thread::spawn_library_thread;
 use crate::os::own_process::stop_signals::{self, StopSignal, StopSignals};
 use crate::runtime::embedding::task::Tasks;
 use crate::util::sync::Locked;
@@ -47,7 +48,7 @@ fn start_thread() -> io::Result<mpsc::UnboundedSender<Control>> {
     let (sender, trees) = mpsc::unbounded_channel();
     let (report, started) = std::sync::mpsc::channel();
 
-    std::thread::Builder::new().name("woodward-signal".to_owned()).spawn(move || {
+    spawn_library_thread("woodward-signal", move || {
         let run = async {
             let signals = stop_signals::open_pipe()?;
             let _ = report.send(Ok(()));

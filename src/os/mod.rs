@@ -52,6 +52,8 @@ pub(crate) use keeper::hooks::Hook;
 pub use keeper::hosted::{declare_c_host, keeper_main};
 pub(crate) use keeper::socket::is_send_queue_empty;
 pub use own_process::detach;
+#[doc(hidden)]
+pub use own_process::library_thread::spawn_library_thread;
 pub use own_process::memory;
 pub use process::process_list::Members;
 pub(crate) use process::process_tree::{Stat, lacks_pidfd_open};

@@ -1,6 +1,7 @@
 //! The programs of the embedding guide, in the situations that the guide describes.
 
 use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -21,6 +22,8 @@ use crate::wait;
 
 tests![
     the_guide_shows_the_first_program,
+    the_front_page_reports_a_driver_that_fails_or_hangs,
+    an_added_child_needs_its_named_check,
     the_first_program_survives_a_camera_that_is_off_and_a_frozen_driver,
     the_first_program_prints_to_its_console_beside_a_journal,
     the_first_program_fails_if_its_driver_is_parked_for_good,
@@ -33,6 +36,52 @@ async fn the_guide_shows_the_first_program() {
     let guide = include_str!("../../docs/guides/embedding.md");
     let first = guide.split("```").find_map(|part| part.strip_prefix("rust\n"));
     assert_eq!(first, Some(include_str!("../../examples/embed.rs")));
+}
+
+async fn the_front_page_reports_a_driver_that_fails_or_hangs() {
+    let example = include_str!("../../src/lib.rs").split("//! ```\n").nth(1).expect("an example");
+    let shown =
+        example.lines().map(|line| line.get(4..).unwrap_or("")).filter(|line| !line.starts_with("# "));
+    assert!(shown.eq(include_str!("front_page.rs").lines().skip(2)));
+
+    for (driver, is_stopped, error) in [
+        (": >started; exec /bin/sleep 1000", true, None),
+        (
+            "trap '' TERM; : >started; exec /bin/sleep 1000",
+            true,
+            Some("telescope/driver did not stop cleanly"),
+        ),
+        ("/bin/sleep 0.2; echo no such device; exit 1", false, Some("no such device")),
+    ] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("sleep");
+        fs::write(&file, format!("#!/bin/sh\n{driver}\n")).expect("a file");
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).expect("it exists");
+
+        let mut command = Command::new(std::env::current_exe().expect("this program"));
+        command.arg("front-page").current_dir(&directory).env("PATH", directory.path());
+        command.stderr(File::create(directory.path().join("output")).expect("a file"));
+        let mut controller = Controller { program: Program(command.spawn().expect("a program")), directory };
+        if is_stopped {
+            wait::until("the driver has started", || controller.directory.path().join("started").exists());
+            kill(Pid::from_raw(controller.program.0.id().cast_signed()), Signal::SIGTERM).expect("it runs");
+        }
+
+        assert_eq!(controller.program.exit_code(), Some(error.is_some().into()), "{}", controller.output());
+        assert!(error.is_none_or(|error| controller.output().contains(error)), "{}", controller.output());
+    }
+}
+
+async fn an_added_child_needs_its_named_check() {
+    let builder = Builder::new(Supervisor::new("site")).check("ping", || async { Ok::<(), String>(()) });
+    let running = builder.start().await.expect("the tree starts");
+    let mount =
+        |name: &str| Service::new("mount", ["sleep", "1000"]).health(Probe::Exec(vec![name.to_owned()]));
+
+    let Err(refused) = running.spawn_child("site", mount("@pnig")).await else { panic!("it was accepted") };
+    assert!(refused.to_string().contains("@pnig"), "{refused}");
+    running.spawn_child("site", mount("@ping")).await.expect("its check is registered");
+    crate::harness::finish(running).await;
 }
 
 /// The running example. Its standard output and error go to one file.

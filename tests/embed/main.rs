@@ -1,7 +1,7 @@
 //! Tests of a program that embeds a tree. This file tests what happens to the tree when the program exits.
 //!
 //! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program, whose
-//! service has a background process. With `telescope`, `driver` or `example`, it is an example. With
+//! service has a background process. With `telescope`, `driver`, `example` or `front-page`, it is an example. With
 //! `ending WAY`, it is the program of `ending.rs`, and likewise with `guest WAY`, `work WAY` and `outliving WAY`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
@@ -14,6 +14,7 @@ mod ending;
 mod everyday;
 #[path = "../../examples/embed.rs"]
 mod example;
+mod front_page;
 mod guest;
 mod guide;
 mod harness;
@@ -73,6 +74,9 @@ fn main() -> Outcome {
     }
     if let ["example"] = args[1..] {
         std::process::exit((example::main() != std::process::ExitCode::SUCCESS).into());
+    }
+    if let ["front-page"] = args[1..] {
+        std::process::exit((front_page::main() != std::process::ExitCode::SUCCESS).into());
     }
     // SAFETY: no thread has been started yet.
     unsafe { inherited::reset() };

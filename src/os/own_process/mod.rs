@@ -1,6 +1,7 @@
 //! Sets up woodward's own process: its signals, memory, async runtime and run state.
 
 pub mod detach;
+pub(crate) mod library_thread;
 pub(crate) mod locale;
 pub mod memory;
 pub(crate) mod run_state;

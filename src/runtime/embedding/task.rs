@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use nix::sys::signal::SigSet;
 use tokio::task::JoinHandle;
 
 pub(crate) use crate::plan::CHECK_PREFIX;
@@ -51,6 +52,8 @@ pub struct Tasks(Arc<Registry>);
 struct Registry {
     /// The runtime for tasks and checks. If it is not set, they run on the dispatcher's runtime.
     runtime: OnceLock<tokio::runtime::Handle>,
+    /// The signal mask of the thread that started the tree.
+    signal_mask: OnceLock<SigSet>,
     /// The program's run state, where its services leave instructions for a stop without the program.
     directory: OnceLock<PathBuf>,
     /// The value that each task gets as [`Context::host`].
@@ -111,9 +114,12 @@ impl Tasks {
         self.0.bodies.locked().contains_key(path)
     }
 
-    /// Sets the runtime on which all tasks and checks run.
+    /// Sets the runtime on which all tasks and checks run. Their destructors get the signal mask of the caller.
     pub(crate) fn set_runtime(&self, runtime: tokio::runtime::Handle) {
         let _ = self.0.runtime.set(runtime);
+        if let Ok(mask) = SigSet::thread_get_mask() {
+            let _ = self.0.signal_mask.set(mask);
+        }
     }
 
     pub(crate) fn set_host(&self, host: Host) {
@@ -133,6 +139,11 @@ impl Tasks {
     /// child's path in front of it.
     pub(crate) fn add_check(&self, name: &str, ask: CheckFn) {
         self.0.checks.locked().insert(name.into(), ask);
+    }
+
+    /// Returns whether a check is registered under `name`, which is given as for [`Tasks::add_check`].
+    pub(crate) fn has_check(&self, name: &str) -> bool {
+        self.0.checks.locked().contains_key(name)
     }
 
     /// Swaps `body` with the function that is registered for `path`.

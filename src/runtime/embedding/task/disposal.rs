@@ -7,10 +7,12 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use nix::sys::signal::SigSet;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::{Body, CHECK_PREFIX, CheckFn, Tasks, describe_panic};
+use crate::os::own_process::library_thread::prepare_for_program;
 use crate::record::format::is_within;
 use crate::util::sync::Locked;
 
@@ -42,6 +44,7 @@ struct Disposer {
     path: Arc<str>,
     disposals: Disposals,
     runtime: Option<Handle>,
+    signal_mask: Option<SigSet>,
 }
 
 impl Drop for Isolated {
@@ -63,9 +66,13 @@ impl Disposer {
         self.disposals.0.send_modify(|paths| paths.push(self.path.clone()));
         let pending = Pending(self.disposals.clone(), self.path.clone());
         let runtime = self.runtime.clone();
+        let signal_mask = self.signal_mask;
 
         let dispose = move || {
             let _pending = pending;
+            if let Some(mask) = &signal_mask {
+                prepare_for_program(mask);
+            }
             // A destructor may spawn a task.
             let _runtime = runtime.as_ref().map(Handle::enter);
             drop(value);
@@ -80,7 +87,8 @@ impl Disposer {
 impl Tasks {
     fn disposer(&self, path: &str) -> Disposer {
         let runtime = self.0.runtime.get().cloned();
-        Disposer { path: path.into(), disposals: self.0.disposals.clone(), runtime }
+        let signal_mask = self.0.signal_mask.get().copied();
+        Disposer { path: path.into(), disposals: self.0.disposals.clone(), runtime, signal_mask }
     }
 
     pub(in crate::runtime) fn isolate_body(&self, path: &str, body: &mut Body) {
