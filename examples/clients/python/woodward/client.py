@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import warnings
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -53,7 +54,7 @@ class Client:
         return run(self._core.status(path))
 
     def is_up(self, path: str | None = None) -> bool:
-        """Returns whether everything is up or done."""
+        """Returns whether everything is up or done. Without a path, it raises `Error` if any daemon does not respond."""
         return run(self._core.is_up(path))
 
     def why(self, path: str) -> Why:
@@ -205,7 +206,7 @@ class AsyncClient:
         return await self._core.status(path)
 
     async def is_up(self, path: str | None = None) -> bool:
-        """Returns whether everything is up or done."""
+        """Returns whether everything is up or done. Without a path, it raises `Error` if any daemon does not respond."""
         return await self._core.is_up(path)
 
     async def why(self, path: str) -> Why:
@@ -485,13 +486,13 @@ class _Core:
         answer = await _http.ask(self._connect, socket, "GET", address, query, _RESPONSE_TIMEOUT)
         return await answer.whole()
 
-    async def _living(self) -> list[tuple[str, Daemon]]:
-        """Returns the daemons that respond. There is at least one."""
+    async def _living(self, needs_all: bool = False) -> list[tuple[str, Daemon]]:
+        """Returns the daemons that respond. There is at least one. With `needs_all`, a hung daemon is an error."""
         named = self._socket or _places.named()
         if named is not None:
             return [(named, read(Daemon, await self._get(named, "/v1")))]
         living, others = [], []
-        silent: Error | None = None
+        silent: list[Error] = []
         for socket in _places.sockets():
             try:
                 living.append((socket, read(Daemon, await self._get(socket, "/v1"))))
@@ -504,9 +505,11 @@ class _Core:
                 if error.code == NOT_PERMITTED:
                     others.append(socket)
                 else:
-                    silent = error
-        if not living and silent is not None:
-            raise silent
+                    silent.append(error)
+        if silent and (needs_all or not living):
+            raise silent[0]
+        for skipped in silent:
+            warnings.warn(f"skipping a daemon: {skipped.error}", RuntimeWarning, stacklevel=1)
         if not living:
             looked = ", ".join(map(str, _places.searched()))
             hint = "start one with woodward run FILE"
@@ -515,9 +518,9 @@ class _Core:
             raise NoDaemon(f"cannot reach a daemon: no woodward runs here (looked in {looked})", hint, 69)
         return living
 
-    async def _sockets(self) -> list[str]:
+    async def _sockets(self, needs_all: bool = False) -> list[str]:
         named = self._socket or _places.named()
-        return [named] if named is not None else [socket for socket, _ in await self._living()]
+        return [named] if named is not None else [socket for socket, _ in await self._living(needs_all)]
 
     async def _where(self, path: str) -> tuple[str, str]:
         """Returns the daemon that has this path, and the full path if there were several daemons."""
@@ -541,7 +544,7 @@ class _Core:
 
     async def _daemon_of(self, tree: str | None) -> tuple[str, Daemon]:
         """Returns the daemon that runs this tree, or the only daemon."""
-        living = await self._living()
+        living = await self._living(needs_all=tree is None)
         found = [(socket, daemon) for socket, daemon in living if tree is None or tree in daemon.trees]
         if len(found) == 1:
             return found[0]
@@ -551,14 +554,14 @@ class _Core:
         raise Error(error, f"pass a socket, or name one of these trees: {names}", WRONG_USE)
 
     async def _socket_of(self, tree: str | None) -> str:
-        sockets = await self._sockets()
+        sockets = await self._sockets(needs_all=tree is None)
         return sockets[0] if len(sockets) == 1 else (await self._daemon_of(tree))[0]
 
-    async def _all(self, path: str | None) -> list[tuple[str, str | None]]:
+    async def _all(self, path: str | None, needs_all: bool = False) -> list[tuple[str, str | None]]:
         """Returns the daemons to query about a path, or about everything."""
         if path is not None:
             return [await self._where(path)]
-        return [(socket, None) for socket in await self._sockets()]
+        return [(socket, None) for socket in await self._sockets(needs_all)]
 
     async def daemons(self) -> list[Daemon]:
         return [daemon for _, daemon in await self._living()]
@@ -571,7 +574,7 @@ class _Core:
         return rows
 
     async def is_up(self, path: str | None) -> bool:
-        answers = [await self._get(socket, "/v1/up", path=full) for socket, full in await self._all(path)]
+        answers = [await self._get(socket, "/v1/up", path=full) for socket, full in await self._all(path, needs_all=True)]
         return all(answer["up"] for answer in answers)
 
     async def why(self, path: str) -> Why:
@@ -625,7 +628,7 @@ class _Core:
             timeout = 2 * _seconds(timeout) + _RESPONSE_TIMEOUT
         core = self.within(timeout)
 
-        sockets = await core._sockets()
+        sockets = await core._sockets(needs_all=file is None)
         if file is not None:
             query["file"] = os.path.abspath(file)
             if len(sockets) > 1:

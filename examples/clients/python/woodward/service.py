@@ -19,11 +19,11 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import threading
 import time
-from collections import Counter
 from contextlib import AbstractContextManager
 from pathlib import Path
+
+from ._busy import Busy
 
 # How long to wait for a busy manager. Keep-alives and status texts do not wait.
 _SEND_TIMEOUT = 5.0
@@ -54,37 +54,13 @@ def busy(file: str | os.PathLike[str] | None = None) -> AbstractContextManager[b
     """Declares the service busy during a `with` block, so that planned stops and restarts wait for the block.
 
     For a service with `busy.file`, pass that file. It then exists while the block runs. Blocks may be nested, and may
-    overlap in threads or asyncio tasks. The service is idle again when the last of them has ended.
+    overlap in threads, asyncio tasks or processes. The service is idle again when the last of them has ended.
     """
-    return _Busy(None if file is None else Path(file).absolute())
+    return Busy(None if file is None else Path(file).absolute(), _notify_busy)
 
 
-# The number of running blocks for each file. A signal handler may enter a block, so the lock is reentrant.
-_busy_blocks: Counter[Path | None] = Counter()
-_busy_lock = threading.RLock()
-
-
-class _Busy(AbstractContextManager[bool]):
-    def __init__(self, file: Path | None) -> None:
-        self._file = file
-
-    def __enter__(self) -> bool:
-        with _busy_lock:
-            if self._file is not None:
-                self._file.touch()
-            _busy_blocks[self._file] += 1
-            return self._file is not None or _notify("X_WOODWARD_BUSY=1", _SEND_TIMEOUT)
-
-    def __exit__(self, *_: object) -> None:
-        with _busy_lock:
-            _busy_blocks[self._file] -= 1
-            if _busy_blocks[self._file] > 0:
-                return
-
-            if self._file is None:
-                _notify("X_WOODWARD_BUSY=0", _SEND_TIMEOUT)
-            else:
-                self._file.unlink(missing_ok=True)
+def _notify_busy(is_busy: bool) -> bool:
+    return _notify(f"X_WOODWARD_BUSY={int(is_busy)}", _SEND_TIMEOUT)
 
 
 _last_sign = float("-inf")

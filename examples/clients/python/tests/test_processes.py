@@ -1,0 +1,93 @@
+"""Services with several processes, and hosts with several daemons."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import woodward
+from woodward import _places, client
+from woodward.testing import TreeFactory
+
+# Each line of input ends the block of one worker.
+POOL = """
+import multiprocessing, sys
+from woodward import service
+
+def expose(pipe):
+    with service.busy(*sys.argv[2:]):
+        pipe.send("busy")
+        pipe.recv()
+
+if __name__ == "__main__":
+    context = multiprocessing.get_context(sys.argv[1])
+    workers = []
+    with service.busy(*sys.argv[2:]):
+        for _ in range(3):
+            ours, theirs = context.Pipe()
+            worker = context.Process(target=expose, args=(theirs,), daemon=True)
+            worker.start()
+            ours.recv()
+            workers.append((worker, ours))
+    killed, _ = workers.pop()
+    killed.kill()
+    killed.join()
+    for worker, pipe in workers:
+        input()
+        pipe.send("done")
+        worker.join()
+        print(flush=True)
+"""
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+@pytest.mark.parametrize("uses_file", [False, True])
+def test_a_pool_is_busy_until_its_last_worker_is_done(tmp_path: Path, method: str, uses_file: bool) -> None:
+    (tmp_path / "pool.py").write_text(POOL)
+    command = ["env", "NOTIFY_SOCKET=notify", sys.executable, "pool.py", method, *(["busy"] if uses_file else [])]
+    pipe = subprocess.PIPE
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe, bufsize=0, start_new_session=True) as pool:
+            assert pool.stdin is not None and pool.stdout is not None
+            for is_busy, messages in ((True, [b"X_WOODWARD_BUSY=1"] * 4), (False, [b"X_WOODWARD_BUSY=0"])):
+                pool.stdin.write(b"\n")
+                assert pool.stdout.readline() == b"\n"
+                if uses_file:
+                    assert (tmp_path / "busy").exists() == is_busy
+                else:
+                    assert [manager.recv(100) for _ in messages] == messages
+                with pytest.raises(BlockingIOError):
+                    manager.recv(100)
+
+
+def test_a_frozen_daemon_is_not_taken_to_be_up(woodward_tree: TreeFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    trees = [woodward_tree(f'id = "{name}"\n[[child]]\nid = "a"\ncommand = "sleep 1000"') for name in ("dome", "mount")]
+    monkeypatch.delenv("WOODWARD_SOCKET", raising=False)
+    monkeypatch.setattr(_places, "sockets", lambda: [str(tree.directory / "sock") for tree in trees])
+    host = woodward.Client()
+    assert host.is_up()
+
+    frozen = trees[1].daemons()[0].pid
+    # The keeper would replace a frozen daemon.
+    keeper = int(Path(f"/proc/{frozen}/stat").read_text().rsplit(")", 1)[1].split()[1])
+    os.kill(keeper, signal.SIGSTOP)
+    os.kill(frozen, signal.SIGSTOP)
+    try:
+        with pytest.warns(RuntimeWarning, match="no response"):
+            assert host.is_up("dome")
+
+        monkeypatch.setattr(client, "_RESPONSE_TIMEOUT", 0.5)
+        for call in (host.is_up, host.apply, host.rollback, host.shutdown):
+            with pytest.raises(woodward.Error, match="no response"):
+                call()
+    finally:
+        os.kill(frozen, signal.SIGCONT)
+        os.kill(keeper, signal.SIGCONT)
