@@ -56,7 +56,7 @@ struct Observatory {
 
 int main(int argc, char **argv) try {
   std::setvbuf(stdout, nullptr, _IOLBF, 0);
-  Observatory observatory;
+  static Observatory observatory;  // A task that hangs can outlive main.
   woodward::Host host(argc > 1 ? argv[1] : "site.toml");
   host.task("mount", [&](woodward::Task &task) { observatory.mount(task); });
   host.task("dome", [&](woodward::Task &task) { observatory.dome(task); });
@@ -65,12 +65,16 @@ int main(int argc, char **argv) try {
   host.start();
   std::printf("all up: %s\n", host.ready() ? "yes" : "no");
   while (!observatory.done()) {
-    if (host.ended(kStep)) throw std::runtime_error("the tree has given up");
+    if (host.ended(kStep)) {
+      host.finish();  // Throws with the cause if the tree has given up.
+      return 0;
+    }
   }
   host.ready();  // the last of them has started, and may need a moment
   host.stop_child("observatory/camera");
   std::printf("the camera is %s, the mount is %s\n", host.state("observatory/camera").c_str(),
               host.state("observatory/mount").c_str());
+  host.finish();
 } catch (const std::exception &error) {
   std::fprintf(stderr, "%s\n", error.what());
   return 1;

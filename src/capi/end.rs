@@ -4,10 +4,10 @@ use std::ffi::{c_char, c_int};
 use std::sync::Arc;
 
 use woodward::embed::{Control, Event, State};
-use woodward::record::Who;
 use woodward::record::format::printable;
 
-use super::{Host, host, usable_host, write_error};
+use super::host::within;
+use super::{Host, usable_host, with_control, write_error};
 
 /// `woodward_end` in C.
 #[repr(C)]
@@ -70,9 +70,12 @@ fn explain_with_failed_stops(host: &Host, control: &Control) -> (End, String) {
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_wait(of: *mut Host, seconds: f64, message: *mut c_char, size: usize) -> End {
     let ended = usable_host(of).and_then(|host| {
-        let control = host.control().ok_or("the tree is not running")?;
-        let is_over = host.block_with_timeout(seconds, control.over()).is_some();
-        Ok(if is_over { explain_with_failed_stops(host, &control) } else { (End::Running, String::new()) })
+        host.clone().with_control(move |control| async move {
+            match within(seconds, control.over()).await {
+                Some(()) => explain_with_failed_stops(&host, &control),
+                None => (End::Running, String::new()),
+            }
+        })
     });
     let (end, text) = ended.unwrap_or_else(|why| (End::Lost, why));
     write_error(&text, message, size);
@@ -81,7 +84,8 @@ extern "C" fn woodward_host_wait(of: *mut Host, seconds: f64, message: *mut c_ch
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_exit_status(of: *mut Host) -> c_int {
-    let event = host(of).and_then(|host| final_event(host, &host.control()?));
+    let Ok(host) = usable_host(of) else { return -1 };
+    let event = with_control(of, |control| async move { final_event(&host, &control) }).ok().flatten();
     let Some(event) = event.filter(|event| event.word("how") == Some("essential")) else { return -1 };
     let status = event.number("exit_code").or(event.number("exit_signal").map(|signal| 128 + signal));
     status.map_or((event.word("exit") != Some("normal")).into(), |status| status as c_int)
@@ -89,7 +93,6 @@ extern "C" fn woodward_host_exit_status(of: *mut Host) -> c_int {
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_stop(of: *mut Host) {
-    if let Some(control) = host(of).and_then(Host::control) {
-        control.raw_handle().shut_down(Who::default());
-    }
+    // A tree that is not running needs no stop.
+    let _ = with_control(of, |control| async move { control.shut_down() });
 }

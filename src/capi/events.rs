@@ -1,16 +1,18 @@
 //! Passes the events of a tree to functions of the C program.
 
 use std::ffi::{CString, c_char, c_int, c_longlong, c_void};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
-use woodward::embed::{Control, Event};
+use woodward::embed::{Control, Event, EventTexts};
+use woodward::os::spawn_library_thread;
 
+use super::call::{self, Call, Calls, Function};
+use super::finish::warn;
 use super::task::Data;
-use super::{Host, call, host, lock, to_return_code, usable_host};
+use super::{Host, host, lock, to_return_code, usable_host};
 
 /// An event as C sees it (`woodward_event`). New fields may only be appended.
 #[repr(C)]
@@ -27,13 +29,12 @@ pub struct CEvent {
 
 type Listener = unsafe extern "C-unwind" fn(*const CEvent, *mut c_void);
 
-/// The functions that receive events, and the thread that calls them.
+/// The functions that receive events.
 #[derive(Default)]
 pub struct Listeners {
     registered: Mutex<Vec<(Listener, Data)>>,
     /// Set when the tree has stopped, so that the thread exits after the last event.
     finished: watch::Sender<bool>,
-    thread: Mutex<Option<JoinHandle<()>>>,
     /// The sequence number of the last event that an earlier program recorded.
     last_old_event: AtomicU64,
 }
@@ -45,7 +46,7 @@ impl Listeners {
 
     /// Starts the delivery, beginning with the events that the tree has recorded so far. `since` is the start
     /// of the tree, in milliseconds since 1970.
-    pub fn start(&self, control: &Control, since: u64) {
+    pub fn start(&self, control: &Control, since: u64, calls: &Arc<Calls>) {
         let record = control.raw_handle().record().clone();
         let mut events = record.follow_facts();
         let mut recorded = record.facts("");
@@ -59,12 +60,17 @@ impl Listeners {
 
         let runtime = tokio::runtime::Handle::current();
         let mut finished = self.finished.subscribe();
+        let call = calls.begin(Function::Listener);
         let run = move || {
+            let mut texts = EventTexts::default();
             loop {
                 for event in recorded {
                     if event.seq > last {
                         last = event.seq;
-                        listeners.iter().for_each(|(listener, data)| deliver(&event, *listener, *data));
+                        let text = texts.describe(&event);
+                        for (listener, data) in &listeners {
+                            deliver(Some(&call), &event, &text, *listener, *data);
+                        }
                     }
                 }
 
@@ -84,27 +90,20 @@ impl Listeners {
             }
         };
 
-        match std::thread::Builder::new().name("woodward-events".to_owned()).spawn(run) {
-            Ok(thread) => *lock(&self.thread) = Some(thread),
-            Err(error) => {
-                eprintln!("woodward: warning: cannot start the thread that delivers events: {error}")
-            }
+        if let Err(error) = spawn_library_thread("woodward-events", run) {
+            warn(format_args!("cannot start the thread that delivers events: {error}"));
         }
     }
 
-    /// Waits until all recorded events have been delivered.
+    /// Makes the thread exit when it has delivered all recorded events.
     pub fn finish(&self) {
         self.finished.send_replace(true);
-        if let Some(thread) = lock(&self.thread).take() {
-            // The thread only calls into C, so there is no panic to report.
-            let _ = thread.join();
-        }
     }
 }
 
-fn deliver(event: &Event, listener: Listener, Data(data): Data) {
+fn deliver(call: Option<&Call>, event: &Event, text: &str, listener: Listener, Data(data): Data) {
     let json = serde_json::to_string(event).unwrap_or_default();
-    let [path, kind, text, json] = [&event.path, &event.kind, &event.text, &json]
+    let [path, kind, text, json] = [event.path.as_str(), &event.kind, text, &json]
         .map(|text| CString::new(text.replace('\0', "\u{fffd}")).unwrap_or_default());
     let event = CEvent {
         seq: event.seq as c_longlong,
@@ -118,7 +117,7 @@ fn deliver(event: &Event, listener: Listener, Data(data): Data) {
     };
     let event = &raw const event;
     // A listener has no result, and its failure must not affect the next event.
-    let _ = call::in_thread(move || {
+    let _ = call::in_thread(call, move || {
         // SAFETY: the program registered this function and its data, and both stay valid until the host is
         // freed. The event and its strings outlive the call.
         unsafe { listener(event, data) };
@@ -142,9 +141,12 @@ extern "C" fn woodward_host_past_events(
     size: usize,
 ) -> c_int {
     let done = usable_host(of).and_then(|host| {
-        let control = host.control().ok_or("cannot read the events: the tree is not running")?;
-        let events = host.runtime.block_on(control.raw_handle().record().history());
-        events.iter().for_each(|event| deliver(event, listener, Data(data)));
+        let events =
+            host.with_control(|control| async move { control.raw_handle().record().history().await });
+        let mut texts = EventTexts::default();
+        for event in events.map_err(|why| format!("cannot read the events: {why}"))? {
+            deliver(None, &event, &texts.describe(&event), listener, Data(data));
+        }
         Ok(())
     });
     to_return_code(done, error, size)

@@ -1,43 +1,26 @@
 //! libwoodward exposes [`woodward::embed`] to programs in C and C++. Its API is documented in `woodward.h`.
 //!
-//! A C task function may block, so each start runs in its own thread. The next start waits until the previous
-//! call has returned. `unsafe` is used only for the pointers and callbacks that the C program passes in.
+//! The rules for hung threads and for the end of a tree are those of the Rust library. This crate adds only
+//! what C needs: plain pthreads, blocking calls, and a wait for the functions whose data the program may free.
+//! `unsafe` is used only for those threads, and for the pointers and callbacks that the C program passes in.
 
 mod call;
 mod end;
 mod events;
+mod finish;
+mod host;
 mod task;
 
-use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
+use std::ffi::{CStr, OsStr, c_char, c_int};
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot, watch};
-use woodward::embed::{Builder, Control, Refused, Running, State};
+use woodward::embed::{Builder, Control, Refused, State};
 
-use task::{Body, Data};
-
-/// An embedded tree (`woodward_host` in C). It holds a builder until it is started, and the running tree
-/// afterwards.
-pub struct Host {
-    builder: Mutex<Option<Builder>>,
-    running: Mutex<Option<Running>>,
-    control_state: watch::Sender<ControlState>,
-    /// One semaphore for each registered callback. Its permit is held while the callback runs.
-    callback_permits: Mutex<Vec<Arc<Semaphore>>>,
-    /// The runtime on which tasks and checks are awaited. The callbacks themselves run in other threads.
-    runtime: Handle,
-    /// Dropping this sender shuts the runtime down.
-    _shutdown: oneshot::Sender<()>,
-    /// The functions that receive events.
-    listeners: Arc<events::Listeners>,
-    /// The process that created the host. A forked child has a copy of the host, but none of its threads.
-    pid: u32,
-}
+pub use host::Host;
+use host::within;
 
 /// A marker and room for a path. The script `install` finds the marker in the static library and writes the
 /// installed path of `woodward-keeper` after it, because a static library cannot locate its own directory.
@@ -57,149 +40,8 @@ fn installed_keeper() -> Option<PathBuf> {
     (!path.is_empty()).then(|| OsStr::from_bytes(path.to_bytes()).into())
 }
 
-/// Whether a [`Control`] is available. Tasks may need it before [`Host::start`] has returned.
-enum ControlState {
-    /// The tree was not started, failed to start, or is being freed.
-    Unavailable,
-    /// The tree is starting, so callers wait for the control.
-    Pending,
-    Available(Box<Control>),
-}
-
-/// A readiness or health check of the C program. It returns 0 on success.
-type Probe = unsafe extern "C-unwind" fn(*mut c_void) -> c_int;
-
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Host {
-    fn new(builder: Builder) -> Result<Host, String> {
-        woodward::os::declare_c_host(installed_keeper());
-        let cannot = |error: std::io::Error| format!("cannot start a thread: {error}");
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot)?;
-        let handle = runtime.handle().clone();
-        let (serves, over) = oneshot::channel::<()>();
-        let serve = move || {
-            // The receiver fails when the host is dropped, which is the signal to shut down.
-            let _ = runtime.block_on(over);
-            runtime.shutdown_background();
-        };
-        std::thread::Builder::new().name("woodward-tasks".to_owned()).spawn(serve).map_err(cannot)?;
-        Ok(Host {
-            builder: Mutex::new(Some(builder)),
-            running: Mutex::new(None),
-            control_state: watch::Sender::new(ControlState::Unavailable),
-            callback_permits: Mutex::default(),
-            runtime: handle,
-            _shutdown: serves,
-            listeners: Arc::default(),
-            pid: std::process::id(),
-        })
-    }
-
-    /// Returns a new semaphore that keeps the calls of one callback from overlapping.
-    fn new_callback_permit(&self) -> Arc<Semaphore> {
-        let free = Arc::new(Semaphore::new(1));
-        lock(&self.callback_permits).push(free.clone());
-        free
-    }
-
-    fn update_builder(&self, change: impl FnOnce(Builder) -> Builder) {
-        let mut builder = lock(&self.builder);
-        *builder = builder.take().map(change);
-    }
-
-    fn start(&self) -> Result<(), String> {
-        let builder = lock(&self.builder).take().ok_or("cannot start the tree: it was already started")?;
-        self.control_state.send_replace(ControlState::Pending);
-        let since = woodward::os::clock::wall();
-        let steering = self.control_state.clone();
-        let listeners = self.listeners.clone();
-        let builder = builder.steered_by(move |control| {
-            listeners.start(&control, since);
-            steering.send_replace(ControlState::Available(Box::new(control)));
-        });
-        match self.runtime.block_on(builder.start()) {
-            Ok(running) => {
-                *lock(&self.running) = Some(running);
-                Ok(())
-            }
-            Err(error) => {
-                self.control_state.send_replace(ControlState::Unavailable);
-                Err(error.to_string())
-            }
-        }
-    }
-
-    fn control(&self) -> Option<Control> {
-        let mut steering = self.control_state.subscribe();
-        let known = steering.wait_for(|steering| !matches!(steering, ControlState::Pending));
-        match &*self.runtime.block_on(known).ok()? {
-            ControlState::Available(control) => Some(Control::clone(control)),
-            ControlState::Unavailable | ControlState::Pending => None,
-        }
-    }
-
-    /// Blocks on a future. Returns `None` if it takes longer than `seconds`. A negative or infinite value
-    /// means no timeout.
-    fn block_with_timeout<T>(&self, seconds: f64, what: impl Future<Output = T>) -> Option<T> {
-        self.runtime.block_on(async {
-            match Duration::try_from_secs_f64(seconds) {
-                Ok(time) => tokio::time::timeout(time, what).await.ok(),
-                Err(_) => Some(what.await),
-            }
-        })
-    }
-
-    fn run_command(&self, what: impl AsyncFnOnce(&Control) -> Result<(), Refused>) -> Result<(), String> {
-        let control = self.control().ok_or("the tree is not running")?;
-        self.runtime.block_on(what(&control)).map_err(|error| error.to_string())
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        self.control_state.send_replace(ControlState::Unavailable);
-        // The lock is released before the tree stops, because its tasks may still call into the host.
-        let running = lock(&self.running).take();
-        if let Some(running) = running {
-            // `woodward_host_free` has no way to report the result.
-            let _ = self.runtime.block_on(running.stop());
-        }
-        self.listeners.finish();
-        // Wait for all callbacks to return, because the program may free their data as soon as the host is
-        // freed.
-        for function in std::mem::take(&mut *lock(&self.callback_permits)) {
-            if let Ok(last) = self.runtime.block_on(function.acquire()) {
-                last.forget();
-            }
-        }
-    }
-}
-
-/// Wraps a C callback as a check. The check fails while its previous call is still running, because the
-/// callback need not be thread-safe.
-fn wrap_probe(
-    ask: Probe,
-    data: Data,
-    free: Arc<Semaphore>,
-) -> impl Fn() -> std::pin::Pin<Box<dyn Future<Output = Result<(), String>> + Send>> {
-    move || {
-        let free = free.clone();
-        Box::pin(async move {
-            let free =
-                free.try_acquire_owned().map_err(|_| "the previous call has not returned".to_owned())?;
-            let answer = tokio::task::spawn_blocking(move || {
-                let _free = free;
-                let Data(data) = { data };
-                // SAFETY: the program registered this function and its data, and both stay valid until the
-                // host is freed.
-                call::in_thread(move || unsafe { ask(data) })
-            });
-            answer.await.map_err(|error| error.to_string())?
-        })
-    }
 }
 
 /// Reads a tree file with the variables in a C list of `NAME=VALUE` strings.
@@ -248,21 +90,51 @@ fn from_c_path<'a>(name: *const c_char) -> &'a Path {
 }
 
 /// Dereferences a host pointer. Fails for NULL and in a forked child, where any wait would last forever.
-fn usable_host<'a>(host: *const Host) -> Result<&'a Host, String> {
+///
+/// The reference is counted, because another thread may call `exit` and free a global host during a wait.
+fn usable_host(host: *const Host) -> Result<Arc<Host>, String> {
+    if host.is_null() {
+        return Err("the host is NULL".to_owned());
+    }
     // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that has not
     // been freed.
-    match unsafe { host.as_ref() } {
-        None => Err("the host is NULL".to_owned()),
-        Some(host) if host.pid != std::process::id() => {
-            Err("cannot use the host in a forked child: it belongs to the parent process".to_owned())
-        }
-        Some(host) => Ok(host),
+    let host = unsafe {
+        Arc::increment_strong_count(host);
+        Arc::from_raw(host)
+    };
+    if host.pid != std::process::id() {
+        return Err("cannot use the host in a forked child: it belongs to the parent process".to_owned());
     }
+    Ok(host)
 }
 
 /// Like [`usable_host`], for the functions that cannot report an error.
-fn host<'a>(host: *const Host) -> Option<&'a Host> {
+fn host(host: *const Host) -> Option<Arc<Host>> {
     usable_host(host).ok()
+}
+
+/// Calls [`Host::with_control`] on a host pointer.
+fn with_control<F>(
+    of: *const Host,
+    work: impl FnOnce(Control) -> F + Send + 'static,
+) -> Result<F::Output, String>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    usable_host(of)?.with_control(work)
+}
+
+/// Runs a command for the child at `path`.
+fn run_command<F>(
+    of: *const Host,
+    path: *const c_char,
+    command: fn(Control, String) -> F,
+) -> Result<(), String>
+where
+    F: Future<Output = Result<(), Refused>> + Send + 'static,
+{
+    let path = from_c_string(path).into_owned();
+    with_control(of, move |control| command(control, path))?.map_err(|error| error.to_string())
 }
 
 /// Copies a message into a C buffer, truncated at a character boundary and NUL-terminated.
@@ -294,8 +166,9 @@ fn to_return_code(result: Result<(), String>, error: *mut c_char, size: usize) -
 
 /// Returns a pointer to a new host. On failure, writes the message to `error` and returns NULL.
 fn into_host_pointer(builder: Result<Builder, String>, error: *mut c_char, size: usize) -> *mut Host {
-    match builder.and_then(Host::new) {
-        Ok(host) => Box::into_raw(Box::new(host)),
+    woodward::os::declare_c_host(installed_keeper());
+    match builder {
+        Ok(builder) => Arc::into_raw(Arc::new(Host::new(builder))).cast_mut(),
         Err(why) => {
             write_error(&why, error, size);
             std::ptr::null_mut()
@@ -334,24 +207,6 @@ extern "C" fn woodward_host_parse_with(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn woodward_host_task(of: *mut Host, child: *const c_char, body: Body, data: *mut c_void) {
-    if let Some(host) = host(of) {
-        let free = host.new_callback_permit();
-        host.update_builder(|builder| {
-            builder.task(from_c_string(child), task::routine(body, Data(data), free))
-        });
-    }
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn woodward_host_check(of: *mut Host, name: *const c_char, ask: Probe, data: *mut c_void) {
-    if let Some(host) = host(of) {
-        let free = host.new_callback_permit();
-        host.update_builder(|builder| builder.check(&from_c_string(name), wrap_probe(ask, Data(data), free)));
-    }
-}
-
-#[unsafe(no_mangle)]
 extern "C" fn woodward_host_socket(of: *mut Host, name: *const c_char) {
     if let Some(host) = host(of) {
         host.update_builder(|builder| builder.socket(from_c_path(name)));
@@ -386,25 +241,25 @@ extern "C" fn woodward_host_start(of: *mut Host, error: *mut c_char, size: usize
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_ready(of: *mut Host, seconds: f64) -> c_int {
-    let Some((host, control)) = host(of).and_then(|host| Some((host, host.control()?))) else { return -1 };
-    match host.block_with_timeout(seconds, control.ready()) {
-        Some(true) => 1,
-        Some(false) => -1,
-        None => 0,
+    match with_control(of, move |control| async move { within(seconds, control.ready()).await }) {
+        Ok(Some(true)) => 1,
+        Ok(Some(false)) | Err(_) => -1,
+        Ok(None) => 0,
     }
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_ended(of: *mut Host, seconds: f64) -> c_int {
-    let Some((host, control)) = host(of).and_then(|host| Some((host, host.control()?))) else { return 1 };
-    host.block_with_timeout(seconds, control.over()).is_some().into()
+    let ended =
+        with_control(of, move |control| async move { within(seconds, control.over()).await.is_some() });
+    ended.unwrap_or(true).into()
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_state(of: *mut Host, path: *const c_char) -> *const c_char {
-    let control = host(of).and_then(Host::control);
-    let state = control.and_then(|control| control.status().row(&from_c_string(path)).map(|row| row.state));
-    let word = match state {
+    let path = from_c_string(path).into_owned();
+    let state = with_control(of, |control| async move { control.status().row(&path).map(|row| row.state) });
+    let word = match state.ok().flatten() {
         None => c"",
         Some(State::Waiting) => c"waiting",
         Some(State::Starting) => c"starting",
@@ -425,8 +280,7 @@ extern "C" fn woodward_host_restart(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done = usable_host(of)
-        .and_then(|host| host.run_command(async |control| control.restart(&from_c_string(path)).await));
+    let done = run_command(of, path, |control, path| async move { control.restart(&path).await });
     to_return_code(done, error, size)
 }
 
@@ -437,8 +291,7 @@ extern "C" fn woodward_host_stop_child(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done = usable_host(of)
-        .and_then(|host| host.run_command(async |control| control.stop_child(&from_c_string(path)).await));
+    let done = run_command(of, path, |control, path| async move { control.stop_child(&path).await });
     to_return_code(done, error, size)
 }
 
@@ -449,18 +302,6 @@ extern "C" fn woodward_host_start_child(
     error: *mut c_char,
     size: usize,
 ) -> c_int {
-    let done = usable_host(of).and_then(|host| {
-        host.run_command(async |control| control.start_child_again(&from_c_string(path)).await)
-    });
+    let done = run_command(of, path, |control, path| async move { control.start_child_again(&path).await });
     to_return_code(done, error, size)
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn woodward_host_free(host: *mut Host) {
-    // A forked child gets here when it calls `exit` and the host is a global object.
-    if usable_host(host).is_ok() {
-        // SAFETY: the header requires a pointer from `woodward_host_read` or `woodward_host_parse` that is
-        // freed only once.
-        drop(unsafe { Box::from_raw(host) });
-    }
 }

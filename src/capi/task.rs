@@ -1,19 +1,23 @@
-//! Runs functions of a C program as tasks.
+//! Runs functions of a C program as tasks and checks.
 
 use std::ffi::{CString, c_char, c_int, c_void};
 use std::io::{self, PipeReader};
 use std::os::fd::AsRawFd;
-use std::pin::Pin;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Mutex;
 use woodward::embed::{Context, Outcome};
 
-use super::{call, from_c_string};
+use super::call::{self, Calls, Function};
+use super::{Host, from_c_string, usable_host};
+
+/// A readiness or health check of the C program. It returns 0 on success.
+type Probe = unsafe extern "C-unwind" fn(*mut c_void) -> c_int;
 
 /// The C function of a task. It returns 0 when its work is done; any other value counts as a crash.
-pub type Body = unsafe extern "C-unwind" fn(*mut Task, *mut c_void) -> c_int;
+type Body = unsafe extern "C-unwind" fn(*mut Task, *mut c_void) -> c_int;
 
 /// The opaque pointer that is passed back to the program's callback.
 #[derive(Clone, Copy)]
@@ -29,92 +33,89 @@ unsafe impl Sync for Data {}
 pub struct Task {
     context: Context,
     path: CString,
-    stop: Arc<StopFlag>,
     /// Reaches end of file when a stop is requested, so that the function can `poll` for that.
     stop_pipe: PipeReader,
     failure: Option<String>,
 }
 
-/// A flag that is set when the task is requested to stop.
-#[derive(Default)]
-struct StopFlag(Mutex<bool>, Condvar);
-
-impl StopFlag {
-    fn set(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.1.notify_all();
+/// Runs one generation of a task. [`Context::blocking`] gives it the rules of a Rust thread that hangs.
+async fn run(context: Context, body: Body, data: Data, calls: Arc<Calls>, turn: Arc<Mutex<()>>) -> Outcome {
+    // The instances of a template share one function, and the header promises that its calls never overlap.
+    if turn.try_lock().is_err() {
+        context.status("waiting for another instance to return");
     }
-
-    /// Waits up to `time` for the flag, and returns whether it is set.
-    fn wait_timeout(&self, time: Duration) -> bool {
-        let asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.1.wait_timeout_while(asked, time, |asked| !*asked);
-        *waited.unwrap_or_else(PoisonError::into_inner).0
-    }
-}
-
-/// Wraps a C function as the async body of a task.
-pub fn routine(
-    body: Body,
-    data: Data,
-    free: Arc<Semaphore>,
-) -> impl Fn(Context) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync + 'static {
-    move |context| Box::pin(run(context, body, data, free.clone()))
-}
-
-async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> Outcome {
-    if free.available_permits() == 0 {
-        context.status("waiting for its previous run to return");
-    }
-
-    let free = tokio::select! {
-        free = free.acquire_owned() => free?,
+    let turn = tokio::select! {
+        turn = turn.lock_owned() => turn,
         () = context.stopped() => return Ok(()),
     };
     context.status("");
 
-    let (stop_pipe, ends) = io::pipe()?;
-    let stop = Arc::new(StopFlag::default());
+    // The pipe is also closed if this future is dropped.
+    let (stop_pipe, stop_writer) = io::pipe()?;
     let path = CString::new(context.path())?;
-    let mut task = Task { context: context.clone(), path, stop: stop.clone(), stop_pipe, failure: None };
-    let (result_sender, mut result) = oneshot::channel();
+    let mut task = Task { context: context.clone(), path, stop_pipe, failure: None };
+    let call = calls.begin(Function::Task(context.path().to_owned()));
 
-    // The guard also requests a stop if this future is dropped.
-    let stop_guard = StopOnDrop(stop, Some(ends));
-    let thread =
-        std::thread::Builder::new().name(context.path().rsplit('/').next().unwrap_or_default().to_owned());
-    thread.spawn(move || {
-        let _free = free;
+    let mut thread = pin!(context.blocking(move || {
+        let _turn = turn;
         let Data(data) = { data };
         let own = &raw mut task;
         // SAFETY: the program registered this function and its data, and both stay valid until the host is
         // freed. The task outlives the call.
-        let outcome = call::in_thread(move || unsafe { body(own, data) });
-        // The receiver is gone if the task was abandoned.
-        let _ = result_sender.send(outcome.map_err(|why| task.failure.take().unwrap_or(why)));
-    })?;
+        let outcome = call::in_thread(Some(&call), move || unsafe { body(own, data) });
+        outcome.map_err(|why| task.failure.take().unwrap_or(why))
+    }));
 
     let outcome = tokio::select! {
-        returned = &mut result => returned?,
+        returned = &mut thread => returned?,
         () = context.stopped() => {
-            drop(stop_guard);
-            result.await?
+            drop(stop_writer);
+            thread.await?
         }
     };
     Ok(outcome?)
 }
 
-/// Requests a stop when it is dropped: sets the flag and closes the pipe.
-struct StopOnDrop(Arc<StopFlag>, Option<io::PipeWriter>);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.set();
-        self.1 = None;
+/// Runs a check. It fails while its previous call is still running, because it need not be thread-safe.
+async fn check(function: Function, probe: Probe, data: Data, calls: Arc<Calls>) -> Result<(), String> {
+    if calls.is_running(&function) {
+        return Err("the previous call has not returned".to_owned());
     }
+
+    let call = calls.begin(function);
+    let answer = tokio::task::spawn_blocking(move || {
+        let Data(data) = { data };
+        // SAFETY: the program registered this function and its data, and both stay valid until the host is
+        // freed.
+        call::in_thread(Some(&call), move || unsafe { probe(data) })
+    });
+    answer.await.map_err(|error| error.to_string())?
 }
 
 // ---- C interface ----
+
+#[unsafe(no_mangle)]
+extern "C" fn woodward_host_task(of: *mut Host, child: *const c_char, body: Body, data: *mut c_void) {
+    let Ok(host) = usable_host(of) else { return };
+    let data = Data(data);
+    let calls = host.calls.clone();
+    let turn = Arc::new(Mutex::new(()));
+
+    let start = move |context| run(context, body, data, calls.clone(), turn.clone());
+    host.update_builder(|builder| builder.task(from_c_string(child), start));
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn woodward_host_check(of: *mut Host, name: *const c_char, probe: Probe, data: *mut c_void) {
+    let Ok(host) = usable_host(of) else { return };
+    let data = Data(data);
+    let calls = host.calls.clone();
+    let name = from_c_string(name);
+    let function = Function::Check(name.to_string());
+
+    let start = move || check(function.clone(), probe, data, calls.clone());
+    host.update_builder(|builder| builder.check(&name, start));
+}
 
 /// Dereferences a task pointer.
 fn task<'a>(task: *const Task) -> &'a Task {
@@ -135,14 +136,14 @@ extern "C" fn woodward_task_generation(of: *const Task) -> i64 {
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_task_stopping(of: *const Task) -> c_int {
-    task(of).stop.wait_timeout(Duration::ZERO).into()
+    task(of).context.is_stopping().into()
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn woodward_task_sleep(of: *const Task, seconds: f64) -> c_int {
     // A value that overflows, such as HUGE_VAL, means forever. A negative value means no wait.
     let longest = if seconds > 0.0 { Duration::MAX } else { Duration::ZERO };
-    task(of).stop.wait_timeout(Duration::try_from_secs_f64(seconds).unwrap_or(longest)).into()
+    task(of).context.wait_for_stop(Duration::try_from_secs_f64(seconds).unwrap_or(longest)).into()
 }
 
 #[unsafe(no_mangle)]

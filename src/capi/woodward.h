@@ -4,14 +4,21 @@
  * program. Link with `pkg-config --libs woodward`, or use `find_package(woodward)` in CMake. For C++, use woodward.hpp.
  *
  *   woodward_host *host = woodward_host_read("site.toml", error, sizeof error);
+ *   if (host == NULL) ...
  *   woodward_host_task(host, "mount", mount, &encoder);
- *   if (woodward_host_start(host, error, sizeof error) != 0) ...
- *   ...
+ *   if (woodward_host_start(host, error, sizeof error) == 0) woodward_host_ended(host, -1);
+ *   if (woodward_host_finish(host, error, sizeof error) != 0) {
+ *     fprintf(stderr, "%s\n", error);
+ *     exit(1);
+ *   }
  *   woodward_host_free(host);
  *
  * Services are terminated when the program exits, for any reason. The library installs no signal handlers and does not reap the
  * program's own child processes. The parent of the services is the executable woodward-keeper, which is installed with the
  * library. If it is missing, the library prints a warning and falls back to a second copy of this program.
+ *
+ * The library's own threads block asynchronous signals. Tasks, probes and listeners get the signal mask of the thread that called
+ * woodward_host_start(), and services start with an empty mask.
  *
  * A host belongs to the process that created it. In a forked child, functions fail and woodward_host_free() does nothing.
  *
@@ -35,7 +42,10 @@ typedef struct woodward_task woodward_task;
 
 /* The function of a task. It is called in its own thread, with the default pthread attributes, each time the task starts. Calls
  * never overlap, even if the previous call ignored a stop request. Return 0 if the work is complete. Any other value counts as a
- * crash, and so does pthread_exit(). No callback may throw a C++ exception; woodward.hpp catches them. */
+ * crash, and so does pthread_exit(). No callback may throw a C++ exception; woodward.hpp catches them.
+ *
+ * A call that has not returned two seconds after the task's `shutdown` timeout is abandoned. The next start waits five seconds
+ * for it. From then on, starts fail until it has returned, and count toward the restart limit. */
 typedef int (*woodward_body)(woodward_task *task, void *data);
 
 /* A readiness or health probe. Return 0 on success. It is called in a library thread, and is not called again until it returns. */
@@ -49,7 +59,7 @@ typedef struct woodward_event {
   long long generation; /* the run of the child, or 0 */
   const char *path;     /* the child, such as "site/mount", or "" */
   const char *kind;     /* such as "started", "ended" or "restart" */
-  const char *text;     /* the description for operators */
+  const char *text;     /* the description for operators, with the last output of a failed process */
   const char *json;     /* the whole event, as `woodward events --json` prints it */
 } woodward_event;
 
@@ -80,7 +90,8 @@ woodward_host *woodward_host_parse_with(const char *text, const char *const *var
 /* Registers the function of the task `child`. Pass the task's ID, or its path if the ID is ambiguous. Every task needs a function. */
 void woodward_host_task(woodward_host *host, const char *child, woodward_body body, void *data);
 
-/* Registers the probe for every `ready = { exec = "@NAME" }` and `health = { exec = "@NAME" }` in the tree. */
+/* Registers the probe for every `ready = { exec = "@NAME" }` and `health = { exec = "@NAME" }` in the tree.
+ * woodward_host_start() fails if the tree names a probe that is not registered. */
 void woodward_host_check(woodward_host *host, const char *name, woodward_probe probe, void *data);
 
 /* Sets the error message of a probe. Call it in the probe's own thread, before a nonzero return. */
@@ -104,8 +115,8 @@ void woodward_host_socket(woodward_host *host, const char *file);
 void woodward_host_outlive(woodward_host *host, const char *directory);
 
 /* Starts the tree. On failure, returns -1, and `error` reports which child could not start and why. Nothing is then running, and
- * the only valid call is woodward_host_free(). A child's failed start is retried instead, and does not fail this function,
- * unless the tree has `initial_start = "fail"`. */
+ * the only valid calls are woodward_host_finish() and woodward_host_free(). A child's failed start is retried instead, and does
+ * not fail this function, unless the tree has `initial_start = "fail"`. */
 int woodward_host_start(woodward_host *host, char *error, size_t size);
 
 /* Waits until every child is up or has completed. Returns 1 on success, 0 on timeout and -1 if the tree has terminated,
@@ -142,8 +153,24 @@ int woodward_host_restart(woodward_host *host, const char *path, char *error, si
 int woodward_host_stop_child(woodward_host *host, const char *path, char *error, size_t size);
 int woodward_host_start_child(woodward_host *host, const char *path, char *error, size_t size);
 
+/* Stops all children in order, and returns 0 if the tree has ended cleanly. Returns -1 and writes `error` if the tree did not
+ * start, gave up or lost its supervision, if an essential child failed, or if a child did not stop cleanly.
+ *
+ * Once the tree has stopped, it waits at most five seconds for a task, probe or listener. If one has not returned by then, it
+ * writes `error` and returns WOODWARD_STILL_RUNNING. That function may still use its data, and woodward_host_free() would wait
+ * for it, so exit without freeing either.
+ *
+ * It does not free the host, and can be called repeatedly. No registered function is called after it has returned. To stop the
+ * tree from such a function, call woodward_host_stop() instead. */
+int woodward_host_finish(woodward_host *host, char *error, size_t size);
+#define WOODWARD_STILL_RUNNING (-2)
+
 /* Stops all children in order and frees the host. Blocks until the children have stopped and all tasks, probes and listeners have
- * returned, so do not call it from one of those functions. `host` may be NULL. */
+ * returned, because their data may be freed next. After five seconds, it prints to standard error which function it waits for.
+ * It also prints the children that did not stop cleanly, unless woodward_host_finish() has reported them.
+ *
+ * It may be called from a static destructor or an atexit() handler. A task, probe or listener must not call it, except by way of
+ * exit(). `host` may be NULL. */
 void woodward_host_free(woodward_host *host);
 
 /* A task may call these functions while its own function is running. */

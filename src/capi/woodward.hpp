@@ -1,5 +1,5 @@
 // A C++11 wrapper for woodward.h. Tasks are functions or lambdas. An exception that escapes a task counts as a crash, and its
-// message is recorded. Destroying the Host stops the tree.
+// message is recorded. Destroying the Host stops the tree, but only finish() reports whether it has stopped cleanly.
 #ifndef WOODWARD_HPP
 #define WOODWARD_HPP
 
@@ -8,6 +8,7 @@
 #include <functional>
 #include <list>
 #include <map>
+#include <mutex>
 #include <stdexcept>
 #include <string>
 #include <vector>
@@ -69,8 +70,18 @@ class Host {
   }
   Host(const Host &) = delete;
   Host &operator=(const Host &) = delete;
-  // Stops the tree before the stored task and probe functions are destroyed.
-  ~Host() { woodward_host_free(host_); }
+  // Stops the tree, and waits for the stored functions before they are destroyed. If finish() has reported a function that is
+  // still running, the functions are leaked instead, so that the program can exit.
+  ~Host() {
+    if (abandoned_ == nullptr) {
+      woodward_host_free(host_);
+      return;
+    }
+    // Splicing keeps the addresses of the functions.
+    abandoned_->bodies.splice(abandoned_->bodies.end(), bodies_);
+    abandoned_->probes.splice(abandoned_->probes.end(), probes_);
+    abandoned_->listeners.splice(abandoned_->listeners.end(), listeners_);
+  }
 
   void task(const std::string &child, std::function<void(Task &)> body) {
     bodies_.push_back(std::move(body));
@@ -93,7 +104,8 @@ class Host {
   void start() { done(woodward_host_start(host_, error_, sizeof error_)); }
   bool ready(double seconds = -1) { return woodward_host_ready(host_, seconds) == 1; }
   bool ended(double seconds = -1) { return woodward_host_ended(host_, seconds) == 1; }
-  // Waits until the tree has ended. Throws if it gave up or its supervision was lost, so that a failure cannot go unnoticed.
+  // Waits until the tree has ended. Throws if it gave up or its supervision was lost. Prefer wait() and then finish(), which also
+  // reports a failed cleanup, and lets the program exit although a task hangs.
   End run() {
     End end = wait();
     if (end.reason == WOODWARD_END_GAVE_UP || end.reason == WOODWARD_END_LOST) throw std::runtime_error(end.message);
@@ -106,6 +118,14 @@ class Host {
     return End{reason, message, reason == WOODWARD_END_ESSENTIAL ? woodward_host_exit_status(host_) : -1};
   }
   void stop() { woodward_host_stop(host_); }
+  // Stops the tree, and throws unless it has ended cleanly. See woodward_host_finish(). Exit after the exception, because a
+  // function that hangs may wake up and use the variables that it has captured by reference.
+  void finish() {
+    char error[4096];
+    const int code = woodward_host_finish(host_, error, sizeof error);
+    if (code == WOODWARD_STILL_RUNNING) abandon();
+    if (code != 0) throw std::runtime_error(error);
+  }
   std::vector<Event> past_events() {
     std::vector<Event> events;
     std::function<void(const Event &)> add = [&events](const Event &event) { events.push_back(event); };
@@ -119,6 +139,20 @@ class Host {
   void start_child(const std::string &path) { ask_for(woodward_host_start_child, path); }
 
  private:
+  // The parts of a Host that outlive it for the sake of a hung function. They form a list, so that leak checkers can reach them.
+  struct Abandoned {
+    Abandoned *next;
+    woodward_host *host;
+    std::list<std::function<void(Task &)>> bodies;
+    std::list<std::function<bool()>> probes;
+    std::list<std::function<void(const Event &)>> listeners;
+  };
+  void abandon() {
+    static std::mutex mutex;
+    static Abandoned *all = nullptr;
+    std::lock_guard<std::mutex> lock(mutex);
+    if (abandoned_ == nullptr) all = abandoned_ = new Abandoned{all, host_, {}, {}, {}};
+  }
   // Returns the text of the exception that is being handled, followed by the texts of its nested causes.
   static std::string describe() {
     // pthread_exit() and cancellation unwind the stack without a C++ exception. Stopping them would abort the program.
@@ -190,6 +224,7 @@ class Host {
   std::list<std::function<bool()>> probes_;
   std::list<std::function<void(const Event &)>> listeners_;
   woodward_host *host_;
+  Abandoned *abandoned_ = nullptr;
 };
 
 }  // namespace woodward

@@ -3,7 +3,7 @@
 
     hosts.py DIRECTORY [UNITTEST ARGUMENTS]
 
-DIRECTORY contains the files that `make library` builds.
+DIRECTORY contains the files that `make library` builds. For AddressSanitizer, set CFLAGS and CXXFLAGS.
 """
 
 from __future__ import annotations
@@ -13,10 +13,12 @@ import os
 import select
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import unittest
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -48,8 +50,18 @@ print("end", library.woodward_host_wait(host, ctypes.c_double(-1), None, 0), lib
 library.woodward_host_free(host)
 """
 
+DRIVER = 'command = "sleep 1000"'
+QUICK_STOP = 'shutdown = "100ms"'
+CHECKED = 'health = { exec = "@cooled", every = "100ms", timeout = "1h", misses = 1 }'
+
+
+def from_guide(language: str) -> str:
+    return (HERE / "../../docs/guides/embedding-c.md").read_text().split(f"```{language}\n")[1].split("```")[0]
+
 
 def build(built: str) -> None:
+    BUILD.mkdir()
+    (BUILD / "guide.cpp").write_text(from_guide("cpp"))
     environment = {**os.environ, "PREFIX": str(PREFIX), "LIBDIR": str(PREFIX / "lib64"), "DESTDIR": ""}
     subprocess.run([HERE / "../../src/capi/install", built], env=environment, check=True)
     # Debian's CMake does not search lib64 below a prefix, but it does search a directory that contains `cmake`.
@@ -77,10 +89,12 @@ class Hosts(unittest.TestCase):
         self.output, self.errors = done.stdout, done.stderr
         self.assertEqual(done.returncode, status, self.output + self.errors)
 
-    def start_host(self, mode: str) -> subprocess.Popen[str]:
+    def start_host(self, mode: str, program: str = "shared") -> subprocess.Popen[str]:
         pipe = subprocess.PIPE
-        command = ["timeout", "--foreground", str(TIMEOUT), str(BUILD / "shared"), mode]
-        host = subprocess.Popen(command, cwd=self.directory, env=self.environment, stdin=pipe, stdout=pipe, text=True)
+        command = ["timeout", "--foreground", "--kill-after=30", str(TIMEOUT), str(BUILD / program), mode]
+        host = subprocess.Popen(
+            command, cwd=self.directory, env=self.environment, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True
+        )
         self.addCleanup(host.__exit__, None, None, None)
         self.addCleanup(host.terminate)
         return host
@@ -118,6 +132,127 @@ class Hosts(unittest.TestCase):
         hidden = KEEPER.rename(self.directory / "elsewhere")
         self.addCleanup(hidden.rename, KEEPER)
         return hidden
+
+    def start_ending(
+        self, mode: str, task: str = "", driver: str = DRIVER, root: str = "", program: str = "ending"
+    ) -> subprocess.Popen[str]:
+        """Starts `ending.cpp` in a new directory, so that several can wait for their timeouts at once."""
+        self.setUp()
+        (self.directory / "elsewhere").mkdir()
+        children = f'[[child]]\nid = "driver"\n{driver}\n[[child]]\nid = "work"\nkind = "task"\nready.notify = true\n{task}'
+        (self.directory / "site.toml").write_text(f'id = "site"\n{root}\n{children}\n')
+        return self.start_host(mode, program)
+
+    def assert_exit(self, host: subprocess.Popen[str], status: int, pattern: str) -> None:
+        assert host.stdout is not None
+        self.output = host.stdout.read()
+        self.assertEqual(host.wait(), status, self.output)
+        self.assertRegex(self.output, f"(?s){pattern}")
+        self.assertNotRegex(self.output, "Sanitizer|panicked")
+
+    def test_a_global_host_stops_its_tree_in_order(self) -> None:
+        in_order = "parked\n.*site/driver: asked to stop"
+        for program in ("ending", "released"):
+            self.assert_exit(self.start_ending("global", program=program), 0, in_order)
+            self.assert_exit(self.start_ending("global atexit", program=program), 0, f"at exit up.*{in_order}")
+        self.assert_exit(self.start_ending("global listener-exits"), 4, "parked")
+        self.assert_exit(self.start_ending("global task-exits", QUICK_STOP), 4, "site/driver: asked to stop")
+
+    def test_a_failed_cleanup_is_reported(self) -> None:
+        failure = "site/work did not stop cleanly: the shutter is jammed"
+        self.assert_exit(self.start_ending("finish"), 0, f"parked.*tree ended.*finished {STOPPED}")
+        self.assert_exit(self.start_ending("jammed finish"), 1, f"threw .*{failure}")
+        self.assertNotIn("warning", self.output)
+        self.assert_exit(self.start_ending("jammed", program="released"), 0, f"warning: {failure}")
+
+    def test_a_hung_function_fails_finish_and_delays_free(self) -> None:
+        functions = [
+            ("hung-task", QUICK_STOP, "the task site/work"),
+            ("hung-check", CHECKED, "the check @cooled"),
+            ("hung-listener", "", "an event listener"),
+        ]
+        hosts = [
+            (name, self.start_ending(f"{mode} finish", task), self.start_ending(mode, task, program="released"))
+            for mode, task, name in functions
+        ]
+        for name, finishing, freeing in hosts:
+            self.assert_exit(finishing, 1, f"threw .*{name} is still running")
+            self.read_until(freeing, f"warning: waiting for {name} to return")
+            assert freeing.stdin is not None
+            freeing.stdin.close()
+            self.assert_exit(freeing, 0, "returned")
+
+    def test_only_the_programs_threads_receive_signals(self) -> None:
+        def is_blocked(thread: Path, number: int) -> bool:
+            return bool(int((thread / "status").read_text().split("SigBlk:")[1].split()[0], 16) >> (number - 1) & 1)
+
+        host = self.start_ending("sigwait", driver=f'{DRIVER}\nready.exec = "@cooled"', program="released")
+        self.read_until(host, "\npid ", "mask of task 1 0", "mask of check 1 0", "mask of listener 1 0")
+        service = self.output.split("started, pid ")[1].split(",")[0]
+        self.assertRegex(Path(f"/proc/{service}/status").read_text(), "SigBlk:\t0+\n")
+
+        pid = int(self.output.split("\npid ")[1].split()[0])
+        masks = {}
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                masks[(thread / "comm").read_text().strip()] = is_blocked(thread, signal.SIGUSR1)
+        self.assertTrue(masks["woodward"] and masks["woodward-tasks"], masks)
+        os.kill(pid, signal.SIGTERM)
+        self.assert_exit(host, 0, "parked")
+
+    def test_a_misspelled_check_fails_the_start(self) -> None:
+        for key in ("ready.exec", "health.exec", "busy.exec"):
+            host = self.start_ending("finish", driver=f'{DRIVER}\n{key} = "@colled"')
+            self.assert_exit(host, 1, "^threw after 0 calls: .*site/driver.*@colled")
+
+    def test_relative_paths_survive_a_chdir(self) -> None:
+        serve = "import socket, time; s = socket.socket(socket.AF_UNIX); s.bind('d'); s.listen(); time.sleep(1000)"
+        driver = f'command = ["python3", "-c", "{serve}"]\nbefore_start = "rm -f d"\nready.unix = "d"'
+        self.assert_exit(self.start_ending("chdir finish", driver=driver), 0, "restart.*finished")
+        self.assertFalse((self.directory / "sock").exists())
+        self.assertEqual(list((self.directory / "elsewhere").iterdir()), [])
+
+    def test_a_listener_gets_the_cause_of_a_failure(self) -> None:
+        host = self.start_ending("warm until-end finish", CHECKED, root="intensity = 0")
+        self.assert_exit(host, 1, "report: child_terminated, sick; [^\n]*the sensor is at 20 C.*site gave up")
+        driver = 'command = ["sh", "-c", "echo no such device; exit 1"]\nready.notify = true'
+        host = self.start_ending("until-end finish", driver=driver, root="intensity = 0")
+        self.assert_exit(host, 1, "site/driver: report: [^\n]*last output: no such device")
+
+    def test_events_since_a_time_include_an_earlier_run(self) -> None:
+        def events(query: str) -> list[str]:
+            with socket.socket(socket.AF_UNIX) as client, client.makefile("rb") as response:
+                client.connect(str(self.directory / "sock"))
+                client.sendall(f"GET /v1/events?path=site/driver{query} HTTP/1.0\r\n\r\n".encode())
+                return [event["kind"] for event in json.loads(response.read().split(b"\r\n\r\n")[1])]
+
+        self.assert_exit(self.start_ending("finish"), 0, "finished")
+        host = self.start_host("sigwait", "ending")
+        self.read_until(host, "\npid ")
+        self.assertEqual([kind for kind in events("&since=0") if kind in ("started", "ended")], ["started", "ended", "started"])
+        self.assertNotIn("ended", events(""))
+        self.assertEqual(events("&since=0&n=5"), events("&since=0")[-5:])
+        host.terminate()
+        self.assert_exit(host, 0, "parked")
+
+    def test_the_example_of_the_guide_handles_failures(self) -> None:
+        hosts = []
+        for create_encoder in ("touch", "true", "mkfifo"):
+            self.setUp()
+            subprocess.run([create_encoder, self.directory / "encoder"], check=True)
+            (self.directory / "site.toml").write_text(from_guide("toml"))
+            (self.directory / "mountd").write_text("#!/bin/sh\nexec sleep 1000\n")
+            (self.directory / "mountd").chmod(0o755)
+            self.environment["PATH"] += f":{self.directory}"
+            hosts.append(self.start_host("", "guide"))
+        working, crashing, hung = hosts
+
+        self.read_until(working, "tracking")
+        working.terminate()
+        self.assert_exit(working, 0, "parking the mount.*site/driver: asked to stop")
+        self.assert_exit(crashing, 1, "\nsite gave up: site/mount: [^\n]*cannot open the encoder")
+        self.assert_exit(hung, 1, "\nsite gave up: .*the task site/mount is still running")
+        self.assertEqual(self.output.count("site/mount: started"), self.output.count("tracking"), self.output)
 
     def test_no_code_of_the_host_runs_twice(self) -> None:
         hosts: list[tuple[list[str | Path], list[str]]] = [

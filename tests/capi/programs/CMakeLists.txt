@@ -30,3 +30,14 @@ target_link_libraries(loader device dl)
 
 add_executable(control control.cpp)
 target_link_libraries(control woodward::woodward pthread)
+
+add_executable(ending ending.cpp)
+target_link_libraries(ending woodward::woodward pthread)
+# The same program with released headers, which were the same in 0.6 and 0.7.
+add_executable(released ending.cpp)
+target_include_directories(released BEFORE PRIVATE ../../released/2235c280)
+target_link_libraries(released woodward::woodward pthread)
+
+# hosts.py copies this file from the guide.
+add_executable(guide ${CMAKE_BINARY_DIR}/guide.cpp)
+target_link_libraries(guide woodward::woodward pthread)
