@@ -56,8 +56,7 @@ impl Cluster {
 
         for i in 0..self.local_groups.len() {
             if let Some(why) = self.contain_failed_cleanup(i).or_else(|| self.contain_unkillable_process(i)) {
-                self.end_term(why, effects);
-                return self.delay_rejoin();
+                return self.end_term_for_fencing(why, effects);
             }
         }
     }

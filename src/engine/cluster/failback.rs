@@ -104,6 +104,9 @@ impl Cluster {
         if let Some((node, _)) = self.register.failed_cleanups(&self.config.groups[i].name).first() {
             return FailbackCheck::Blocked(format!("its cleanup has failed on {node}"), None);
         }
+        if let Some(clause) = self.placement().disk_held_by_standby(&self.config.groups[i]) {
+            return FailbackCheck::Blocked(clause, None);
+        }
         if let Some(group) = self.group_with_other_release(i, to) {
             return FailbackCheck::Blocked(format!("{to} has a different release of {group}"), None);
         }

@@ -24,7 +24,7 @@ pub struct Foreseen {
 }
 
 impl View {
-    fn placement(&self) -> Placement<'_> {
+    pub(super) fn placement(&self) -> Placement<'_> {
         let mut presence: BTreeMap<Name, Presence> = self
             .seen
             .iter()
@@ -140,6 +140,9 @@ impl View {
             placement.obstacles(rules, node).iter().map(|obstacle| obstacle.to_string()).collect();
         if placement.node_of(group).is_some_and(|owner| placement.presence(owner) == Presence::Alive) {
             reasons.extend(self.register.missing_mount(group, node).map(str::to_owned));
+            reasons.extend(placement.disk_held_by_standby(rules));
+        } else {
+            reasons.extend(placement.disk_held_elsewhere(rules, node));
         }
         if let Some((_, owner)) = self.register.owner(group)
             && owner.node.is_none()

@@ -18,7 +18,7 @@ use super::prepare::Preparation;
 use super::register::{State, Why};
 use super::term::Membership;
 use super::trial::Trial;
-use super::{Down, Effect, Epoch, Fact, Fencing, Held, Name};
+use super::{DiskReport, Down, Effect, Epoch, Fact, Fencing, Held, Name};
 use crate::interface::time::Time;
 
 /// The local state of one group.
@@ -53,6 +53,10 @@ pub(super) struct LocalGroup {
     /// The trial after a move or a drain.
     pub trial: Option<Trial>,
     pub cleanup: Cleanup,
+    /// What this node publishes about the group's disks, if it has any.
+    pub disk: Option<DiskReport>,
+    /// Until when a start also waits for the reports of nodes that seem to be gone.
+    pub awaits_all_reports_until: Option<Time>,
     /// When a group that has not cleaned up starts here again, because no other node can take it.
     pub retries_at: Option<Time>,
     /// When a killed process was first and last reported not to have exited.
@@ -195,12 +199,13 @@ impl Cluster {
             let Some(epoch) = self.owned_epoch(i) else { continue };
             let part = &self.local_groups[i];
             let new = part.here == GroupState::Absent && epoch.0 > oldest && epoch > part.seen;
-            if !new || self.violates_apart(i) || !self.may_start(i) {
+            if !new || self.violates_apart(i) || !self.may_start(i) || !self.is_disk_free(i, epoch) {
                 continue;
             }
 
             let part = &mut self.local_groups[i];
             part.set_state(GroupState::Starting { epoch, since: self.now });
+            part.disk = part.disk.is_some().then(DiskReport::default);
             (part.waits, part.leaves_mount_at) = (None, None);
             (part.ask, part.asked, part.leaves_link_at) = (None, None, None);
             let group = self.config.groups[i].name.clone();
@@ -354,8 +359,7 @@ impl Cluster {
             effects.push(Effect::Fact(Fact::Stuck { group: group.clone(), epoch }));
         }
         if self.config.groups[i].fencing != Fencing::None {
-            self.end_term(format!("a process of {group} was killed but has not exited"), effects);
-            self.delay_rejoin();
+            self.end_term_for_fencing(format!("a process of {group} was killed but has not exited"), effects);
         }
     }
 

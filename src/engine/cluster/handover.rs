@@ -164,7 +164,7 @@ impl Cluster {
             let follows = since > epoch
                 && *node != self.config.me
                 && placement.obstacles(group, node).is_empty()
-                && self.register.missing_mount(&group.name, node).is_none()
+                && placement.refusal(group, node).is_none()
                 && !self.changes_release(&group.name, node);
             follows.then(|| Handover {
                 to: Some(node.clone()),

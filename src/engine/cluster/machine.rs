@@ -18,6 +18,7 @@
 //! | watching only some nodes of a large cluster | `scope` |
 //! | lost network links | `links` |
 //! | leaving a node that lacks a mount | `mounts` |
+//! | a disk that another node has mounted | `disks` |
 //! | where a group may run | `place` |
 //! | the state of each group on this node | `groups` |
 //! | why a group leaves this node | `handover` |
@@ -197,6 +198,7 @@ impl Cluster {
         self.wall = wall;
 
         self.check_term_timeouts(effects);
+        self.expect_disk_reports_after_restore();
         self.dispatch_event(event, effects);
         self.handle_failsafe_messages(effects);
         self.reply_to_visible_requests(effects);

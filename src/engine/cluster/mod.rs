@@ -40,6 +40,7 @@
 mod cleanup;
 pub mod config;
 mod containment;
+mod disks;
 pub mod effect;
 pub mod event;
 pub mod fact;
@@ -76,6 +77,8 @@ mod watch;
 #[doc(hidden)]
 pub use crate::interface::compat::split_failed_cleanup;
 pub use config::{Absence, Config, Fenced, Held, Saved, Sight, View};
+#[doc(hidden)]
+pub use disks::DiskReport;
 pub use effect::Effect;
 pub use event::{Answer, Down, Event, Request};
 pub use fact::Fact;

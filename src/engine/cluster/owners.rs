@@ -209,6 +209,13 @@ impl Cluster {
                         PlacementOptions { prefer: Some(&self.config.me), ..PlacementOptions::default() };
                     self.assign_to_best_node(i, why, stays, placement, draft);
                 }
+                GroupState::Absent => {
+                    if let Some((to, why)) = self.handover_for_disk(i, placement)
+                        && self.may_claim(&self.config.groups[i].name, wake)
+                    {
+                        self.assign(i, to.as_ref(), why, placement, draft);
+                    }
+                }
                 _ => {}
             }
         }

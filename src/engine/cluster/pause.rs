@@ -85,6 +85,7 @@ impl Cluster {
         }
 
         let leaves = self.leaving.is_some();
+        let keeps_timing = leaves && !self.is_withdrawing_lease();
         let paused = self.longer_lease();
         let now = self.now;
         let hold = self.config.timing.hold;
@@ -92,7 +93,7 @@ impl Cluster {
         // take over either, because the others still wait for the longer time.
         let may_end =
             |s: &ActiveTerm| matches!(s.lease_mode, LeaseMode::Extended { .. }) && s.is_heard(now, hold);
-        if !leaves && paused.is_none() && self.active_term().is_some_and(may_end) {
+        if !keeps_timing && paused.is_none() && self.active_term().is_some_and(may_end) {
             self.shorten_lease(effects);
         }
         if let Some((_, until)) = paused {
@@ -105,7 +106,7 @@ impl Cluster {
         };
         let usual = self.timing_to_publish();
         let timing = match standing.lease_mode {
-            _ if leaves && !self.wants_long_lease() => known.timing,
+            _ if keeps_timing && !self.wants_long_lease() => known.timing,
             LeaseMode::Normal => paused.map_or(usual, |(lasts, _)| usual.lasting(lasts)),
             LeaseMode::Shortened { number } if standing.answered >= number => usual,
             // Another pause has begun, which may be a longer one.

@@ -7,6 +7,7 @@
 //! * The node is alive and not drained.
 //! * The group has not given up on the node recently.
 //! * The node runs no group that must be kept `apart` from this one.
+//! * No other live node has the group's disk mounted without running the group.
 //! * The interfaces of the group's addresses have a link, unless that is true of no eligible node.
 //!
 //! Nodes that are known to lack something come last, after those with an outdated release. Among the others,
@@ -209,7 +210,9 @@ impl<'a> Placement<'a> {
     /// Returns why a planned move to a node is refused.
     pub fn refusal(&self, group: &Group, node: &Name) -> Option<String> {
         let obstacle = self.obstacle(group, node).map(|obstacle| obstacle.to_string());
-        obstacle.or_else(|| self.register.missing_mount(&group.name, node).map(str::to_owned))
+        obstacle
+            .or_else(|| self.register.missing_mount(&group.name, node).map(str::to_owned))
+            .or_else(|| self.disk_held_by_standby(group))
     }
 
     /// Returns how many of the group's colocated groups would be on other nodes if the group ran on `node`.
@@ -231,6 +234,15 @@ impl<'a> Placement<'a> {
 
         for (index, node) in group.nodes.iter().enumerate() {
             if wanted.is_planned && self.register.missing_mount(&group.name, node).is_some() {
+                continue;
+            }
+
+            let held = match wanted.is_planned {
+                true => self.disk_held_by_standby(group),
+                false => self.disk_held_elsewhere(group, node),
+            };
+            if let Some(clause) = held {
+                reasons.push(format!("{node}: {clause}"));
                 continue;
             }
 

@@ -8,6 +8,7 @@
 //!   If it loses the store in that time, it stops its groups in order.
 //! * A standby that leaves stays until that lease is confirmed, or until an owner that is leaving too has
 //!   stopped its groups. Its host keeps its member of the store running for that long.
+//! * A leaving node that has to be fenced withdraws its long lease first, so that the takeover need not wait for it.
 //! * In failsafe mode, a standby that leaves says so in its promises, and gives them until the owner has
 //!   stopped its groups.
 //!
@@ -45,6 +46,8 @@ pub(super) struct Shutdown {
     long_lease: Option<(Duration, Time)>,
     /// Why this node stops its groups although it is not leaving.
     stops_because: Option<String>,
+    /// Why this leaving node must be fenced, and until when it tries to withdraw its long lease.
+    withdrawal: Option<(String, Time)>,
     /// A term with a long lease that is over, and the `since` of its membership record.
     ended: Option<(Term, u64)>,
 }
@@ -83,10 +86,41 @@ impl Cluster {
     /// Forgets the long lease of a term whose groups are all gone.
     pub(super) fn end_long_lease(&mut self, term: Term) {
         let member = self.register.member(&self.config.me).filter(|member| member.term == term);
-        let had_long_lease = self.shutdown.long_lease.take().is_some();
+        let was_withdrawing = self.shutdown.withdrawal.take().is_some();
+        let had_long_lease = self.shutdown.long_lease.take().is_some() || was_withdrawing;
 
         self.shutdown.ended = member.filter(|_| had_long_lease).map(|member| (term, member.since));
         self.shutdown.stops_because = None;
+    }
+
+    /// Ends the term without leaving the cluster, and stays away until the next node has fenced this one.
+    pub(super) fn end_term_for_fencing(&mut self, why: String, effects: &mut Vec<Effect>) {
+        if self.leaving.is_some()
+            && self.current_pause().is_none()
+            && self.shutdown.long_lease.take().is_some()
+        {
+            self.shutdown.withdrawal = Some((why, self.now + self.config.timing.hold));
+            self.dirty = true;
+        } else if !self.is_withdrawing_lease() {
+            self.end_term(why, effects);
+            self.delay_rejoin();
+        }
+    }
+
+    pub(super) fn is_withdrawing_lease(&self) -> bool {
+        self.shutdown.withdrawal.is_some()
+    }
+
+    /// Ends the term when the store has the usual timing again, or at the `deadline`.
+    fn finish_withdrawal(&mut self, why: String, deadline: Time, effects: &mut Vec<Effect>) {
+        let Some(standing) = self.active_term() else { return };
+        let is_withdrawn = standing.lease_mode == LeaseMode::Normal && standing.rewriting_since.is_none();
+
+        if is_withdrawn || deadline <= self.now {
+            self.end_term(why, effects);
+        } else {
+            self.wake_at(deadline);
+        }
     }
 
     pub(super) fn wants_long_lease(&self) -> bool {
@@ -119,6 +153,9 @@ impl Cluster {
             return;
         }
         self.track_departures();
+        if let Some((why, deadline)) = self.shutdown.withdrawal.clone() {
+            return self.finish_withdrawal(why, deadline, effects);
+        }
 
         let hold = self.config.timing.hold;
         let Some(standing) = self.active_term() else { return };

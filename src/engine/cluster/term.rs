@@ -263,7 +263,7 @@ impl Cluster {
             timing: self.config.timing,
             groups: groups.map(|g| g.name.clone()).collect(),
             apart: pairs_apart(&self.config.groups),
-            versions: [self.config.versions.clone(), self.failsafe_entries()].concat(),
+            versions: [self.config.versions.clone(), self.failsafe_entries(), self.disk_entries()].concat(),
             lost_links: Some(self.lost_links.clone()),
             since: self.wall,
         }

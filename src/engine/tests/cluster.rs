@@ -5,6 +5,8 @@
 mod cleanup;
 #[path = "cluster/rules/deadline.rs"]
 mod deadline;
+#[path = "cluster/rules/disks.rs"]
+mod disks;
 #[path = "cluster/rules/failback.rs"]
 mod failback;
 #[path = "cluster/rules/fencing.rs"]

@@ -6,7 +6,7 @@
 //! * Requests and responses are late, lost, duplicated or reordered.
 //! * Watches lag, break and stall, and the store has outages.
 //! * Trees give up, start slowly or get stuck.
-//! * Disks cannot be unmounted (`disks.rs`, with the invariant I9).
+//! * Disks cannot be unmounted, and operators mount them (`disks.rs`, with the invariants I9 and I10).
 //! * Operators send arbitrary requests.
 //! * In failsafe mode, messages are late, lost and replayed, the nodes' lists differ, and some nodes run an
 //!   earlier release (`failsafe.rs`).
@@ -176,4 +176,9 @@ fn the_longer_leases_of_shutdowns_are_safe() {
 #[test]
 fn a_disk_is_never_mounted_twice_and_its_group_recovers() {
     check("disks", FaultMix::Disks);
+}
+
+#[test]
+fn no_group_starts_while_a_live_node_has_mounted_its_disk_manually() {
+    check("manual mounts", FaultMix::ManualMounts);
 }

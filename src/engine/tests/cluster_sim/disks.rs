@@ -2,10 +2,13 @@
 //!
 //! I9: a disk is never mounted on two live nodes, except after `forgive`, or when a group without required
 //! fencing has lost contact with its node.
+//!
+//! I10: a group does not start while a node whose heartbeats arrive has had its disk mounted since before the
+//! assignment.
 
 use super::{MS, SimEvent, World};
 use std::collections::BTreeMap;
-use woodward_engine::cluster::{Event, Fencing, Name, Request, Sight};
+use woodward_engine::cluster::{DiskReport, Epoch, Event, Fencing, Name, Request, Sight};
 
 /// The disks that one host has mounted, by group.
 pub type Mounts = BTreeMap<Name, Mount>;
@@ -35,6 +38,48 @@ impl World {
 
         let mount = self.hosts[n].mounts.entry(group.clone()).or_default();
         *mount = Mount { is_pending: true, has_failed: mount.has_failed, ..Mount::default() };
+    }
+
+    pub(super) fn mount_manually(&mut self, g: usize, n: usize, begins: bool) {
+        let (group, host) = (&self.plan.groups[g], &mut self.hosts[n]);
+        if !begins {
+            host.manual_mounts.remove(&group.name);
+        } else if host.power && group.nodes.contains(&self.plan.nodes[n]) {
+            host.manual_mounts.entry(group.name.clone()).or_insert(self.store.register.revision);
+        }
+    }
+
+    pub(super) fn check_manual_mounts(&mut self, n: usize, group: &Name, epoch: Epoch) {
+        for other in (0..self.hosts.len()).filter(|other| *other != n) {
+            if self.hosts[other].manual_mounts.get(group).is_none_or(|since| *since >= epoch.0) {
+                continue;
+            }
+            let view = self.hosts[n].daemon.as_ref().expect("it starts the group").view();
+            let is_heard = view.seen.iter().any(|(node, sight)| {
+                *node == self.plan.nodes[other]
+                    && matches!(sight, Sight::Fresh { at } if view.now.since(*at) < self.plan.timing.wait)
+            });
+            if is_heard {
+                self.checker.report_violation(|| {
+                    format!("I10: {group} starts on n{}, but n{} has its disk", n + 1, other + 1)
+                });
+            }
+        }
+    }
+
+    /// Reports the mounts of a host to its daemon. When the faults heal, the operator removes what hooks have left.
+    pub(super) fn report_disks(&mut self, n: usize) {
+        let host = &mut self.hosts[n];
+        let (Some(daemon), true) = (&mut host.daemon, self.plan.reports_disks) else { return };
+        let register = daemon.view().register;
+
+        for group in self.plan.groups.iter().map(|group| &group.name) {
+            let is_left = |mount: &Mount| mount.is_pending || self.now < self.plan.heal * MS;
+            let is_mounted =
+                host.manual_mounts.contains_key(group) || host.mounts.get(group).is_some_and(is_left);
+            let epoch = register.owner(group).map(|(epoch, _)| epoch).unwrap_or_default();
+            daemon.report_disk(group, Some(DiskReport::new(epoch, is_mounted.then(|| "/srv".to_owned()))));
+        }
     }
 
     /// Runs the hook of a group that has no process left.

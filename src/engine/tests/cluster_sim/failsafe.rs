@@ -109,6 +109,7 @@ fn scenario(seed: u64, lists: &[&str], faults: &[(u64, u64, FaultKind)]) -> Plan
         failsafe: Setup { groups: (0..lists.len()).collect(), replays: 10, ..Setup::default() },
         stop_time: None,
         has_disks: false,
+        reports_disks: false,
     }
 }
 

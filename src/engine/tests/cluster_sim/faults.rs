@@ -73,6 +73,7 @@ impl World {
                 self.schedule_within(20 * MS, SimEvent::Input(n, life, Event::Lost));
             }
             FaultKind::BusyDisks(n) => count(&mut self.hosts[n].busy_disks),
+            FaultKind::ManualMount(g, n) => self.mount_manually(g, n, begins),
             FaultKind::Stall(n) => count(&mut self.hosts[n].stalled),
             FaultKind::GiveUp(g) | FaultKind::Stopped(g) if begins => {
                 for n in 0..self.hosts.len() {

@@ -14,6 +14,7 @@ impl World {
             self.hosts[n].highest_term = Term::default();
             self.hosts[n].deferred.clear();
             self.hosts[n].mounts.clear();
+            self.hosts[n].manual_mounts.clear();
         }
     }
 
@@ -96,6 +97,7 @@ impl World {
         host.pong = self.now;
         let life = host.daemon_incarnation;
         self.configure_failsafe(n);
+        self.report_disks(n);
         self.note(|| format!("n{} has a new daemon, {}", n + 1, if kept { "resumed" } else { "anew" }));
 
         let naps = |fault: &crate::plan::Fault| matches!(fault.what, crate::plan::FaultKind::KeeperNap(_));
@@ -118,6 +120,7 @@ impl World {
         self.hide_lists(n, &mut event);
         self.report_cleanups(n, &event);
 
+        let is_news = matches!(event, Event::Read { .. } | Event::Changed { .. });
         let mut effects = Vec::new();
         let host = &mut self.hosts[n];
         let cluster = host.daemon.as_mut().expect("looked at");
@@ -132,6 +135,10 @@ impl World {
         for mut effect in effects {
             self.reveal_lists(n, &mut effect);
             self.carry_out(n, effect);
+        }
+
+        if is_news {
+            self.report_disks(n);
         }
 
         let due = self.hosts[n].daemon.as_ref().and_then(Cluster::next_deadline);

@@ -32,6 +32,8 @@ pub struct Plan {
     pub stop_time: Option<Duration>,
     /// Whether each group mounts a disk.
     pub has_disks: bool,
+    /// Whether the nodes report their mounts, which they cannot do for a disk that only a hook knows.
+    pub reports_disks: bool,
 }
 
 /// A fault or an operator's request, with its time.
@@ -99,6 +101,8 @@ pub enum FaultKind {
     Stuck(usize),
     /// Every unmount on the node fails.
     BusyDisks(usize),
+    /// An operator mounts the group's disk on the node.
+    ManualMount(usize, usize),
     /// A child of the group is restarted.
     Restarted(usize),
     /// The node's wall clock jumps by this many milliseconds.
@@ -124,6 +128,8 @@ pub enum FaultMix {
     Shutdowns,
     /// Faults of all kinds except restores, and disks that cannot be unmounted.
     Disks,
+    /// Like `Disks`, with declared disks that operators also mount, and with the leases of shutdowns.
+    ManualMounts,
 }
 
 impl Plan {
@@ -135,6 +141,9 @@ impl Plan {
         if mix == FaultMix::Disks {
             let base = if seed.is_multiple_of(2) { FaultMix::All } else { FaultMix::Calm };
             return Plan::new(seed, base).with_disks();
+        }
+        if mix == FaultMix::ManualMounts {
+            return Plan::new(seed, FaultMix::Disks).with_manual_mounts();
         }
         if mix == FaultMix::Shutdowns {
             let base = if seed.is_multiple_of(2) { FaultMix::Awake } else { FaultMix::Failsafe };
@@ -175,6 +184,7 @@ impl Plan {
             failsafe: failsafe::Setup::default(),
             stop_time: None,
             has_disks: false,
+            reports_disks: false,
         }
     }
 
@@ -201,6 +211,27 @@ impl Plan {
 
         self.faults.sort_by_key(|fault| fault.at);
         Plan { has_disks: true, ..self }
+    }
+
+    /// Mounts some disks manually, shortly before their groups need a node.
+    fn with_manual_mounts(mut self) -> Plan {
+        let r = &mut Random::new(!self.seed);
+        for _ in 0..4 {
+            let (g, n) = (r.below(self.groups.len()), r.below(self.nodes.len()));
+            let at = 3000 + r.below(self.heal as usize - 12_000) as u64;
+            self.faults.push(Fault { at, lasts: r.below(8000) as u64, what: FaultKind::ManualMount(g, n) });
+
+            let other = r.below(self.nodes.len());
+            let what = r.pick(&[
+                FaultKind::GiveUp(g),
+                FaultKind::Power(other),
+                FaultKind::Ask(other, Request::Leave),
+            ]);
+            self.faults.push(Fault { at: at + r.below(300) as u64, lasts: r.below(4000) as u64, what });
+        }
+
+        self.faults.sort_by_key(|fault| fault.at);
+        Plan { reports_disks: true, stop_time: Some(Duration::from_secs(3)), ..self }
     }
 
     /// Makes most nodes shut down at about the time at which the store, or one node's link to it, fails.
@@ -296,7 +327,11 @@ fn random_fault(
         };
 
         let fits = match mix {
-            FaultMix::All | FaultMix::Failsafe | FaultMix::Shutdowns | FaultMix::Disks => true,
+            FaultMix::All
+            | FaultMix::Failsafe
+            | FaultMix::Shutdowns
+            | FaultMix::Disks
+            | FaultMix::ManualMounts => true,
             FaultMix::Awake => {
                 !matches!(what, FaultKind::Freeze(_) | FaultKind::Nap(_) | FaultKind::KeeperNap(_))
             }

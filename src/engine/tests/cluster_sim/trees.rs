@@ -21,6 +21,7 @@ impl World {
         let waking = self.is_kill_pending(n);
         let register = &self.store.register;
         self.checker.check_start(register, n, group, epoch, waking);
+        self.check_manual_mounts(n, group, epoch);
         self.mount(n, group);
         let g = self.group_index(group);
         let took = self.plan.durations[g].0 * self.start_slowdown[g] * MS;

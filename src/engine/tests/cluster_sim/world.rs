@@ -134,6 +134,8 @@ pub struct Host {
     /// The simulation time at which the host last woke, in microseconds.
     pub woke: u64,
     mounts: disks::Mounts,
+    /// The disks that an operator has mounted, each with the store's revision at that time.
+    manual_mounts: BTreeMap<Name, u64>,
     busy_disks: u32,
     /// Whether the daemon was told to shut down.
     is_leaving: bool,
@@ -201,6 +203,7 @@ impl World {
             deferred: Vec::new(),
             woke: 0,
             mounts: disks::Mounts::new(),
+            manual_mounts: BTreeMap::new(),
             busy_disks: 0,
             is_leaving: false,
         });

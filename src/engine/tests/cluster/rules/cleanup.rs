@@ -39,6 +39,8 @@ fn a_move_or_a_drain_leaves_the_group_where_it_was_until_it_is_repeated() {
 fn a_failover_or_a_shutdown_waits_for_fencing() {
     for shuts_down in [false, true] {
         let mut world = world(Fencing::Required);
+        // The takeover must not wait for the long lease that this causes at a shutdown.
+        world.node("h1").cluster.set_stop_times([(name("db"), ms(120_000))].into());
         if shuts_down {
             world
                 .send_event("h1", Event::Request { id: woodward_engine::ReqId(99), request: Request::Leave });

@@ -1,0 +1,196 @@
+//! Keeps a group from starting while another live node has its disk mounted.
+//!
+//! Each node publishes whether it has the disk, with the group's epoch that it had seen before it looked. The
+//! owner starts the group only when the other live nodes have reported for its epoch. No report from before the
+//! assignment can therefore allow a start, and an operator has no record to delete.
+//!
+//! A node that has the disk without running the group is a *holder*. Placement chooses no other node. A node of
+//! an earlier release publishes no report, and is not waited for. A dead node is left to fencing.
+
+use super::machine::Cluster;
+use super::mounts::entry;
+use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
+use super::register::Why;
+use super::{Epoch, Group, Name, Register, View};
+use crate::interface::time::Time;
+
+/// The start of the name of a group's entry. Its text is the epoch, a space, and the mount point if there is one.
+const ENTRY: &str = "check/disk/";
+
+/// What a node has found out about the disks of a group.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct DiskReport {
+    epoch: Epoch,
+    mounted: Option<String>,
+}
+
+impl DiskReport {
+    /// `mounted` is where the host has one of the disks. It must have been looked up after `epoch` was seen.
+    pub fn new(epoch: Epoch, mounted: Option<String>) -> DiskReport {
+        DiskReport { epoch, mounted }
+    }
+}
+
+impl Register {
+    fn disk_report(&self, group: &str, node: &Name) -> Option<DiskReport> {
+        let (epoch, point) = entry(&self.member(node)?.versions, ENTRY, group)?.split_once(' ')?;
+        Some(DiskReport::new(Epoch(epoch.parse().ok()?), (!point.is_empty()).then(|| point.to_owned())))
+    }
+
+    /// Returns where `node` has mounted a disk of a group that it does not run.
+    #[doc(hidden)]
+    pub fn mounted_disk(&self, group: &str, node: &Name) -> Option<String> {
+        self.disk_report(group, node)?.mounted
+    }
+}
+
+impl Placement<'_> {
+    /// Returns a clause if a live node other than `node` is a holder.
+    pub(super) fn disk_held_elsewhere(&self, group: &Group, node: &Name) -> Option<String> {
+        let others = group.nodes.iter().filter(|other| *other != node);
+        let mut live = others.filter(|it| matches!(self.presence(it), Presence::Alive | Presence::Doubtful));
+
+        live.find_map(|other| {
+            Some(format!("{} is mounted on {other}", self.register.mounted_disk(&group.name, other)?))
+        })
+    }
+
+    /// Returns a clause if a standby is a holder. That rules out every planned move, also to the holder, whose
+    /// cache lacks what the owner has written.
+    pub(super) fn disk_held_by_standby(&self, group: &Group) -> Option<String> {
+        self.disk_held_elsewhere(group, self.node_of(&group.name)?)
+    }
+}
+
+impl View {
+    /// Returns a clause if a group that has not started is waiting for a holder, or for the report of a node.
+    #[doc(hidden)]
+    pub fn disk_wait(&self, group: &Group) -> Option<String> {
+        let placement = self.placement();
+        let (epoch, owner) = self.register.owner(&group.name)?;
+        let Some(node) = &owner.node else {
+            return group.nodes.iter().find_map(|node| placement.disk_held_elsewhere(group, node));
+        };
+        if self.register.state(&group.name).is_some_and(|state| state.epoch == epoch) {
+            return None;
+        }
+
+        let is_late = |other: &&Name| {
+            *other != node
+                && placement.presence(other) == Presence::Alive
+                && self.register.disk_report(&group.name, other).is_some_and(|report| report.epoch != epoch)
+        };
+        match group.nodes.iter().find(is_late) {
+            Some(other) => Some(format!("{other} has not reported whether it has mounted the disk")),
+            None => placement.disk_held_elsewhere(group, node),
+        }
+    }
+}
+
+impl Cluster {
+    /// Sets this node's report, or `None` if the group has no disk. Call it whenever the group's epoch or the mounts
+    /// have changed. Before the first event, the default report makes the other nodes wait for a real one.
+    #[doc(hidden)]
+    pub fn report_disk(&mut self, group: &Name, mut report: Option<DiskReport>) {
+        let Some(i) = self.group_index(group) else { return };
+        let local = &mut self.local_groups[i];
+
+        // The group's own mount must not look like a holder's just after a handover.
+        if report.as_ref().is_some_and(|report| local.seen > Epoch(0) && report.epoch <= local.seen) {
+            report = Some(DiskReport::default());
+        }
+        self.dirty |= local.disk != report;
+        local.disk = report;
+    }
+
+    pub(super) fn disk_entries(&self) -> Vec<(Name, Name)> {
+        let mut entries = Vec::new();
+        for (group, local) in self.config.groups.iter().zip(&self.local_groups) {
+            if let Some(DiskReport { epoch, mounted }) = &local.disk {
+                let text = format!("{} {}", epoch.0, mounted.as_deref().unwrap_or_default());
+                entries.push((format!("{ENTRY}{}", group.name).into(), text.into()));
+            }
+        }
+        entries
+    }
+
+    /// A restored store may not know a node, or take it for gone, so all nodes get time to join it.
+    pub(super) fn expect_disk_reports_after_restore(&mut self) {
+        if self.outdated_revision.is_some() {
+            for local in self.local_groups.iter_mut().filter(|local| local.disk.is_some()) {
+                local.awaits_all_reports_until = Some(self.now + self.config.timing.wait * 2);
+            }
+        }
+    }
+
+    /// Returns whether the other nodes let a group start under `epoch`, and otherwise schedules another check.
+    pub(super) fn is_disk_free(&mut self, i: usize, epoch: Epoch) -> bool {
+        let mut others = self.config.groups[i].nodes.iter().filter(|node| **node != self.config.me);
+        let must_wait = others.any(|node| self.may_hold_disk(i, node, epoch));
+        if must_wait {
+            self.wake_at(self.now + self.config.timing.beat);
+        }
+        !must_wait
+    }
+
+    fn may_hold_disk(&self, i: usize, node: &Name, epoch: Epoch) -> bool {
+        let report = self.register.disk_report(&self.config.groups[i].name, node);
+        let is_live = matches!(self.presence(node), Presence::Alive | Presence::Doubtful);
+
+        match report {
+            Some(DiskReport { mounted: Some(_), .. }) if is_live => true,
+            Some(report) if is_live && report.epoch == epoch => false,
+            // During a pause, a node that has died counts as live for hours.
+            Some(_) if is_live && !(self.current_pause().is_some() && self.is_unresponsive(node)) => true,
+            _ => self.rejoin_deadline(i, node).is_some_and(|deadline| self.now < deadline),
+        }
+    }
+
+    /// Returns until when a node without a current report may be about to join. After an outage of the store,
+    /// the nodes return at slightly different times.
+    fn rejoin_deadline(&self, i: usize, node: &Name) -> Option<Time> {
+        let group = &self.config.groups[i].name;
+        let (_, owner) = self.register.owner(group)?;
+        let was_taken_over = owner.from.as_ref() == Some(node) && matches!(owner.why, Why::Dead { .. });
+        if was_taken_over || self.register.is_off(node) {
+            return None;
+        }
+
+        let after_restore = self.local_groups[i].awaits_all_reports_until;
+        if self.presence(node) == Presence::Silent && self.register.disk_report(group, node).is_some() {
+            return after_restore.max(Some(self.active_term()?.since + self.config.timing.wait / 2));
+        }
+        after_restore
+    }
+
+    /// Returns the next owner of a group that is assigned to this node and waits for its disk, with the reason.
+    /// That is the holder if it may run the group, or no node if an operator has stopped the group.
+    pub(super) fn handover_for_disk(&self, i: usize, placement: &Placement) -> Option<(Option<Name>, Why)> {
+        let (group, local) = (&self.config.groups[i], &self.local_groups[i]);
+        let epoch = self.owned_epoch(i)?;
+        let mut others = group.nodes.iter().filter(|node| **node != self.config.me);
+        if !others.any(|node| self.may_hold_disk(i, node, epoch)) {
+            return None;
+        }
+        if let Some(why) = self.requested_stop(&group.name) {
+            return (!local.cleanup.is_pending).then_some((None, why));
+        }
+
+        let clause = placement.disk_held_elsewhere(group, &self.config.me)?;
+        let holder = match self.way_back(i, placement) {
+            Some(origin) if placement.disk_held_elsewhere(group, origin).is_none() => origin.clone(),
+            _ if self.register.maintenance().is_some() => return None,
+            _ => match placement.place(group, PlacementOptions::default()) {
+                PlacementResult::On(node) => node,
+                PlacementResult::WaitsFor(_) | PlacementResult::NoEligibleNode(_) => return None,
+            },
+        };
+
+        let is_current = self.register.disk_report(&group.name, &holder)?.epoch == epoch;
+        let is_first = self.register.owner(&group.name)?.1.why == Why::First;
+        let why = if is_first { Why::First } else { Why::Rollback(clause) };
+        (is_current && local.cleanup.is_done()).then_some((Some(holder), why))
+    }
+}
