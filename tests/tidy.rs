@@ -50,6 +50,7 @@ const MODULES: &[&str] = &[
     "daemon",
     "tools::operations",
     "tools::pacemaker",
+    "tools::mount",
     "tools::systemd",
     "tools::container",
     "tools::chaos",

@@ -11,9 +11,11 @@ use crate::os::failover::net::Presence;
 use crate::os::{ExitStatus, TreeGroup, clock};
 use crate::plan::ChildPath;
 use crate::plan::container::is_internal_hook;
-use crate::plan::mounts::{Words, directory_after_stop};
+use crate::plan::mounts::proxy::{cleanup_label, unmount_target};
+use crate::plan::mounts::{directory_after_stop, disks_released_by, unmounted_by};
 use crate::runtime::command;
-use crate::runtime::hosts::groups::pending_hooks::{self, PendingHooks};
+use crate::runtime::hosts::groups::failed_hooks;
+use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
 use crate::util::sort::StableSort;
 
 /// Runs all pending hooks of a group, in reverse order of its tree file.
@@ -43,7 +45,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                 let gate = confine(means, directory.as_ref().filter(|_| has_gate))?;
                 let (mut program, additions) = hooks.late_program(&format!("{name}/hook"), worker, hook);
                 program.working_directory = directory_after_stop(hook, worker);
-                let unmounted = Words::of(hook, worker).unmounted();
+                let unmounted = unmounted_by(hook, worker);
                 let _closed = means.dispatcher.record().close_logs_below(&unmounted).await;
 
                 let timeout = deadline.since(clock::now());
@@ -58,20 +60,30 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
             let result = attempt.await;
             let declared = worker.map_or(&[][..], |worker| &worker.after_stop).iter().enumerate();
             let own = declared.filter(|(_, hook)| !is_internal_hook(hook)).nth_back(hooks.commands.len() - 1);
-            let failure = result.as_ref().err().map(|why| format!("after_stop {}: {why}", hook[0]));
-            pending_hooks::record_result(
-                &means.run,
-                &hooks.path,
-                own.map_or(0, |(at, _)| at),
-                failure.as_deref(),
-            );
+            let index = own.map_or(0, |(at, _)| at);
 
             if let Err(why) = result {
-                let why = crate::util::secrets::hide(&plan.secrets, &why);
-                let text = format!("the after_stop hook {} failed after the lease expired: {why}", hook[0]);
+                let failure = format!("{}: {why}", cleanup_label(hook));
+                let disks = disks_released_by(hook, worker.unwrap_or(&Default::default()));
+                failed_hooks::record_failure(&means.run, &hooks.path, index, &failure, disks);
+
+                let text = if unmount_target(hook).is_some() {
+                    // The hooks of a disk could take the device away from under its file system.
+                    hooks.commands.truncate(1);
+                    failure
+                } else {
+                    format!("the after_stop hook {} failed after the lease expired: {why}", hook[0])
+                };
                 let record = means.dispatcher.record();
-                record.note(&hooks.path, hooks.generation, "hook_failed", text);
+                record.note(
+                    &hooks.path,
+                    hooks.generation,
+                    "hook_failed",
+                    crate::util::secrets::hide(&plan.secrets, &text),
+                );
                 record.keep();
+            } else {
+                failed_hooks::record_success(&means.run, &hooks.path, index);
             }
 
             hooks.commands.remove(0);

@@ -25,8 +25,8 @@ use crate::util::task::spawn;
 const FIRST_CHECK: Duration = Duration::from_secs(10);
 /// The interval between two checks while all agents work.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30 * 60);
-/// The interval between two checks while an agent fails.
-const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
+/// The longest interval between two checks while an agent fails.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 /// How long an agent may take to respond. It is short because an operator may be waiting.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -72,6 +72,12 @@ struct Round {
 }
 
 impl Round {
+    /// Brings the next round forward for an agent that has been failing `since` that time. The delay grows, so that
+    /// a short outage is soon over, and a device is not sent a wrong password every few seconds for days.
+    fn retry(&mut self, now: Time, since: Time) {
+        self.next = self.next.min(now + (now.since(since) / 4).min(MAX_RETRY_DELAY));
+    }
+
     /// Returns whether another round is due, because its time has come or because a node or an agent is new.
     fn is_due(&self, now: Time, nodes: &[Name], agents: &[Agent]) -> bool {
         now >= self.next
@@ -102,12 +108,15 @@ impl AgentChecks {
     /// Checks all agents periodically, forever.
     pub(super) async fn run(self) {
         let mut round = Round::default();
+        let mut failing_since = None;
         loop {
             sleep(FIRST_CHECK).await;
             let nodes = self.live_peers();
             let agents = self.agents();
             if self.latest_results().iter().any(|look| look.fault.is_some()) {
-                round.next = round.next.min(clock::now() + RETRY_DELAY);
+                round.retry(clock::now(), *failing_since.get_or_insert_with(clock::now));
+            } else {
+                failing_since = None;
             }
             if !round.is_due(clock::now(), &nodes, &agents) {
                 continue;
@@ -233,6 +242,16 @@ mod tests {
         );
         assert!(describe_changes(&ill, &ill).is_empty());
         assert_eq!(describe_changes(&ill, &well), ["fence agent fence_apc passed its check for h2 again"]);
+    }
+
+    #[test]
+    fn a_failed_agent_is_retried_soon_at_first() {
+        for (failing_for, delay) in [(0, 0), (60_000, 15_000), (86_400_000, 300_000)] {
+            let now = Time(failing_for);
+            let mut round = Round { next: now + CHECK_INTERVAL, ..Round::default() };
+            round.retry(now, Time(0));
+            assert_eq!(round.next, Time(failing_for + delay));
+        }
     }
 
     #[test]

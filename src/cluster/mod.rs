@@ -42,6 +42,7 @@ mod compat;
 mod conditions;
 mod deaths;
 pub(crate) mod deferral;
+mod disks;
 pub(crate) mod failsafe;
 pub mod fence;
 pub(crate) mod guard;

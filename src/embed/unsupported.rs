@@ -4,7 +4,7 @@ use super::BuildError;
 use crate::plan::Plan;
 use crate::plan::container::{self, OWN};
 
-/// Fails if the tree is a failover group, which needs the cluster of a daemon, or has a container or a unit.
+/// Fails if the tree is a failover group, which needs the cluster of a daemon, or has a container, unit or mount.
 /// Their wrappers are commands of the `woodward` program, so starting one would run the host program instead.
 pub(super) fn check(plan: &Plan) -> Result<(), BuildError> {
     let refuse = |path: &str, what: &str| {
@@ -16,6 +16,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), BuildError> {
     }
     for worker in &plan.workers {
         match worker.command.as_slice() {
+            _ if worker.mount.is_some() => return refuse(&worker.path, "a `mount` child"),
             [own, verb, ..] if own == OWN && verb == container::VERB => {
                 return refuse(&worker.path, "a container");
             }

@@ -41,9 +41,11 @@ pub(crate) const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
 /// container runtime.
 const RUNTIME_TASKS: u64 = 512;
 
-/// Returns whether a hook was added by woodward itself, to remove a container or stop a unit.
+/// Returns whether a hook was added by woodward itself, to remove a container or stop a unit. The unmount
+/// of a `mount` child does not count, because it has the timeout and the consequences of a user's hook.
 pub(crate) fn is_internal_hook(command: &[String]) -> bool {
     command.first().is_some_and(|program| program == OWN)
+        && super::mounts::proxy::unmount_target(command).is_none()
 }
 
 /// A container runtime.

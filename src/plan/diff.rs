@@ -97,6 +97,8 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         step_environment: _,
         passes: _,
         failsafe: _,
+        mount: _,
+        tree_has_mounts: _,
         bound,
     } = old;
 
@@ -280,7 +282,8 @@ impl ChangeList {
             self.push(true, "schedule", Effect::Restart);
         }
         self.service(old.unit != new.unit, "unit");
-        let has_command = old.unit.is_none() && externals == (None, None);
+        self.service(old.mount != new.mount, "mount");
+        let has_command = old.unit.is_none() && old.mount.is_none() && externals == (None, None);
         let key = if old.container.is_some() || new.container.is_some() { "container" } else { "command" };
         let differ = |old: &[String], new: &[String]| old != new && !differ_in_limits(old, new);
         self.service(

@@ -99,6 +99,8 @@ impl Plan {
                 // A container has its own PID namespace, and `contain` makes sure that it dies with the
                 // keeper.
                 Bound::Namespace if worker.container.is_some() => Bound::Keeper,
+                // A mount in a namespace of its own would be invisible to the services.
+                Bound::Namespace if worker.mount.is_some() => Bound::Keeper,
                 _ => bound,
             };
         }
@@ -152,6 +154,11 @@ pub struct WorkerPlan {
     /// The systemd unit that this service controls. `command` is then a proxy for the unit; see
     /// `tree/service/unit.rs`.
     pub unit: Option<String>,
+    /// The mount point, if the child is a file system. `command` is then a proxy for it, and the first `after_stop`
+    /// hook unmounts it.
+    pub mount: Option<PathBuf>,
+    /// Whether any child of the tree has `mount`. No command or script is then searched for mounts.
+    pub tree_has_mounts: bool,
     /// The container that the service runs in. `command` is then the wrapper that runs it; see [`container`].
     pub container: Option<Arc<container::Container>>,
     /// The program and its arguments. In a template, they still contain `${arg.name}`.

@@ -4,6 +4,8 @@
 pub(crate) mod chaos;
 #[cfg(feature = "full")]
 pub(crate) mod container;
+#[cfg(feature = "full")]
+mod mount;
 #[cfg_attr(not(feature = "full"), allow(dead_code))]
 pub(crate) mod operations;
 #[cfg(feature = "full")]

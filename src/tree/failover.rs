@@ -34,7 +34,7 @@ pub(super) fn warn_about_lasting_steps(report: &mut Report, tree: &Table, worker
             worker.path
         );
         report.warning(entry.key_span, message).hint(
-            "use a service with `command = \"sleep infinity\"`, which mounts in `before_start` and unmounts in `after_stop`",
+            "for a disk, use a child with `mount`; otherwise use `before_start` and `after_stop` of a service",
         );
     }
 }

@@ -484,6 +484,10 @@ fn plan_root(
         reader.workers.iter_mut().for_each(|worker| worker.failsafe = failsafe);
     }
 
+    let has_mounts = reader.workers.iter().any(|worker| worker.mount.is_some());
+    reader.workers.iter_mut().for_each(|worker| worker.tree_has_mounts = has_mounts);
+    reader.mount_keys.check(&mut reader.vars.report, &root, &reader.workers, failover.as_ref());
+
     let seed = jitter_seed(&[&id, &options.host]);
     let tree = spec::Tree { id: id.into(), root, shutdown: settings.duration("shutdown"), seed };
     Some((tree, failover, settings.commands("before_apply")))

@@ -132,6 +132,8 @@ pub(super) fn needs_daemon(plan: &WorkerPlan) -> Option<&'static str> {
         Some(
             "it has `health.memory`, and systemd cannot restart a service in an orderly way at a memory mark",
         )
+    } else if plan.mount.is_some() {
+        Some("it has `mount`, and a mount unit can neither run hooks nor prove an unmount")
     } else if has_watchdog && plan.probing().reports_only {
         Some(
             "its watchdog has `action = \"report\"`, and systemd cannot report a missed deadline without a kill",

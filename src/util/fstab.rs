@@ -1,5 +1,5 @@
-//! Finds *bare* mount points: those that fstab(5) names, and on which nothing is mounted. Whatever is written
-//! below one goes to the wrong disk, and is hidden by the mount later.
+//! Reads fstab(5), and finds *bare* mount points: those that it names, and on which nothing is mounted. Whatever is
+//! written below one goes to the wrong disk, and is hidden by the mount later.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
@@ -20,10 +20,48 @@ pub(crate) struct MountPoint {
     pub(crate) path: PathBuf,
     /// Whether the line has the option `noauto`, so that a program or an operator is expected to mount it.
     pub(crate) is_noauto: bool,
+    /// The device, tag, image, directory or remote file system.
+    pub(crate) source: PathBuf,
+    file_system: String,
+    options: String,
     line: usize,
 }
 
 impl MountPoint {
+    pub(crate) fn has_option(&self, name: &str) -> bool {
+        self.options.split(',').any(|option| option == name)
+    }
+
+    /// Returns the two parts of a source such as `LABEL=data`.
+    pub(crate) fn tag(&self) -> Option<(&str, &str)> {
+        let (tag, value) = self.source.to_str()?.split_once('=')?;
+        ["LABEL", "UUID", "PARTLABEL", "PARTUUID", "ID"]
+            .contains(&tag)
+            .then(|| (tag, value.trim_matches('"')))
+    }
+
+    /// Returns whether the source is a file, which gets a loop device.
+    pub(crate) fn is_image(&self) -> bool {
+        let is_file = self.source.is_absolute() && !self.source.starts_with("/dev");
+        is_file
+            && !self.has_option("bind")
+            && !self.has_option("rbind")
+            && !mounts::is_for_several_hosts(&self.file_system)
+    }
+
+    /// Returns whether several hosts can mount the file system at once. A disk on iSCSI has `_netdev` too.
+    pub(crate) fn is_shareable(&self) -> bool {
+        let is_disk = self.source.starts_with("/dev") || self.tag().is_some() || self.is_image();
+        let is_remote = self.has_option("_netdev") || self.source.to_string_lossy().contains(":/");
+
+        mounts::is_for_several_hosts(&self.file_system) || self.has_option("ro") || is_remote && !is_disk
+    }
+
+    /// Returns the line with the mount point as the mount table would have it.
+    pub(crate) fn resolved(self) -> MountPoint {
+        MountPoint { path: resolve(&self.path), ..self }
+    }
+
     /// Returns where the mount point is named, such as `line 3 of /etc/fstab`.
     pub(crate) fn place(&self) -> String {
         format!("line {} of {FSTAB}", self.line)
@@ -42,22 +80,44 @@ pub(crate) fn mount_points() -> Vec<MountPoint> {
     parse(&fs::read(FSTAB).unwrap_or_default())
 }
 
+/// Like [`mount_points`], but with the line of the root file system.
+#[cfg(feature = "full")]
+pub(super) fn lines() -> Vec<MountPoint> {
+    parse_lines(&fs::read(FSTAB).unwrap_or_default())
+}
+
+/// Returns the [resolved](MountPoint::resolved) line for a mount point.
+pub(crate) fn line_of(point: &Path) -> Option<MountPoint> {
+    let lines = mount_points();
+    // Resolving the other lines could wait for a file server.
+    if let Some(line) = lines.iter().find(|line| line.path == point) {
+        return Some(line.clone().resolved());
+    }
+
+    let point = resolve(point);
+    lines.into_iter().map(MountPoint::resolved).find(|line| line.path == point)
+}
+
 pub(crate) fn parse(table: &[u8]) -> Vec<MountPoint> {
+    let mut lines = parse_lines(table);
+    lines.retain(|line| line.path.parent().is_some());
+    lines
+}
+
+fn parse_lines(table: &[u8]) -> Vec<MountPoint> {
     let parse_line = |(line, number): (&[u8], usize)| {
         let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
         let (source, path) = (fields.next()?, mounts::unescape(fields.next()?));
-        let is_unused = source.starts_with(b"#") || matches!(fields.next(), Some(b"swap" | b"ignore"));
-        let has = {
-            let options = fields.next().unwrap_or_default();
-            move |name: &[u8]| options.split(|&byte| byte == b',').any(|option| option == name)
-        };
+        let mut text = || String::from_utf8_lossy(fields.next().unwrap_or_default()).into_owned();
+        let (file_system, options) = (text(), text());
+        if source.starts_with(b"#") || matches!(&*file_system, "swap" | "ignore") || !path.is_absolute() {
+            return None;
+        }
 
-        let is_noauto = has(b"noauto") && !has(b"x-systemd.automount");
-        (!is_unused && path.is_absolute() && path.parent().is_some()).then_some(MountPoint {
-            path,
-            is_noauto,
-            line: number,
-        })
+        let source = mounts::unescape(source);
+        let mut point = MountPoint { path, is_noauto: false, source, file_system, options, line: number };
+        point.is_noauto = point.has_option("noauto") && !point.has_option("x-systemd.automount");
+        Some(point)
     };
 
     table.split(|&byte| byte == b'\n').zip(1..).filter_map(parse_line).collect()
@@ -93,7 +153,7 @@ impl BareMounts {
             mounts.iter().any(|mount| mount.point == point.path || covers(mount))
         };
         let unmatched = points.into_iter().filter(|point| !is_mounted(point));
-        let resolved = unmatched.map(|point| MountPoint { path: resolve(&point.path), ..point });
+        let resolved = unmatched.map(MountPoint::resolved);
 
         BareMounts {
             points: resolved.filter(|point| !is_mounted(point)).collect(),
@@ -211,6 +271,27 @@ mod tests {
         let paths = ["/no/a/x", "/no/a/data/x", "/no/a/data/b/x", "/no/c/old", "/no/c/old/d", "/no/c/new"];
         let lines = paths.map(|path| bare.above(Path::new(path)).map(|point| point.line));
         assert_eq!(lines, [Some(2), None, Some(3), Some(4), Some(5), None]);
+    }
+
+    #[test]
+    fn a_network_share_can_be_mounted_twice_but_a_disk_on_the_network_cannot() {
+        let is_shareable = |line: &str| parse(line.as_bytes())[0].is_shareable();
+        for line in [
+            "a:/x /m nfs4 noauto",
+            "//a/x /m cifs noauto",
+            "a: /m fuse.sshfs",
+            "/dev/a /m gfs2",
+            "/dev/a /m xfs ro",
+        ] {
+            assert!(is_shareable(line), "{line}");
+        }
+        for line in [
+            "LABEL=a /m ext4 _netdev,errors=remount-ro",
+            "/dev/rbd0 /m xfs _netdev",
+            "/a.img /m ext4 _netdev",
+        ] {
+            assert!(!is_shareable(line), "{line}");
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Small utilities that every layer may use. They know nothing about trees or processes.
 
 pub(crate) mod atomic_file;
+#[cfg(feature = "full")]
+pub(crate) mod block_devices;
 pub(crate) mod diagnostic;
 pub(crate) mod fstab;
 pub(crate) mod hash;

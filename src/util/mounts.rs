@@ -28,6 +28,11 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
+    #[cfg(feature = "full")]
+    pub(crate) fn is_writable(&self) -> bool {
+        self.options.split(',').chain(self.super_options.split(',')).all(|option| option != "ro")
+    }
+
     /// Returns where `path`, a path inside the file system, appears. Returns `None` if it is not below the
     /// mount's root.
     pub(crate) fn locate(&self, path: &str) -> Option<PathBuf> {
@@ -95,6 +100,18 @@ pub(super) fn visible(mounts: &[Mount]) -> Vec<&Mount> {
     };
 
     mounts.iter().filter(|mount| !is_hidden(mount)).collect()
+}
+
+/// Returns the topmost file system on a mount point. The placeholder of an automount is not one.
+pub(crate) fn at<'a>(mounts: &'a [Mount], point: &Path) -> Option<&'a Mount> {
+    mounts.iter().rfind(|mount| mount.point == point && mount.file_system != "autofs")
+}
+
+/// Returns whether a type is that of a network or cluster file system. FUSE on a disk has the type `fuseblk`.
+pub(crate) fn is_for_several_hosts(file_system: &str) -> bool {
+    const TYPES: &str = "nfs nfs4 cifs smb3 smbfs ceph glusterfs lustre beegfs gpfs afs 9p virtiofs vboxsf davfs sshfs \
+                         fuse gfs2 ocfs2";
+    TYPES.split(' ').any(|known| file_system.split('.').next() == Some(known))
 }
 
 /// Returns the innermost mount point that contains an absolute path, or `/` if there is none.

@@ -23,8 +23,11 @@ directories = ["ROOT/share/db"]
 
 /// Starts the active node, and then the standby without the mount.
 fn pair(etcd: &Etcd, share: &Share, hooks: &str) -> [Bed; 2] {
-    let tree = share.fill(&format!("{GROUP}{hooks}"));
-    let node = |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &tree);
+    pair_with(etcd, share, &share.fill(&format!("{GROUP}{hooks}")))
+}
+
+fn pair_with(etcd: &Etcd, share: &Share, tree: &str) -> [Bed; 2] {
+    let node = |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), tree);
     let owner = node("n0");
     wait_until_on(&owner, "n0");
 
@@ -81,6 +84,7 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
     wait_for_verdict(&owner, "no", "is mounted on this standby too");
 
     share.sh("umount -l share && touch busy");
+    wait_for_verdict(&owner, "yes", "n1 would take over");
     for command in [&["cluster", "move", "g", "n1"][..], &["cluster", "drain", "n0"]] {
         let output = owner.client(command);
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -101,9 +105,85 @@ fn a_move_fails_and_the_group_stays_if_its_disk_cannot_be_unmounted() {
     }
 
     owner.client_ok(&["cluster", "forgive", "g"]);
-    owner.client_ok(&["cluster", "start", "g"]);
+    let refused = owner.client(&["cluster", "start", "g"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("share is mounted on n0"), "{refused:?}");
+    assert!(share.is_untouched());
+
+    share.sh(&format!("nsenter -m -t {} umount ROOT/share", owner.keeper_pid()));
     wait_until_on(&standby, "n1");
     share.sh("mountpoint -q share");
+}
+
+fn with_disk(share: &Share) -> String {
+    share.fill(
+        &GROUP
+            .replace("[[child]]", "isolate = 'pid'\n[[child]]\nid = 'disk'\nmount = 'ROOT/share'\n[[child]]"),
+    )
+}
+
+#[test]
+fn a_group_starts_where_its_disk_is_mounted_but_a_network_share_can_be_anywhere() {
+    for (options, expected) in [("noauto", "n1"), ("_netdev", "n0")] {
+        let etcd = Etcd::with_members(1);
+        let share = Share::new(options);
+        let [owner, _standby] = pair_with(&etcd, &share, &with_disk(&share));
+        wait_for_verdict(&owner, "yes", "n1 would take over");
+
+        owner.client_ok(&["cluster", "stop", "g"]);
+        share.sh("mount ROOT/share");
+        owner.client_ok(&["cluster", "start", "g", "--no-wait"]);
+        wait_until_on(&owner, expected);
+    }
+}
+
+#[test]
+fn a_restore_of_etcd_does_not_hide_a_mount_on_the_standby() {
+    let mut etcd = Etcd::with_members(1);
+    let share = Share::new("noauto");
+    let [owner, _standby] = pair_with(&etcd, &share, &with_disk(&share));
+    wait_for_verdict(&owner, "yes", "n1 would take over");
+    let backup = share.join("backup");
+    etcd.ctl(&["snapshot", "save", backup.to_str().unwrap()]);
+
+    owner.client_ok(&["cluster", "stop", "g"]);
+    owner.client_ok(&["cluster", "start", "g"]);
+    etcd.kill(0);
+    etcd.restore_as_documented(0, &backup);
+    wait_for_text(&owner, &["cluster", "status"], "etcd has lost data");
+
+    share.sh("mount ROOT/share");
+    owner.wait("the confirmation", |bed| bed.client(&["cluster", "confirm", "--etcd"]).status.success());
+    wait_until_on(&owner, "n1");
+}
+
+#[test]
+fn neither_the_share_of_a_job_nor_a_removed_hook_prevents_a_move() {
+    let etcd = Etcd::with_members(1);
+    let share = Share::new("nofail");
+    share.sh("mount ROOT/share");
+    let job = "after_stop = 'false'\n[[child]]\nid = 'job'\nkind = 'oneshot'\nschedule.every = '1h'\ncommand = 'true'";
+    let tree = share.fill(&GROUP.replace("directories", &format!("{job}\ndirectories")));
+    let [owner, standby] = pair_with(&etcd, &share, &tree);
+    wait_for_verdict(&owner, "yes", "n1 would take over");
+
+    owner.client(&["restart", "g/db"]);
+    wait_for_text(&standby, &["cluster", "status"], "cleanup has failed on n0");
+    owner.write("tree.toml", &tree.replace("after_stop = 'false'", ""));
+    owner.client_ok(&["apply"]);
+    owner.client_ok(&["cluster", "move", "g", "n1"]);
+}
+
+#[test]
+fn the_guides_postgresql_loses_no_write_on_ext4_or_xfs() {
+    for file_system in ["ext4", "xfs"] {
+        let mut trial = std::process::Command::new(repository("tests/sites/postgres-disk"));
+        let output = trial.arg(program()).arg(file_system).output().expect("it runs");
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+        );
+    }
 }
 
 #[test]
@@ -234,7 +314,7 @@ fn the_guides_redis_on_a_busy_disk_stays_in_a_move_and_is_fenced_in_a_failover()
         wait_for_heartbeats(&first, "gas01");
 
         let refused = first.client(&["cluster", "move", "cache", "gas02"]);
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("after_stop sh: exit 32"), "{refused:?}");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("target is busy"), "{refused:?}");
         assert!(share.is_untouched());
         assert_eq!(count(&first), "2");
 

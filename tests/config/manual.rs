@@ -8,12 +8,13 @@ use serde_json::Value;
 use crate::support::bed::{Bed, repository};
 
 /// The pages that show complete trees which `woodward run` accepts.
-const PAGES_WITH_TREES: [&str; 9] = [
+const PAGES_WITH_TREES: [&str; 10] = [
     "README.md",
     "docs/concepts/supervision.md",
     "docs/guides/consoles.md",
     "docs/guides/control-systems.md",
     "docs/guides/dependencies-between-hosts.md",
+    "docs/guides/disks.md",
     "docs/guides/failover.md",
     "docs/guides/health-checks.md",
     "docs/guides/scheduled-jobs.md",
@@ -69,7 +70,9 @@ fn the_example_trees_pass_check() {
     let bed = Bed::new();
     for (page, tree) in example_trees() {
         let file = bed.write("example.toml", &tree);
-        let output = bed.command().arg("check").arg(file).output().expect("woodward starts");
+        // `check` would miss the disk in this host's fstab. `plan` finds all other errors.
+        let command = if tree.contains("\nmount ") { "plan" } else { "check" };
+        let output = bed.command().arg(command).arg(file).output().expect("woodward starts");
         assert!(output.status.success(), "{page}:\n{tree}\n{}", String::from_utf8_lossy(&output.stderr));
     }
 }

@@ -5,6 +5,7 @@ mod disks;
 mod hung_mount;
 mod installer;
 mod links;
+mod mount_children;
 pub(crate) mod mount_points;
 mod notify;
 mod sandbox;

@@ -129,7 +129,7 @@ fn wait_for_log(bed: &Bed, share: &Share, file: &str, text: &str) {
 }
 
 /// Returns whether a command succeeded, and everything that it printed.
-fn run(bed: &Bed, arguments: &[&str]) -> (bool, String) {
+pub(super) fn run(bed: &Bed, arguments: &[&str]) -> (bool, String) {
     let output = bed.client(arguments);
     (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
@@ -283,4 +283,34 @@ fn a_hook_that_does_not_mount_writes_nothing_before_the_mount() {
         share.sh("mount ROOT/share");
         bed.wait("the hook to run on the disk", |_| share.join("disk/db").exists());
     }
+}
+
+#[test]
+fn a_hook_may_mount_through_a_library_and_unmount_lazily_from_its_directory() {
+    let share = Share::new("nofail");
+    share.sh("echo 'attach() { mount $1; }' >library");
+    write_program(
+        &share.join("hook"),
+        &share.fill("#!/bin/sh\n. ROOT/library\nattach ROOT/share\ntouch ROOT/share/lock\n"),
+    );
+    let keys = "working_directory = 'ROOT/share'\nbefore_start = 'ROOT/hook'
+        after_stop = [['sh', '-c', 'rm -f lock; umount -fl ROOT/share']]";
+    let bed = Bed::up(&tree(&share, keys));
+    assert!(share.join("disk/lock").exists());
+
+    bed.stop();
+    assert!(share.is_untouched() && !share.join("disk/lock").exists());
+}
+
+#[test]
+fn an_applied_stop_timeout_reaches_the_hooks_of_a_running_service() {
+    let share = Share::new("noauto");
+    let keys = "before_start = 'mount ROOT/share'\nafter_stop = [['sh', '-c', 'sleep 1; umount ROOT/share']]";
+    let bed = start("", &tree(&share, &format!("{keys}\nshutdown = '100ms'")));
+    bed.wait_until_up();
+
+    bed.write("tree.toml", &tree(&share, &format!("{keys}\nshutdown = '1m'")));
+    bed.client_ok(&["apply"]);
+    bed.client_ok(&["stop", "t/a"]);
+    assert!(share.is_untouched());
 }

@@ -155,6 +155,7 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
 
     let summary = summary(&diagnostics);
     let note = plan.as_ref().and_then(|plan| escalation_note(plan, file));
+    let note = note.into_iter().chain(plan.iter().flat_map(mount_notes)).reduce(|all, next| all + &next);
     match &plan {
         Some(plan) => {
             let mut services = pluralize(plan.workers.len() - tasks, "service");
@@ -184,6 +185,35 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
         "note": note.as_deref().map(|note| note.trim_start_matches("note: ").trim_end()),
     });
     Checked { text, json, ok, plan }
+}
+
+/// Returns a note for each service that mounts a file system in a command, with the child to write instead.
+fn mount_notes(plan: &Plan) -> Vec<String> {
+    let lines = crate::util::fstab::mount_points();
+    let is_unfenced = plan.failover.as_ref().is_some_and(|failover| failover.agents.is_empty());
+    let fencing = if is_unfenced { "a disk that moves between nodes also needs `fencing`\n" } else { "" };
+
+    let mut notes = Vec::new();
+    for worker in plan.workers.iter().filter(|worker| worker.supervisord.is_none()) {
+        let mut commands =
+            worker.setup_commands().map(|it| crate::plan::mounts::compat::Words::of(it, worker));
+        let Some(words) = commands.find(|it| it.mount_operand().is_some() || it.has_mounting_library())
+        else {
+            continue;
+        };
+
+        let operand = words.mount_operand().map(PathBuf::from).filter(|it| it.is_absolute() && !it.is_file());
+        let mut named = operand.clone().into_iter().chain(words.paths());
+        let listed = named.find(|path| lines.iter().any(|line| line.path == *path));
+        let point = listed.or(operand).unwrap_or_else(|| "/MOUNT/POINT".into());
+        let note = format!(
+            "note: {} seems to mount a file system; declare it instead, before the services that use it:\n  \
+             [[child]]\n  id    = \"disk\"\n  mount = {point:?}\n{fencing}",
+            worker.path
+        );
+        notes.push(hide(&plan.secrets, &note));
+    }
+    notes
 }
 
 fn severity_name(severity: Severity) -> &'static str {

@@ -395,6 +395,18 @@ impl ClusterProblems {
             return GroupHealth::NoFault(Condition::Unknown);
         }
 
+        let reporter = node.or(owner.map(|owner| &owner.by)).filter(|it| is_alive(view, it));
+        if (node.is_none() || reporter.is_some())
+            && group.nodes.iter().any(|node| !is_out_of_service(view, node))
+            && let Some(clause) = view.disk_wait(group)
+        {
+            let mut finding = texts::waits_for_disk(name, &clause);
+            if let Some(details) = &mut finding.cluster {
+                details.is_delegated = reporter.is_some_and(|it| *it != self.me && group.nodes.contains(it));
+            }
+            return down(finding, REJOIN);
+        }
+
         let Some(node) = node else { return standing_without_node(view, group, owner) };
         if is_alive(view, node) {
             let state = view

@@ -44,9 +44,9 @@ fn classify(obstacle: &Obstacle) -> Option<(String, u64)> {
         Obstacle::OlderWoodward(node) => of("older", node, REBOOT),
 
         Obstacle::Dead(node) => of("dead", node, BRIEF),
-        Obstacle::Lacks { node, group, .. } | Obstacle::NoData { node, group, .. } => {
-            of("lacks", &format!("{node} {group}"), BRIEF)
-        }
+        Obstacle::Lacks { node, group, .. }
+        | Obstacle::NoData { node, group, .. }
+        | Obstacle::DiskMounted { node, group, .. } => of("lacks", &format!("{node} {group}"), BRIEF),
         Obstacle::NoLink { node, .. } => of("link", node, BRIEF),
         Obstacle::CannotFence { victim, .. } => of("fence", victim, BRIEF),
         Obstacle::Ineligible { node, group, .. } => of("ineligible", &format!("{node} {group}"), GENERAL),

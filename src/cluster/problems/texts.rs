@@ -122,6 +122,22 @@ pub(super) fn nowhere(group: &str, from: Option<&str>, cause: String) -> Finding
     with_route(text.until(EventKind::GroupActive, format!("{group} is up again")), from, NO_NODE)
 }
 
+/// Describes a group that must not start, because another node has its disk or may have it.
+pub(super) fn waits_for_disk(group: &str, clause: &str) -> Finding {
+    let text = Text {
+        kind: ProblemKind::GroupBroken,
+        severity: Critical,
+        group,
+        headline: format!("{group} is down on all nodes, because {clause}"),
+        cause: "A second mount would destroy the data on its disk.".to_owned(),
+        advice: format!(
+            "Unmount the disk on that node, and {group} starts by itself. `woodward cluster why {group}` shows why \
+             it does not start there."
+        ),
+    };
+    with_route(text.until(EventKind::GroupActive, format!("{group} is up again")), None, NO_NODE)
+}
+
 /// Describes a group for a node without a lease, which cannot distinguish an outage from its own isolation.
 pub(super) fn unseen(group: &str, me: &str, was_killed: bool) -> Finding {
     let cause = if was_killed {
@@ -245,7 +261,8 @@ pub(super) fn failed_cleanup(group: &str, node: &str, failure: &str, is_down: bo
         cause: format!("{failure}. {node} may still hold the group's disk, so no failback is attempted."),
         advice: format!(
             "Read `woodward logs {group}` on {node}, and fix the hook or its cause. If the group does not run \
-             there, clean up manually. Then run `woodward cluster forgive {group} {node}`."
+             there, clean up manually. Then run `woodward cluster forgive {group} {node}`, with which you \
+             vouch that nothing is left there that another node must not use too."
         ),
     };
     text.until(EventKind::ProblemClosed, format!("the failed cleanup of {group} on {node} no longer counts"))

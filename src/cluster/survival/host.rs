@@ -1,6 +1,8 @@
 //! Checks whether this host has the programs, users and directories that the services of a group need.
 //!
-//! A path below a `noauto` mount point is not checked once a hook or a one-shot has had the chance to mount it.
+//! A path on the disk of a `mount` child is not checked. In a tree without such a child, neither is a path below a
+//! `noauto` mount point once a hook or a one-shot has had the chance to mount it. The file systems that only
+//! scheduled jobs use are not needed.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -8,6 +10,7 @@ use std::time::Duration;
 
 use super::usage::{Host, Usage};
 use crate::plan::container::{Root, is_internal_hook};
+use crate::plan::mounts::{declared_points, mountable_line};
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::plan::{Health, Probe, WorkerPlan, accounts, command_line};
 use crate::tree::named_files::had_files;
@@ -79,6 +82,10 @@ struct Needs<'a> {
     checked: HashSet<Need>,
     /// The `directories` so far, which a start creates.
     created: Vec<&'a Path>,
+    /// The mount points of the `mount` children.
+    declared: Vec<PathBuf>,
+    /// Whether the current service is a scheduled job.
+    is_job: bool,
     /// Whether a hook or a one-shot has run by now.
     may_have_mounted: bool,
     /// Whether the group has a command that could unmount a disk.
@@ -121,8 +128,10 @@ impl<'a> Needs<'a> {
         }
 
         let point = mount.point.display();
-        let is_exclusive =
-            self.may_have_mounted && self.may_unmount && self.host.noauto.contains(&mount.point);
+        let is_exclusive = self.declared.is_empty()
+            && self.may_have_mounted
+            && self.may_unmount
+            && self.host.noauto.contains(&mount.point);
         if is_hung(mount) {
             self.lacks.hung = Some(point.to_string());
             self.report_storage(format!("the file system of {point} does not respond"));
@@ -134,14 +143,21 @@ impl<'a> Needs<'a> {
     /// Returns whether a path can be checked, and reports the mount point above it if that should be mounted.
     fn is_visible(&mut self, path: &Path) -> bool {
         let Some(point) = self.host.bare.above(path) else { return true };
-        if !(point.is_noauto && self.may_have_mounted) {
+        let is_mounted_later = match &self.declared[..] {
+            [] => point.is_noauto && self.may_have_mounted,
+            declared => declared.contains(&point.path),
+        };
+        if !is_mounted_later {
             self.report_storage(format!("{} is not mounted", point.path.display()));
         }
         false
     }
 
     fn add(&mut self, need: Need) {
-        if !self.checked.insert(need.clone()) {
+        let is_on_a_share = |path: PathBuf| {
+            self.host.bare.above(&path).is_some() || self.host.own_mount(&path).is_some_and(has_server)
+        };
+        if self.is_job && need.path().is_some_and(is_on_a_share) || !self.checked.insert(need.clone()) {
             return;
         }
 
@@ -189,7 +205,9 @@ impl<'a> Needs<'a> {
     fn add_directories(&mut self, worker: &'a WorkerPlan) {
         self.created.extend(worker.directories.iter().map(PathBuf::as_path));
         for directory in worker.awaited_directories() {
-            let clause = if self.is_visible(directory) {
+            let clause = if self.is_job {
+                None
+            } else if self.is_visible(directory) {
                 self.add_mount(directory);
                 self.lacks.data = self.lacks.data.take().or_else(|| self.usage.check_data(directory));
                 self.usage.check_directory(worker, directory, self.host)
@@ -208,6 +226,13 @@ impl<'a> Needs<'a> {
     }
 
     fn add_worker(&mut self, worker: &'a WorkerPlan) {
+        self.is_job = worker.schedule.is_some();
+        if let Some(point) = &worker.mount
+            && let Err(error) = mountable_line(point)
+        {
+            self.report_storage(format!("{} cannot be mounted: {error}", point.display()));
+        }
+
         let identity = &worker.identity;
         identity.user.iter().for_each(|user| self.add(Need::User(user.clone())));
         let groups = identity.group.iter().chain(&identity.supplementary_groups);
@@ -251,14 +276,15 @@ impl<'a> Needs<'a> {
     }
 }
 
+fn has_server(mount: &Mount) -> bool {
+    ["nfs", "cifs", "smb", "fuse", "ceph", "9p", "lustre"].iter().any(|it| mount.file_system.starts_with(it))
+}
+
 /// Returns whether the server of a file system does not answer. Unlike `stat`, `statvfs` is not cached.
 fn is_hung(mount: &Mount) -> bool {
-    let has_server = ["nfs", "cifs", "smb", "fuse", "ceph", "9p", "lustre"]
-        .iter()
-        .any(|it| mount.file_system.starts_with(it));
     let ask = |point: &Path| nix::sys::statvfs::statvfs(point).map(drop).map_err(std::io::Error::from);
 
-    has_server
+    has_server(mount)
         && hang::within(&mount.point, SERVER_TIMEOUT, ask).is_err_and(|error| hang::is_unanswered(&error))
 }
 
@@ -289,11 +315,10 @@ pub(super) fn lacks(workers: &[WorkerPlan], host: &Host, usage: &Usage) -> Lacks
         usage,
         checked: HashSet::new(),
         created: Vec::new(),
+        declared: declared_points(workers),
+        is_job: false,
         may_have_mounted: false,
-        may_unmount: workers
-            .iter()
-            .flat_map(|it| it.after_stop.iter().chain(&it.stop.command))
-            .any(|it| !is_internal_hook(it)),
+        may_unmount: workers.iter().any(|worker| worker.cleanup_commands().next().is_some()),
         mounts: HashSet::new(),
         lacks: Lacks::default(),
     };

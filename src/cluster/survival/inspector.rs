@@ -209,14 +209,15 @@ fn check_groups(
         let starts_empty = lacks.is_empty() && data.is_some();
         lacks.extend(data);
 
-        let unmounted = dispatcher.states().within(name).find_map(|child| match child.cause() {
+        // A scheduled job can wait or fail without taking the services away.
+        let states = dispatcher.states();
+        let services = || states.within(name).filter(|child| child.job.is_none());
+        let unmounted = services().find_map(|child| match child.cause() {
             Some(Cause::DeviceMissing { device, is_mount: true }) => Some(device.clone()),
             _ => None,
         });
 
-        let is_failing = dispatcher
-            .states()
-            .within(name)
+        let is_failing = services()
             .any(|child| child.cause().is_some_and(Cause::is_failure) && !child.works(Moment::now()));
 
         groups.insert(

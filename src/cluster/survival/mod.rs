@@ -150,6 +150,10 @@ pub(super) fn is_active_here(view: &View, group: &Name) -> bool {
 
 /// Returns the obstacle that a node has found on its own host, if any.
 pub(super) fn lack_of(register: &Register, group: &Name, node: &Name) -> Option<Obstacle> {
+    if let Some(point) = register.mounted_disk(group, node) {
+        return Some(Obstacle::DiskMounted { node: node.clone(), group: group.clone(), point });
+    }
+
     let published = Published::of(register, node);
     let what = published.lacks(group).filter(|what| !what.is_empty())?.to_owned();
     let starts_empty = published.starts_empty(group);

@@ -45,6 +45,12 @@ pub(crate) enum Obstacle {
         group: Name,
         what: String,
     },
+    /// The standby has mounted a disk of the group.
+    DiskMounted {
+        node: Name,
+        group: Name,
+        point: String,
+    },
     /// The group would start on an empty directory.
     NoData {
         node: Name,
@@ -124,6 +130,9 @@ impl Obstacle {
                 format!("the release on {node} has failed, and {other} has a different release")
             }
             Obstacle::Lacks { node, group, what } => format!("{node} cannot start {group}: {what}"),
+            Obstacle::DiskMounted { node, group, point } => {
+                format!("{node} has the disk of {group}: {point} is mounted on this standby too")
+            }
             Obstacle::NoData { node, group, what } => {
                 format!("{node} would start {group} without its data: {what}")
             }
@@ -181,7 +190,10 @@ impl Obstacle {
             Obstacle::FailedRelease { node, group, .. } => format!(
                 "Run `woodward why {group}` on {node}. If the release is at fault, run `woodward rollback {group} -H {node}`."
             ),
-            Obstacle::Lacks { node, .. } => format!("Mount, install or create what is missing on {node}, or free what is in use."),
+            Obstacle::Lacks { node, .. } => format!("On {node}, provide what is missing, or release what a standby must not use."),
+            Obstacle::DiskMounted { node, point, .. } => format!(
+                "Unmount {point} on {node} at once. If both nodes could write to it, stop the group and check the file system."
+            ),
             Obstacle::NoData { node, .. } => format!(
                 "Add the file system to /etc/fstab on {node}, and mount it. Create the directory only if {node} is \
                  meant to use a disk of its own."

@@ -45,7 +45,7 @@ pub(in crate::cluster) struct Usage {
 pub(super) struct Host {
     pub(super) bare: BareMounts,
     mounts: Vec<Mount>,
-    /// The mount points that fstab leaves to a program or an operator.
+    /// The mount points of the disks that fstab leaves to a program or an operator.
     pub(super) noauto: Vec<PathBuf>,
     listeners: Listeners,
     network: String,
@@ -56,7 +56,8 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn read(trees: HashMap<String, bool>) -> Host {
         let namespace = fs::read_link("/proc/self/ns/net").unwrap_or_default();
-        let noauto = fstab::mount_points().into_iter().filter(|point| point.is_noauto);
+        let noauto =
+            fstab::mount_points().into_iter().filter(|point| point.is_noauto && !point.is_shareable());
 
         Host {
             bare: BareMounts::read(),
@@ -76,10 +77,6 @@ impl Host {
 
         self.mounts.iter().rfind(|mount| mount.point == point && !is_common)
     }
-}
-
-fn is_writable(mount: &Mount) -> bool {
-    mount.options.split(',').chain(mount.super_options.split(',')).all(|option| option != "ro")
 }
 
 /// Returns the TCP address of a service's first socket, or else of its probe.
@@ -130,7 +127,7 @@ impl Usage {
             for directory in worker.awaited_directories() {
                 let mount = host.own_mount(directory).filter(|_| hang::stat(directory).is_ok());
                 let Some(mount) = mount.filter(|_| usage.directories.len() < MAX_ENTRIES) else { continue };
-                usage.directories.insert(directory.display().to_string(), is_writable(mount));
+                usage.directories.insert(directory.display().to_string(), mount.is_writable());
                 usage.users.extend(worker.identity.user.as_ref().and_then(|it| Some((it.clone(), uid(it)?))));
             }
 
@@ -181,7 +178,7 @@ impl Usage {
 
         let is_written = worker.working_directory.as_deref() != Some(directory)
             || worker.directories.iter().any(|listed| listed == directory);
-        if is_written && is_writable_there && host.own_mount(directory).is_some_and(|it| !is_writable(it)) {
+        if is_written && is_writable_there && host.own_mount(directory).is_some_and(|it| !it.is_writable()) {
             return Some(format!("the file system of {name} is read-only"));
         }
 

@@ -11,7 +11,9 @@ use crate::cluster::shutdown::stop_times;
 use crate::cluster::store::Snapshot;
 use crate::os::clock;
 use crate::os::failover::lease::{LeaseEvent, Refusal};
-use crate::runtime::hosts::groups::{Happening, News, pending_hooks};
+use crate::plan::ChildPath;
+use crate::plan::mounts::uses_undeclared_disk;
+use crate::runtime::hosts::groups::{Happening, News, failed_hooks};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
 use crate::util::task::boxed;
@@ -39,7 +41,15 @@ impl Task {
 
     /// Passes on to the engine what a group has left on this host, and returns the hook that has failed.
     pub(super) fn read_cleanup(&mut self, group: &Name) -> Option<String> {
-        let failure = pending_hooks::failure(&self.runner_context.run, group).map(|why| {
+        let current = std::cell::LazyCell::new(|| self.dispatcher.plan_of(group));
+        let is_obsolete = |path: &str, hook: usize| {
+            let Some(plan) = &*current else { return false };
+            let planned = ChildPath::new(path).planned();
+            let exists =
+                plan.workers.iter().any(|worker| worker.path == planned && hook < worker.after_stop.len());
+            !exists && !uses_undeclared_disk(&plan.workers)
+        };
+        let failure = failed_hooks::failure(&self.runner_context.run, group, is_obsolete).map(|why| {
             let plans = self.dispatcher.plan_headers();
             let plan = plans.iter().find(|plan| *plan.tree.id == **group);
             crate::util::secrets::hide(plan.map_or(&[][..], |plan| &plan.secrets[..]), &why)
@@ -68,7 +78,14 @@ impl Task {
             _ => true,
         };
         let is_heartbeat = matches!(&event, Event::Changed { changes, .. } if changes.iter().all(|(key, _)| matches!(key, Key::Beat(_))));
+        let changes_owner = match &event {
+            Event::Changed { changes, .. } => changes.iter().any(|(key, _)| matches!(key, Key::Owner(_))),
+            _ => true,
+        };
         self.handle_event(event);
+        if changes_owner {
+            self.disks_outdated.notify_one();
+        }
         if changes_state {
             self.note_troubled_groups();
         }
@@ -156,6 +173,7 @@ impl Task {
                 self.check_links();
                 self.watch.review(&self.cluster);
                 self.handle_event(Event::Tick);
+                self.disks_outdated.notify_one();
                 self.update_network();
             }
             _ => {

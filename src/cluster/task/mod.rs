@@ -28,12 +28,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
-use tokio::sync::{RwLock, oneshot};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Notify, RwLock, oneshot};
 use tokio::task::{JoinError, JoinSet};
 use woodward_engine::ReqId;
 use woodward_engine::Time;
-use woodward_engine::cluster::{Cluster, Config, Effect, Event, Fact, Name, Sight, Term, Timing, View};
+use woodward_engine::cluster::{
+    Cluster, Config, DiskReport, Effect, Event, Fact, Name, Sight, Term, Timing, View,
+};
 
 use super::deaths::Deaths;
 use super::failsafe::{Failsafe, Statuses};
@@ -51,7 +53,7 @@ use super::state_watch::StateWatch;
 use super::stops::StopsFile;
 use super::survival::inspector::Inspector;
 use super::survival::self_check::SelfCheck;
-use super::{config, deferral, failovers, messages};
+use super::{config, deferral, disks, failovers, messages};
 use crate::cluster::store::{Snapshot, Store};
 use crate::os::failover::lease::{Lease, LeaseEvent};
 use crate::os::{Os, clock};
@@ -59,7 +61,7 @@ use crate::record::Record;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::{Deployment, Releases};
 use crate::runtime::hosts::directory;
-use crate::runtime::hosts::groups::{News, pending_hooks};
+use crate::runtime::hosts::groups::{News, failed_hooks};
 use crate::util::task::boxed;
 
 /// How often links are checked, and addresses between lease renewals. A pause has no renewals.
@@ -91,6 +93,8 @@ pub(super) struct Task {
     pub(super) inspector: Inspector,
     /// What this node publishes about itself.
     self_check: SelfCheck,
+    /// Has the disks checked again, because a group has a new epoch or a new plan.
+    disks_outdated: Arc<Notify>,
     deaths: Deaths,
     pub(super) is_cut_off: Arc<AtomicBool>,
     runners: HashMap<Name, UnboundedSender<RunnerMessage>>,
@@ -150,6 +154,7 @@ impl Task {
             self.view.clone(),
         )));
         self.jobs.spawn(boxed(self.inspector.clone().check_etcd()));
+        let mut disk_reports = self.watch_disks();
         self.publish_releases();
         self.cluster.set_stop_times(stop_times(&self.dispatcher.plans()));
         // An earlier release may have accepted other addresses without using them.
@@ -172,6 +177,9 @@ impl Task {
                 event = self.watch.next() => self.handle_watch(event),
                 Some(news) = self.news.recv() => self.handle_tree_news(news),
                 Some(verdict) = self.trials.verdicts.recv() => self.handle_verdict(verdict),
+                Some(reports) = disk_reports.recv() => {
+                    reports.into_iter().for_each(|(group, report)| self.cluster.report_disk(&group, report));
+                }
                 Some(ask) = asks.recv() => self.handle_request(ask),
                 Some(client) = refreshes.recv() => self.watch.refresh_for(client),
                 Some(done) = self.jobs.join_next() => propagate_panic(done),
@@ -209,6 +217,20 @@ impl Task {
         }
     }
 
+    /// Starts the checks of the disks. Until their first result, any group with a cleanup may have a disk here.
+    fn watch_disks(&mut self) -> UnboundedReceiver<disks::Reports> {
+        for plan in self.dispatcher.plans() {
+            if plan.workers.iter().any(|worker| worker.cleanup_commands().next().is_some()) {
+                self.cluster.report_disk(&Name::from(&*plan.tree.id), Some(DiskReport::default()));
+            }
+        }
+
+        let (sender, reports) = unbounded_channel();
+        let outdated = self.disks_outdated.clone();
+        self.jobs.spawn(boxed(disks::watch(self.dispatcher.clone(), self.view.clone(), outdated, sender)));
+        reports
+    }
+
     /// Passes one input event to the engine and carries out the effects.
     fn handle_event(&mut self, event: Event) {
         let mut effects = std::mem::take(&mut self.effects);
@@ -217,7 +239,7 @@ impl Task {
         let stops = self.stops.get();
         self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
         for group in self.cluster.take_forgiven_cleanups() {
-            pending_hooks::forget_failures(&self.runner_context.run, &group);
+            failed_hooks::forget(&self.runner_context.run, &group);
         }
         if is_memorable {
             self.memorize(&self.cluster.view().register);

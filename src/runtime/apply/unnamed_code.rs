@@ -14,6 +14,7 @@ fn has_unnamed_code(worker: &WorkerPlan) -> bool {
         && !worker.command.is_empty()
         && worker.container.is_none()
         && worker.unit.is_none()
+        && worker.mount.is_none()
         && worker.supervisord.is_none()
 }
 

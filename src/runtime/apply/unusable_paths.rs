@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{Applier, Batch, Purpose, Refused, What};
 use crate::plan::Plan;
-use crate::plan::mounts::{MountCheck, first_bare};
+use crate::plan::mounts::{MountCheck, first_bare, mountable_line};
 use crate::record::events::fact::FactLine;
 use crate::runtime::changes::{Refusal, notice};
 use crate::tree::unusable_paths;
@@ -17,7 +17,7 @@ use crate::util::task::spawn_blocking;
 /// Returns the first error of each service that has one. It blocks on the file system.
 fn errors(plan: &Plan) -> HashMap<String, String> {
     let may_create_files = !plan.before_apply.is_empty()
-        || plan.workers.iter().any(|worker| worker.oneshot && worker.schedule.is_none());
+        || plan.workers.iter().any(|worker| worker.is_step() || worker.mount.is_some());
 
     let mut errors = HashMap::new();
     for worker in &plan.workers {
@@ -29,6 +29,13 @@ fn errors(plan: &Plan) -> HashMap<String, String> {
         let unmounted = unmounted.map(|point| format!("cannot read its `environment_file`: {point}"));
         let error = worker.environment_refusal.clone().or(unmounted).or(first.map(|it| it.to_string()));
         errors.extend(error.map(|error| (worker.path.clone(), error)));
+
+        // The failed start would make the group give up on this node.
+        if let (Some(point), Some(_)) = (&worker.mount, &plan.failover)
+            && let Err(error) = mountable_line(point)
+        {
+            errors.insert(worker.path.clone(), format!("cannot mount {}: {error}", point.display()));
+        }
     }
     errors
 }
@@ -36,7 +43,7 @@ fn errors(plan: &Plan) -> HashMap<String, String> {
 /// Returns a notice for each service that a bare mount point would hinder.
 pub(super) async fn mount_notices(plan: Arc<Plan>) -> Vec<FactLine> {
     let find = move || {
-        let mut check = MountCheck::default();
+        let mut check = MountCheck::new(&plan.workers);
         let mut notices = Vec::new();
         for worker in &plan.workers {
             for (_, message) in check.obstacles(worker) {

@@ -103,6 +103,7 @@ impl Handle {
                 .filter(|it| {
                     it.files.is_empty() && !it.oneshot && it.container.is_none() && it.unit.is_none()
                 })
+                .filter(|it| it.mount.is_none())
                 .filter_map(|it| Some((it.clone(), view.row(&it.path)?.pid?)))
                 .collect();
 

@@ -250,6 +250,7 @@ impl Dispatcher {
         for live in self.live.values().filter(|live| is_within(&live.worker.child.path, id)) {
             let Some(entry) = table.worker(live.key) else { continue };
             let before = live.worker.plan();
+            live.worker.set_shutdown(entry.shutdown);
             if !before.ptr_eq(&entry.plan) {
                 live.worker.replan(entry.plan.clone());
                 if before.resources != entry.plan.resources {

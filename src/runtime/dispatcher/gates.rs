@@ -147,7 +147,7 @@ impl Dispatcher {
 
     /// A restored engine asks again, with the time that is left of a timeout that was postponed by far.
     fn within_own_timeout(&self, generation: Gen, ending: Ending) -> Ending {
-        match (ending, self.live.get(&generation).and_then(|live| live.worker.child.shutdown)) {
+        match (ending, self.live.get(&generation).and_then(|live| live.worker.shutdown())) {
             (Ending::Stop(Some(within)), Some(own)) => Ending::Stop(Some(within.min(own))),
             _ => ending,
         }

@@ -50,6 +50,9 @@ pub struct Args {
     /// Name of the unit
     #[arg(value_name = "UNIT")]
     unit: String,
+    /// Attend to a file system instead; UNIT is its mount point
+    #[arg(long)]
+    mount: bool,
     /// Only stop what is still running of the unit
     #[arg(long)]
     end: bool,
@@ -81,6 +84,9 @@ pub fn run(args: Args) -> ExitCode {
         Ok(runtime) => runtime,
         Err(e) => return Failure::new(Code::TryAgain, format!("cannot run: {e}")).report(),
     };
+    if args.mount {
+        return runtime.block_on(crate::tools::mount::main(args.unit.as_ref(), args.end));
+    }
     let ended = runtime.block_on(async {
         if args.end {
             kill_remaining(&args.unit).await.map(|()| UnitExit::Success)

@@ -11,7 +11,6 @@ use woodward_engine::spec::{self, Exhausted, Kind, Order, Shutdown, Strategy};
 use crate::plan::accounts;
 use crate::plan::background;
 use crate::plan::command_line;
-use crate::plan::mounts::MountCheck;
 use crate::plan::patience;
 use crate::plan::programs::{self, DEFAULT_PATH, Executor};
 use crate::plan::{KillMode, WorkerPlan};
@@ -162,11 +161,6 @@ pub fn worker(
     sandbox::advise(report, settings, plan, mode == Mode::Template);
     if mode != Mode::Template {
         check_host(report, programs, settings, plan);
-        for (key, message) in programs.mounts.obstacles(plan) {
-            report
-                .host_problem(settings.span(key).unwrap_or(span), message)
-                .hint("mount it, or remove that line if it is unused");
-        }
         check_busy(report, programs, settings, plan);
     }
     warn_about_lasting_drain(report, settings, plan);
@@ -378,8 +372,6 @@ pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -
 #[derive(Default)]
 pub struct Programs {
     searches: HashMap<Search, Result<bool, PathBuf>>,
-    /// The mount table is read only once too.
-    mounts: MountCheck,
 }
 
 /// Everything that decides whether a program is found.

@@ -3,6 +3,7 @@
 pub(super) mod access;
 pub(super) mod advice;
 pub(super) mod hints;
+pub(super) mod mounts;
 pub(super) mod paths;
 mod restart_with;
 pub(super) mod rules;

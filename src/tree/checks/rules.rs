@@ -30,7 +30,7 @@ pub struct UnknownSibling {
     pub siblings: Rc<BTreeSet<String>>,
 }
 
-/// Returns whether a child table defines a service. It does if it has `command`, `unit` or `container`.
+/// Returns whether a child table defines a service. It does if it has one of the [`PROGRAM_KEYS`].
 /// Otherwise it is a supervisor if it has any supervisor-only key, and a service with a missing command if it
 /// does not.
 pub fn is_worker(table: &Table) -> bool {
@@ -38,7 +38,7 @@ pub fn is_worker(table: &Table) -> bool {
 }
 
 /// The keys that define what a service runs. A service needs at least one of them.
-pub const PROGRAM_KEYS: [&str; 3] = ["command", "unit", "container"];
+pub const PROGRAM_KEYS: [&str; 4] = ["command", "unit", "container", "mount"];
 
 fn has_program_key(table: &Table) -> bool {
     PROGRAM_KEYS.iter().any(|key| table.has(key))

@@ -56,6 +56,7 @@ pub struct Reader {
     pub(in crate::tree) child_keys: Option<Vec<ChildKeys>>,
     /// The programs that have been looked up on this host.
     pub(in crate::tree) programs: Programs,
+    pub(in crate::tree) mount_keys: crate::tree::checks::mounts::MountKeys,
     /// The paths in the `files` keys of all services.
     pub(in crate::tree) named_paths: BTreeMap<PathBuf, Mention>,
     including: Vec<PathBuf>,
@@ -129,6 +130,7 @@ impl Reader {
             unknown_siblings: Vec::new(),
             child_keys: None,
             programs: Programs::default(),
+            mount_keys: Default::default(),
             named_paths: BTreeMap::new(),
             including: Vec::new(),
             children: 0,

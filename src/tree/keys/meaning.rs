@@ -72,7 +72,7 @@ pub enum PathUse {
     AsService,
     /// woodward only waits for it to exist, and never opens it.
     Watched,
-    /// The container runtime resolves it, after the wrapper has checked it with `safe_path`.
+    /// The container runtime or mount(8) resolves it, after the wrapper has checked it with `safe_path`.
     ByRuntime,
     /// It names tree files, whose author can run commands as woodward's user anyway.
     TreeFile,

@@ -90,7 +90,7 @@ pub fn lines(key: ServiceKey, value: &str) -> String {
 pub fn service(lines: &str) -> String {
     let has = |start: &&str| lines.lines().any(|line| line.starts_with(start));
     let id = if has(&"id =") { "" } else { "id = 'w'\n" };
-    let has_program = ["command =", "unit =", "kind = 'external'"].iter().any(has);
+    let has_program = ["command =", "unit =", "mount =", "kind = 'external'"].iter().any(has);
     let command = if has_program { "" } else { "command = 'sleep 1000'\n" };
     format!("{id}{command}{lines}")
 }

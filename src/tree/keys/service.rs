@@ -144,6 +144,15 @@ pub const WORKER: &[Key] = &[
     )
     .means(Apply::Restart, Unit::Allowed, Container::Conflicts)
     .sample("'woodward-test-absent.service'"),
+    key(
+        "mount",
+        Kind::Path,
+        "",
+        "A mount point of /etc/fstab, instead of a command. The child is up while its file system is mounted.",
+    )
+    .path(PathUse::ByRuntime)
+    .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
+    .sample("'/woodward-test-absent'"),
     key("environment", Kind::Environment, "", "Environment variables of the service.").proved()
         .means(Apply::Restart, Unit::InFile, Container::Inside)
         .sample("{ A = 'b' }"),

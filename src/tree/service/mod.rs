@@ -12,6 +12,7 @@ mod environment_layers;
 pub(super) mod external;
 pub(super) mod health;
 pub(super) mod http_options;
+mod mount;
 pub mod resources;
 pub mod sandbox;
 pub(super) mod schedule;

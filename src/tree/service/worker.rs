@@ -12,6 +12,7 @@ use super::credentials;
 use super::environment::{Environment, EnvironmentKeys, Selection};
 use super::external;
 use super::health;
+use super::mount;
 use super::resources::{self, Resources};
 use super::sandbox::Sandbox;
 use super::schedule;
@@ -45,6 +46,8 @@ pub fn worker(
     level: &Level,
     mode: Mode,
 ) -> (spec::Child, NamedSiblings) {
+    let mount_level = own.has("mount").then(|| mount::level(level));
+    let level = mount_level.as_ref().unwrap_or(level);
     let path = format!("{}/{id}", level.path);
     let context = Context { items: &level.items, id_and_path: Some((id, &path)), mode };
     let own = &*rules::without_supervisor_keys(own);
@@ -93,6 +96,7 @@ pub fn worker(
         contained::read(&settings, &reader.own_environment, &mut reader.environments, &environment);
     let engines = contained.as_ref().map_or(&environment, |(_, engines)| engines);
     let mut plan = build_plan(reader, &settings, path.clone(), oneshot, engines, own.span);
+    mount::read(reader, own, &settings, &mut plan, mode);
     if let Some(program) = program {
         program.apply_to(&mut plan);
     }
@@ -159,7 +163,13 @@ pub fn worker(
     let named = read_siblings(&mut reader.vars, own, &context);
     let key = reader.add_worker(plan);
 
-    let child = specification(id, own, &settings, level.otp, key, &reader.workers[key.0 as usize]);
+    let mut child = specification(id, own, &settings, level.otp, key, &reader.workers[key.0 as usize]);
+    if own.has("mount") {
+        mount::set_timeouts(&mut child, &settings);
+    }
+    if mode != Mode::Template {
+        reader.mount_keys.add(key.0 as usize, &settings);
+    }
     reader.record_keys(|| ChildKeys::new(&path, settings, at.keys, level.otp).with_environment(environment));
     (if is_external { external::specification(child) } else { child }, named)
 }
@@ -354,6 +364,8 @@ fn build_plan(
         after_ready: if lazy { Vec::new() } else { settings.commands("after_ready") },
         after_stop,
         unit,
+        mount: None,
+        tree_has_mounts: false,
         container: None,
         output: output(settings, "output", at),
         raw_output: settings.keyword("output") == Some("raw"),

@@ -18,6 +18,7 @@ const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "ready.service",
     "ready.device",
     "health.memory",
+    "mount",
     "limit.min_uptime",
     "log_overflow",
     "output.keep",

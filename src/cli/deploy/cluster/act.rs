@@ -121,6 +121,9 @@ pub struct MaintenanceArgs {
 }
 
 /// Clear the record that a group gave up or failed to clean up
+///
+/// After a failed cleanup, you vouch that the node has released the group's disk and whatever else its hooks release.
+/// A disk that a live node reports as mounted still keeps the group from starting elsewhere.
 #[derive(clap::Args)]
 pub struct ForgiveArgs {
     /// The failover group
@@ -416,7 +419,10 @@ pub fn forgive(args: &ForgiveArgs) -> Result<Code, Failure> {
     let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
     submit(&member, "forgive", &[("group", Some(&group)), ("node", node.as_deref())], &None)?;
     let nodes = node.unwrap_or_else(|| "every node".to_owned());
-    print_result(&mut member, &args.output, &format!("{group} may run on {nodes} again"))
+    let text = format!(
+        "{group} may run on {nodes} again; if a cleanup had failed, you vouch that its disk is released"
+    );
+    print_result(&mut member, &args.output, &text)
 }
 
 /// Runs `cluster confirm`.

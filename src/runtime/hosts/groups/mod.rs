@@ -13,6 +13,7 @@
 //! supervisor would take the exits for crashes and restart the services.
 
 pub(crate) mod changes;
+pub(crate) mod failed_hooks;
 pub(crate) mod pending_hooks;
 pub mod token;
 

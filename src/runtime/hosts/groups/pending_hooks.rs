@@ -3,8 +3,6 @@
 //! A service's record is written before its first process starts and shrinks as its hooks finish. A record
 //! that remains when no process of the group is left means that the lease expired first, or that the keeper
 //! died. The cluster then runs the hooks.
-//!
-//! A hook that has failed leaves a second file, until it succeeds, the host reboots or the cluster forgives it.
 
 use std::fs;
 use std::io;
@@ -13,12 +11,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::util::atomic_file;
 use crate::util::values::fnv1a;
-
-const FAILURE_EXTENSION: &str = "failed";
 
 /// The hooks that one service has not run yet.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,45 +39,8 @@ impl PendingHooks {
     }
 }
 
-/// Records why the `after_stop` hook with this index has failed, or clears that record.
-pub(crate) fn record_result(run: &Path, path: &str, hook: usize, failure: Option<&str>) {
-    // The run state may be on a disk, where it outlasts the mounts that a hook has left.
-    let contents =
-        failure.map(|why| format!("{path}: {why}\0{}", clock::boot().unwrap_or_default()).into_bytes());
-    // Earlier releases have one file for all hooks of a service.
-    let extension =
-        if hook == 0 { FAILURE_EXTENSION.to_owned() } else { format!("{hook}.{FAILURE_EXTENSION}") };
-
-    if let Err(error) = write(&file(run, path).with_extension(extension), contents) {
-        tracing::warn!(%path, %error, "cannot record the result of an after_stop hook");
-    }
-}
-
-#[cfg(feature = "full")]
-fn failure_files(run: &Path, group: &str) -> impl Iterator<Item = PathBuf> {
-    let files = fs::read_dir(directory(run, group)).into_iter().flatten().flatten().map(|entry| entry.path());
-    files.filter(|file| file.extension().is_some_and(|it| it == FAILURE_EXTENSION))
-}
-
-/// Returns one of the failures of a group since the host has booted.
-#[cfg(feature = "full")]
-pub(crate) fn failure(run: &Path, group: &str) -> Option<String> {
-    let of_this_boot = |contents: String| match contents.rsplit_once('\0') {
-        Some((why, boot)) => (boot == clock::boot().unwrap_or_default()).then(|| why.to_owned()),
-        None => Some(contents),
-    };
-
-    failure_files(run, group).filter_map(|file| of_this_boot(fs::read_to_string(file).ok()?)).min()
-}
-
-#[cfg(feature = "full")]
-pub(crate) fn forget_failures(run: &Path, group: &str) {
-    // A record that stays is only reported again.
-    failure_files(run, group).for_each(|file| drop(fs::remove_file(file)));
-}
-
 /// Replaces a record, or removes it if there are no `contents`.
-fn write(file: &Path, contents: Option<Vec<u8>>) -> io::Result<()> {
+pub(super) fn write(file: &Path, contents: Option<Vec<u8>>) -> io::Result<()> {
     let Some(contents) = contents else {
         return atomic_file::remove_unsynced(file);
     };
@@ -143,12 +101,12 @@ impl PendingHooks {
     }
 }
 
-fn directory(run: &Path, group: &str) -> PathBuf {
+pub(super) fn directory(run: &Path, group: &str) -> PathBuf {
     run.join("after-stop").join(group)
 }
 
 /// The name is an FNV-1a hash, because a service's path can be longer than a file name and the next release
 /// must find the file.
-fn file(run: &Path, path: &str) -> PathBuf {
+pub(super) fn file(run: &Path, path: &str) -> PathBuf {
     directory(run, ChildPath::new(path).tree()).join(format!("{:016x}", fnv1a(path.bytes())))
 }

@@ -9,12 +9,11 @@ impl WorkerState {
     pub(super) fn save_stop_instructions(&self, first_hook: usize) {
         let Some(state) = self.context.tasks.directory() else { return };
         let plan = self.plan();
-        if !StopInstructions::are_needed(&plan, self.child.shutdown) {
+        if !StopInstructions::are_needed(&plan, self.shutdown()) {
             return;
         }
 
-        let mut saved =
-            StopInstructions::new(&self.child.path, self.generation.0, &plan, self.child.shutdown);
+        let mut saved = StopInstructions::new(&self.child.path, self.generation.0, &plan, self.shutdown());
         saved.hooks.drain(..first_hook.min(plan.after_stop.len()));
         for (name, value) in self.identity_variables() {
             saved.environment.retain(|(inherited, _)| inherited != name);

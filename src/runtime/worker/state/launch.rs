@@ -314,7 +314,7 @@ impl WorkerState {
         let directory = &mut Arc::make_mut(&mut program).working_directory;
         match self.step() {
             Step::BeforeStartHook(_) => *directory = directory_before_mount(&self.child.plan),
-            Step::AfterStopHook(_) => *directory = directory_after_stop(command, &self.child.plan),
+            Step::AfterStopHook(_) => *directory = directory_after_stop(command, &self.plan()),
             _ => {}
         }
 

@@ -214,6 +214,8 @@ struct Rare {
     has_container_oom_kill: bool,
     /// Whether a `before_start` hook of a failover group has succeeded, and may have mounted a disk.
     is_prepared: bool,
+    /// The stop timeout from a later apply, if it differs from [`Child::shutdown`].
+    updated_shutdown: Option<Option<Duration>>,
     queue_time: timeouts::QueueTime,
     probe_start: Option<ProbeStart>,
 }
@@ -601,6 +603,18 @@ impl WorkerState {
     pub(in crate::runtime) fn plan(&self) -> WorkerRef {
         let later = self.updated_plan.locked();
         later.as_ref().unwrap_or(&self.child.plan).clone()
+    }
+
+    /// Returns the latest stop timeout, or `None` for no limit.
+    pub(in crate::runtime) fn shutdown(&self) -> Option<Duration> {
+        self.lock().rare.as_ref().and_then(|rare| rare.updated_shutdown).unwrap_or(self.child.shutdown)
+    }
+
+    /// Replaces the stop timeout of a generation that keeps running.
+    pub(in crate::runtime) fn set_shutdown(&self, shutdown: Option<Duration>) {
+        if shutdown != self.shutdown() {
+            self.lock().rare().updated_shutdown = Some(shutdown);
+        }
     }
 
     /// Replaces the plan of a generation that keeps running.

@@ -10,12 +10,15 @@ use woodward_engine::{Exit, Reason};
 use super::{Goal, Helper, Leftovers, MainProcess, Outcome, Readiness, Step, WorkerState};
 use crate::os::{ExitStatus, Hook, Role, Scope, SpawnError, clock};
 use crate::plan::container::{TIDYING, is_internal_hook};
+use crate::plan::mounts::disks_released_by;
+use crate::plan::mounts::proxy::{UnmountError, cleanup_label, unmount_target};
 use crate::plan::outline::{after_stop_timeout, has_after_stop};
 use crate::plan::{KillMode, Probe};
 use crate::record::format;
 use crate::runtime::command;
 use crate::runtime::dispatcher::inbox::Input;
-use crate::runtime::hosts::groups::pending_hooks::{self, PendingHooks};
+use crate::runtime::hosts::groups::failed_hooks;
+use crate::runtime::hosts::groups::pending_hooks::PendingHooks;
 use crate::runtime::worker::{StartError, WorkerEvent, commands, probing};
 
 impl WorkerState {
@@ -381,7 +384,15 @@ impl WorkerState {
             progress.killed = true;
             progress.goal = Goal::Stop;
         }
+        let was_killed_from_outside = progress.goal == Goal::Run
+            && matches!(progress.outcome, Some(Outcome::Ended(Exit::Signal(_) | Exit::Unknown)));
         drop(progress);
+
+        if was_killed_from_outside && self.child.plan.mount.is_some() {
+            // Only the proxy is gone, and the services still use the disk. In a failover group the unmount stays on
+            // record, so it runs if the group stops before the next proxy has started.
+            return Some(Step::Closing);
+        }
         self.begin_after_stop();
         Some(if self.plan().after_stop.is_empty() { Step::Closing } else { Step::AfterStopHook(0) })
     }
@@ -412,7 +423,7 @@ impl WorkerState {
         limit: Option<Duration>,
     ) -> Option<Duration> {
         let own = self.plan().after_stop.iter().any(|command| is_internal_hook(command));
-        let time = self.child.shutdown.map(after_stop_timeout).into_iter().chain(limit).min()?;
+        let time = self.shutdown().map(after_stop_timeout).into_iter().chain(limit).min()?;
         let time = if own { time.max(TIDYING) } else { time };
 
         let began = self.lock().lazy.since;
@@ -441,16 +452,17 @@ impl WorkerState {
             (_, None) => Some(Step::KillingLeftovers),
             (Helper::Idle, Some(command)) if is_late && !has_capacity => {
                 let text = format!(
-                    "after_stop {}: skipped, because time ran out and too many other processes were being started",
-                    command[0]
+                    "{}: skipped, because time ran out and too many other processes were being started",
+                    cleanup_label(command)
                 );
-                self.report_failed_cleanup(n, text);
+                self.report_failed_cleanup(n, command, text);
                 Some(Step::KillingLeftovers)
             }
             (Helper::Running(_), Some(command)) if is_late => {
                 self.report_failed_cleanup(
                     n,
-                    format!("after_stop {}: killed because it timed out", command[0]),
+                    command,
+                    format!("{}: killed because it timed out", cleanup_label(command)),
                 );
                 Some(Step::KillingLeftovers)
             }
@@ -467,13 +479,20 @@ impl WorkerState {
                 let additions = additions.unwrap_or_default();
                 self.start_step_helper(Hook::AfterStop(n), command, additions)
             }
-            (Helper::Finished(end), hook) => {
-                match hook_result("after_stop", hook, end) {
-                    Ok(()) => self.record_cleanup(n, None),
-                    Err(why) => self.report_failed_cleanup(n, why.text),
+            (Helper::Finished(end), Some(command)) => match cleanup_result(command, end) {
+                Ok(()) => {
+                    if let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
+                        failed_hooks::record_success(run, &self.child.path, n);
+                    }
+                    Some(Step::AfterStopHook(n + 1))
                 }
-                Some(Step::AfterStopHook(n + 1))
-            }
+                Err(why) => {
+                    self.report_failed_cleanup(n, command, why);
+                    // The hooks of a disk could take the device away from under its file system.
+                    let is_unmount = unmount_target(command).is_some();
+                    Some(if is_unmount { Step::KillingLeftovers } else { Step::AfterStopHook(n + 1) })
+                }
+            },
         };
 
         match next {
@@ -484,7 +503,7 @@ impl WorkerState {
         next
     }
 
-    fn report_failed_cleanup(&self, hook: usize, why: String) {
+    fn report_failed_cleanup(&self, hook: usize, command: &[String], why: String) {
         // A hook that undoes `before_start` is likely to fail if none of those hooks has succeeded. A
         // one-shot that has finished by itself keeps nothing that the next node needs.
         let progress = self.lock();
@@ -493,17 +512,11 @@ impl WorkerState {
             && (progress.goal > Goal::Run || !self.child.plan.oneshot);
         drop(progress);
 
-        if counts {
-            self.record_cleanup(hook, Some(&why));
+        if counts && let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
+            let disks = disks_released_by(command, &self.plan());
+            failed_hooks::record_failure(run, &self.child.path, hook, &why, disks);
         }
         self.report(WorkerEvent::Note("hook_failed", why));
-    }
-
-    /// Records or clears the failure of an `after_stop` hook, if the service is in a failover group.
-    fn record_cleanup(&self, hook: usize, why: Option<&str>) {
-        if let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
-            pending_hooks::record_result(run, &self.child.path, hook, why);
-        }
     }
 
     /// Records that the `after_stop` hooks from index `first` on have yet to run, if the service depends on a
@@ -523,7 +536,7 @@ impl WorkerState {
             commands: commands.cloned().collect(),
             environment: self.child.plan.environment.to_vec(),
             group_variables: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
-            shutdown: self.child.shutdown,
+            shutdown: self.shutdown(),
         };
         hooks.save(run);
     }
@@ -606,6 +619,16 @@ impl WorkerState {
             Helper::Finished(_) => std::mem::replace(&mut progress.helper, Helper::Idle),
         }
     }
+}
+
+/// Like [`hook_result`] for an `after_stop` hook, which may be the unmount of a `mount` child.
+fn cleanup_result(hook: &Vec<String>, end: Result<ExitStatus, Box<SpawnError>>) -> Result<(), String> {
+    if let Ok(ExitStatus::Code(status)) = end
+        && let Some(error) = UnmountError::of(hook, status)
+    {
+        return Err(format!("{}: {error}", cleanup_label(hook)));
+    }
+    hook_result("after_stop", Some(hook), end).map_err(|error| error.text)
 }
 
 /// Converts the exit of a hook into a result. The error reads like `before_start mkfifo: exit 1`.

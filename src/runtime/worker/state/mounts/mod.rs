@@ -1,25 +1,18 @@
 //! Holds a start back while a directory of the service is below a bare mount point, and closes the log files on
 //! a disk that an `after_stop` hook unmounts.
-//!
-//! A `before_start` hook may be what mounts the file system, so such hooks run first. If the mount point is
-//! still bare afterwards, they run again after the wait.
+
+mod compat;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::WorkerState;
 use crate::os::clock;
-use crate::plan::ChildPath;
 use crate::plan::container::PULL_NOTICE_INTERVAL;
-use crate::plan::mounts::{Words, first_bare};
-use crate::runtime::plans::running_plan::WorkerRef;
+use crate::plan::mounts::{first_bare, unmounted_by};
 use crate::runtime::worker::WorkerEvent;
 use crate::util::fstab::MountPoint;
 use crate::util::input::hang::Task;
 use crate::util::task::spawn;
-
-/// How often a hook that has failed to mount is tried again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The wait of a generation for a mount.
 pub(super) struct MountWait {
@@ -33,12 +26,6 @@ pub(super) struct LogClosure {
     hook: usize,
     is_complete: bool,
     _holder: Task,
-}
-
-/// Returns whether a one-shot, or one of the `before_start` hooks from index `first` on, may mount a file system.
-fn may_mount(plan: &WorkerRef, first: usize) -> bool {
-    let step = plan.is_step().then(|| plan.command.to_argv());
-    plan.before_start.iter().skip(first).chain(&step).any(|command| Words::of(command, plan).may_mount())
 }
 
 impl WorkerState {
@@ -59,37 +46,7 @@ impl WorkerState {
         }
 
         let point = first_bare(plan.awaited_directories())?;
-        let may_prepare_mount = match plan.before_start.get(next) {
-            // The system does not mount a `noauto` disk, so any hook may be what does.
-            Some(hook) => {
-                let words = Words::of(hook, plan);
-                (point.is_noauto || words.has_storage_tool()) && !words.uses(&point)
-            }
-            // A one-shot may unlock a disk that another child mounts, and have inherited directories on it.
-            None => {
-                plan.is_step()
-                    && point.is_noauto
-                    && !Words::of(&plan.command.to_argv(), plan).uses(&point)
-                    && self.may_other_child_mount()
-            }
-        };
-        if may_prepare_mount || may_mount(plan, next) { None } else { Some(point) }
-    }
-
-    fn may_other_child_mount(&self) -> bool {
-        let tree = ChildPath::new(&self.child.path).tree();
-        let plans = self.context.plans.load();
-        let Some(plan) = plans.iter().find(|plan| plan.id() == tree) else { return false };
-
-        plan.workers_within(tree).any(|worker| worker.path != self.child.plan.path && may_mount(worker, 0))
-    }
-
-    /// Returns whether a hook has probably failed for lack of a mount, and not in its own attempt to mount.
-    pub(super) fn is_mount_to_blame(&self) -> bool {
-        let plan = &self.child.plan;
-        let lacks_directory = || first_bare(plan.working_directory.as_deref().into_iter()).is_some();
-        first_bare(plan.awaited_directories())
-            .is_some_and(|point| !point.is_noauto || lacks_directory() && !may_mount(plan, 0))
+        if self.may_run_before_mount(next, &point) { None } else { Some(point) }
     }
 
     /// Returns whether the hook with index `next`, or else the main process, has to wait for a mount. The worker is
@@ -102,7 +59,7 @@ impl WorkerState {
 
         let worker = Arc::downgrade(self);
         let awaited = point.clone();
-        let retry_at = may_mount(&self.child.plan, 0).then(|| clock::now() + RETRY_INTERVAL);
+        let retry_at = self.next_mount_attempt(&point);
         let poller = spawn(async move {
             loop {
                 tokio::time::sleep(PULL_NOTICE_INTERVAL).await;
@@ -138,7 +95,7 @@ impl WorkerState {
         {
             return closure.is_complete;
         }
-        let points = Words::of(command, &self.child.plan).unmounted();
+        let points = unmounted_by(command, &self.plan());
         if points.is_empty() {
             return true;
         }

@@ -1,0 +1,225 @@
+//! Finds the mounts that a service needs, and the disks that a tree mounts itself.
+
+pub(crate) mod compat;
+pub(crate) mod proxy;
+
+use std::cell::{LazyCell, OnceCell};
+use std::path::{Path, PathBuf};
+
+use super::{Output, WorkerPlan};
+use crate::util::fstab::{self, BareMounts, MountPoint};
+use crate::util::input::hang;
+use crate::util::mounts;
+use compat::Words;
+
+const CAP_SYS_ADMIN: u8 = 21;
+/// Directories that every user may enter, and in which not even root can create a file.
+const EMPTY_DIRECTORIES: [&str; 2] = ["/proc/tty/ldisc", "/proc/fs/nfsd"];
+
+/// Returns a working directory in which a relative path can neither find nor create a file.
+fn empty_directory() -> Option<PathBuf> {
+    let is_empty = |directory: &PathBuf| directory.read_dir().is_ok_and(|mut all| all.next().is_none());
+    EMPTY_DIRECTORIES.into_iter().map(PathBuf::from).find(is_empty)
+}
+
+impl WorkerPlan {
+    /// Returns the required environment files that were missing when the tree was read, and still are.
+    pub(crate) fn missing_environment_files(&self) -> impl Iterator<Item = &Path> {
+        let late = self.environment_files.iter().filter(|file| !file.may_miss && !file.there);
+        late.map(|file| file.path.as_path()).filter(|path| hang::stat(path).is_err())
+    }
+
+    /// Returns the directories whose file systems have to be mounted before the service starts.
+    pub(crate) fn awaited_directories(&self) -> impl Iterator<Item = &Path> {
+        // supervisord knows no such wait, and systemd waits for the mounts of a unit by itself.
+        let waits = self.supervisord.is_none() && self.unit.is_none() && !self.task;
+        let own = self.directories.iter().chain(&self.working_directory).map(PathBuf::as_path);
+        own.chain(self.mount.as_deref().and_then(Path::parent)).filter(move |_| waits)
+    }
+
+    /// Returns the commands that run when the service stops, apart from those for its container or unit.
+    #[cfg(feature = "full")]
+    pub(crate) fn cleanup_commands(&self) -> impl Iterator<Item = &Vec<String>> {
+        self.after_stop.iter().chain(&self.stop.command).filter(|it| !super::container::is_internal_hook(it))
+    }
+
+    /// Returns the commands with which a tree without a `mount` child can mount a disk.
+    pub(crate) fn setup_commands(&self) -> impl Iterator<Item = &Vec<String>> {
+        self.before_start.iter().chain(self.is_step().then_some(&self.command))
+    }
+}
+
+/// Returns the first bare mount point above one of `paths`.
+pub(crate) fn first_bare<'a>(mut paths: impl Iterator<Item = &'a Path>) -> Option<MountPoint> {
+    let bare = LazyCell::new(BareMounts::read);
+    paths.find_map(|path| bare.above(path).cloned())
+}
+
+/// Looks for bare mount points on behalf of the services of one tree, in the order of its file.
+pub(crate) struct MountCheck {
+    bare: OnceCell<BareMounts>,
+    declared: Vec<PathBuf>,
+    /// The commands so far that may mount a file system.
+    mounters: Vec<Words>,
+}
+
+impl MountCheck {
+    pub(crate) fn new(workers: &[WorkerPlan]) -> MountCheck {
+        MountCheck { bare: OnceCell::new(), declared: declared_points(workers), mounters: Vec::new() }
+    }
+
+    /// Returns each key of a service that names a path below a bare mount point, with a message. A mount point
+    /// that a `mount` child, this service or an earlier one mounts is left out.
+    pub(crate) fn obstacles(&mut self, worker: &WorkerPlan) -> Vec<(&'static str, String)> {
+        let bare = self.bare.get_or_init(BareMounts::read);
+        if bare.is_empty() || worker.supervisord.is_some() || worker.external.is_some() {
+            return Vec::new();
+        }
+        let commands = worker.setup_commands().map(|command| Words::of(command, worker));
+        self.mounters.extend(commands.filter(|it| it.mount_operand().is_some() || it.has_mounting_library()));
+
+        let mut found = Vec::new();
+        let mut check = |key: &'static str, path: &Path, effect: &str| {
+            let Some(point) = bare.above(path) else { return };
+            if !self.declared.contains(&point.path)
+                && !self
+                    .mounters
+                    .iter()
+                    .any(|words| point.is_noauto || words.paths().any(|it| it == point.path))
+            {
+                found.push((key, format!("{point}, so {effect}")));
+            }
+        };
+        for directory in worker.awaited_directories() {
+            let is_listed = worker.directories.iter().any(|listed| listed == directory);
+            check(
+                if is_listed { "directories" } else { "working_directory" },
+                directory,
+                "the service waits for it",
+            );
+        }
+        for (key, output) in ["output", "stderr"].into_iter().zip(worker.outputs()) {
+            if let Output::File { file, .. } = output {
+                check(key, file, "the log cannot be written");
+            }
+        }
+
+        found.dedup_by(|one, other| one.1 == other.1);
+        found
+    }
+}
+
+/// Returns the mount points of the `mount` children, without symbolic links.
+pub(crate) fn declared_points(workers: &[WorkerPlan]) -> Vec<PathBuf> {
+    workers.iter().filter_map(|worker| worker.mount.as_deref()).map(fstab::resolve).collect()
+}
+
+/// Why a `mount` child cannot start on this host.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unmountable {
+    #[error("/etc/fstab has no line for it")]
+    NoLine,
+    #[error("woodward lacks the right to mount, which needs root with CAP_SYS_ADMIN")]
+    NoRight,
+}
+
+impl Unmountable {
+    pub(crate) fn hint(&self, point: &str) -> String {
+        match self {
+            Unmountable::NoLine => {
+                format!("add a line such as `LABEL=data {} ext4 noauto 0 0`", point.replace(' ', "\\040"))
+            }
+            Unmountable::NoRight => {
+                "run woodward as root with that capability, or give the line in /etc/fstab the option `user`"
+                    .to_owned()
+            }
+        }
+    }
+}
+
+/// Returns the line of fstab for a mount point, if this process may mount it.
+pub(crate) fn mountable_line(point: &Path) -> Result<MountPoint, Unmountable> {
+    let line = fstab::line_of(point).ok_or(Unmountable::NoLine)?;
+    let may_mount = if nix::unistd::geteuid().is_root() {
+        woodward_keeper::rights::capable(CAP_SYS_ADMIN)
+    } else {
+        ["user", "users", "owner", "group"].iter().any(|option| line.has_option(option))
+    };
+
+    if may_mount { Ok(line) } else { Err(Unmountable::NoRight) }
+}
+
+fn mounted() -> impl Iterator<Item = (PathBuf, PathBuf)> {
+    // Most hooks unmount nothing, and never ask for the table.
+    std::iter::once_with(mounts::read).flatten().flatten().map(|mount| (mount.point, mount.source))
+}
+
+/// Returns the mount points that an `after_stop` hook is going to unmount.
+pub(crate) fn unmounted_by(hook: &[String], worker: &WorkerPlan) -> Vec<PathBuf> {
+    match proxy::unmount_target(hook) {
+        Some(point) => vec![fstab::resolve(&point)],
+        None => Words::of(hook, worker).unmounted(mounted()),
+    }
+}
+
+/// Returns the lines of fstab that leave a disk for one host to a program or an operator.
+fn noauto_disks() -> impl Iterator<Item = MountPoint> {
+    fstab::mount_points().into_iter().filter(|line| line.is_noauto && !line.is_shareable())
+}
+
+/// Returns the mount points of the disks that a command unmounts, and that only one host may mount.
+pub(crate) fn disks_released_by(command: &[String], worker: &WorkerPlan) -> Vec<PathBuf> {
+    if let Some(point) = proxy::unmount_target(command) {
+        return Vec::from_iter(
+            fstab::line_of(&point).filter(|line| !line.is_shareable()).map(|line| line.path),
+        );
+    }
+
+    let mut disks = noauto_disks().map(MountPoint::resolved).peekable();
+    if worker.schedule.is_some() || disks.peek().is_none() {
+        return Vec::new();
+    }
+    Words::of(command, worker).unmounted(disks.map(|line| (line.path, line.source)))
+}
+
+/// Returns the disks that move with a failover group.
+#[cfg(feature = "full")]
+pub(crate) fn exclusive_disks(workers: &[WorkerPlan]) -> Vec<MountPoint> {
+    let mut disks = Vec::new();
+    for worker in workers {
+        let points = worker.cleanup_commands().flat_map(|command| disks_released_by(command, worker));
+        disks.extend(points.filter_map(|point| fstab::line_of(&point)));
+    }
+    disks
+}
+
+/// Returns whether a tree without a `mount` child has a directory on a `noauto` disk that is mounted. Any hook of
+/// such a tree may have been meant to unmount it. No disk is accessed.
+#[cfg(feature = "full")]
+pub(crate) fn uses_undeclared_disk(workers: &[WorkerPlan]) -> bool {
+    let directories =
+        || workers.iter().filter(|it| !it.tree_has_mounts).flat_map(WorkerPlan::data_directories);
+    noauto_disks().any(|disk| {
+        directories().any(|it| it.starts_with(&disk.path)) && mounted().any(|(point, _)| point == disk.path)
+    })
+}
+
+/// Returns the working directory for a `before_start` hook or a one-shot, which may run before the mount.
+pub(crate) fn directory_before_mount(worker: &WorkerPlan) -> Option<PathBuf> {
+    let own = worker.working_directory.as_deref()?;
+    let bare = first_bare(worker.awaited_directories().filter(|it| *it == own));
+    bare.and_then(|_| empty_directory()).or_else(|| Some(own.to_owned()))
+}
+
+/// Returns the working directory for an `after_stop` hook, which must not keep busy what it unmounts.
+pub(crate) fn directory_after_stop(command: &[String], worker: &WorkerPlan) -> Option<PathBuf> {
+    let own = worker.working_directory.as_deref()?;
+    // A script with a relative path could not be found from elsewhere.
+    let words = Words::read(command, worker, Path::new(""));
+    if !words.can_stay()
+        && words.unmounted(mounted()).iter().any(|point| fstab::resolve(own).starts_with(point))
+    {
+        return empty_directory().or_else(|| Some(own.to_owned()));
+    }
+    directory_before_mount(worker)
+}

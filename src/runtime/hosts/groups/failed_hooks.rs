@@ -1,0 +1,139 @@
+//! The `after_stop` hooks of failover groups that have failed, recorded in the run state.
+//!
+//! A hook's record lasts until the hook succeeds or is removed from the tree. A disk that the hook should have
+//! unmounted gets a record of its own, which lasts until the disk is unmounted. All records end when the host
+//! reboots or the cluster forgives them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::pending_hooks::{directory, file, write};
+use crate::os::clock;
+use crate::plan::ChildPath;
+use crate::util::mounts;
+use crate::util::values::fnv1a;
+
+const HOOK_EXTENSION: &str = "failed";
+const DISK_EXTENSION: &str = "disk";
+
+#[derive(Serialize, Deserialize)]
+struct MountedDisk {
+    point: PathBuf,
+    failure: String,
+    boot: String,
+}
+
+/// The run state may be on a disk, where it outlasts the mounts that a hook has left.
+fn boot() -> String {
+    clock::boot().unwrap_or_default()
+}
+
+fn hook_file(run: &Path, path: &str, hook: usize) -> PathBuf {
+    // Earlier releases have one file for all hooks of a service.
+    let extension = if hook == 0 { HOOK_EXTENSION.to_owned() } else { format!("{hook}.{HOOK_EXTENSION}") };
+    file(run, path).with_extension(extension)
+}
+
+fn files(run: &Path, group: &str, extension: &'static str) -> impl Iterator<Item = PathBuf> {
+    let files = fs::read_dir(directory(run, group)).into_iter().flatten().flatten().map(|entry| entry.path());
+    files.filter(move |file| file.extension().is_some_and(|it| it == extension))
+}
+
+fn store(file: &Path, contents: Option<Vec<u8>>) {
+    if let Err(error) = write(file, contents) {
+        tracing::warn!(file = %file.display(), %error, "cannot record the result of an after_stop hook");
+    }
+}
+
+/// Records why the hook with this index has failed, and the mount points of the `disks` that it unmounts.
+pub(crate) fn record_failure(run: &Path, path: &str, hook: usize, why: &str, disks: Vec<PathBuf>) {
+    let failure = format!("{path}: {why}");
+    store(&hook_file(run, path, hook), Some(format!("{failure}\0{}", boot()).into_bytes()));
+
+    for point in disks {
+        let name = format!("{:016x}.{DISK_EXTENSION}", fnv1a(point.to_string_lossy().bytes()));
+        let record = MountedDisk { point, failure: failure.clone(), boot: boot() };
+        store(&file(run, path).with_file_name(name), serde_json::to_vec(&record).ok());
+    }
+}
+
+pub(crate) fn record_success(run: &Path, path: &str, hook: usize) {
+    store(&hook_file(run, path, hook), None);
+    review_disks(run, ChildPath::new(path).tree());
+}
+
+/// Removes the records of the disks that are unmounted by now, and returns the failure of one that is not.
+fn review_disks(run: &Path, group: &str) -> Option<String> {
+    let is_mounted = |point: &Path| mounts::read().map_or(true, |table| mounts::at(&table, point).is_some());
+
+    let mut failures = Vec::new();
+    for file in files(run, group, DISK_EXTENSION) {
+        let Ok(contents) = fs::read(&file) else { continue };
+        match serde_json::from_slice::<MountedDisk>(&contents) {
+            Ok(disk) if disk.boot == boot() && is_mounted(&disk.point) => failures.push(disk.failure),
+            _ => store(&file, None),
+        }
+    }
+    failures.into_iter().min()
+}
+
+/// Returns a failure of a group since the host has booted. Of a service's hooks it is the first, which usually
+/// explains the others. The records for whose service and index `is_obsolete` returns true are removed.
+#[cfg(feature = "full")]
+pub(crate) fn failure(run: &Path, group: &str, is_obsolete: impl Fn(&str, usize) -> bool) -> Option<String> {
+    let mut failures = Vec::new();
+    for file in files(run, group, HOOK_EXTENSION) {
+        let Ok(contents) = fs::read_to_string(&file) else { continue };
+        let failure = match contents.rsplit_once('\0') {
+            Some((_, recorded)) if recorded != boot() => continue,
+            Some((failure, _)) => failure,
+            None => &contents,
+        };
+
+        let hook: usize =
+            file.with_extension("").extension().and_then(|it| it.to_str()?.parse().ok()).unwrap_or(0);
+        if failure.split_once(": ").is_some_and(|(path, _)| is_obsolete(path, hook)) {
+            store(&file, None);
+        } else {
+            failures.push((hook, failure.to_owned()));
+        }
+    }
+
+    let of_disk = review_disks(run, group);
+    failures.into_iter().min().map(|(_, failure)| failure).or(of_disk)
+}
+
+#[cfg(feature = "full")]
+pub(crate) fn forget(run: &Path, group: &str) {
+    files(run, group, HOOK_EXTENSION)
+        .chain(files(run, group, DISK_EXTENSION))
+        .for_each(|file| store(&file, None));
+}
+
+#[cfg(all(test, feature = "full"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_failure_is_reported_and_ends_with_its_hook_unless_its_disk_is_mounted() {
+        let directory = tempfile::tempdir().unwrap();
+        let run = directory.path();
+        record_failure(run, "g/a", 0, "exit 32", vec!["/no/disk".into()]);
+        record_failure(run, "g/a", 1, "exit 1", Vec::new());
+
+        assert_eq!(failure(run, "g", |_, _| false).as_deref(), Some("g/a: exit 32"));
+        assert_eq!(
+            failure(run, "g", |path, hook| (path, hook) == ("g/a", 0)).as_deref(),
+            Some("g/a: exit 1")
+        );
+        assert_eq!(failure(run, "g", |_, _| true), None);
+
+        record_failure(run, "g/a", 0, "exit 32", vec!["/proc".into()]);
+        record_success(run, "g/a", 0);
+        assert_eq!(failure(run, "g", |_, _| true).as_deref(), Some("g/a: exit 32"));
+        forget(run, "g");
+        assert_eq!(failure(run, "g", |_, _| false), None);
+    }
+}

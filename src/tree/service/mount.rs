@@ -1,0 +1,121 @@
+//! The `mount` key: a child that is a file system instead of a command.
+
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use woodward_engine::spec;
+
+use crate::plan::mounts::{mountable_line, proxy};
+use crate::plan::{Probe, WorkerPlan};
+use crate::tree::expansion::expand::{Level, Reader};
+use crate::tree::expansion::variables::Mode;
+use crate::tree::keys;
+use crate::tree::syntax::decoded::DecodedTable;
+use crate::tree::syntax::value::{Table, Value};
+use crate::util::values::encoding;
+
+/// The default of `ready.within` and `shutdown`. A mount may replay a journal, and an unmount writes the cache.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The keys that such a child takes from `[defaults]`. The others describe the services on the disk.
+const INHERITED_KEYS: &[&str] = &["restart", "backoff", "limit", "runbook"];
+
+/// The other keys that it may have.
+const OWN_KEYS: &[&str] = &[
+    "id",
+    "mount",
+    "description",
+    "after",
+    "restart_with",
+    "each",
+    "only",
+    "enabled",
+    "autostart",
+    "significant",
+    "essential",
+    "shutdown",
+    "ready",
+    "health",
+    "before_start",
+    "after_ready",
+    "after_stop",
+    "environment",
+    "environment_file",
+    "pass_environment",
+    "credentials",
+    "output",
+    "stderr",
+];
+
+/// Returns what a `mount` child inherits. The environment is left out, because its files may be on the disk.
+pub fn level(parent: &Level) -> Level {
+    let mut defaults = Table::clone(&parent.defaults);
+    defaults.entries.retain(|entry| INHERITED_KEYS.contains(&&*entry.key));
+    Level { defaults: Rc::new(defaults), environments: Rc::default(), ..parent.clone() }
+}
+
+/// Checks a child that has `mount`, and gives its plan the proxy and the unmount. `own` is its table without
+/// inherited keys.
+pub fn read(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &mut WorkerPlan, mode: Mode) {
+    let (Some(text), Some(span)) = (settings.text("mount"), settings.span("mount")) else { return };
+    let point = encoding::to_path(&text);
+    let path = &plan.path;
+    let report = &mut reader.vars.report;
+
+    for entry in own.entries.iter().filter(|entry| keys::find(keys::AT_WORKER, &entry.key).is_some()) {
+        if !OWN_KEYS.contains(&&*entry.key) && !INHERITED_KEYS.contains(&&*entry.key) {
+            report
+                .error(
+                    entry.key_span,
+                    format!("{path}: `{}` does not apply to a child that sets `mount`", entry.key),
+                )
+                .hint("give the disk a child of its own, and start the services after it");
+        }
+    }
+    let ready = own.get("ready").and_then(Value::table).map_or(&[][..], |table| &table.entries);
+    for entry in ready.iter().filter(|entry| keys::is_probe(&entry.key)) {
+        report
+            .error(
+                entry.key_span,
+                format!("{path}: `ready.{}` does not apply to a child that sets `mount`", entry.key),
+            )
+            .hint("remove it: the child is ready when the file system is mounted");
+    }
+
+    if !cfg!(feature = "full") {
+        report
+            .error(span, "`mount` is not supported by the small build")
+            .hint("use the full build of woodward");
+    } else if mode == Mode::Template {
+        report
+            .error(span, format!("{path}: a template cannot have `mount`"))
+            .hint("use `each` for several disks");
+    } else if !point.is_absolute() || point.parent().is_none() {
+        report
+            .error(span, format!("{path}: `mount` must be an absolute path other than /"))
+            .hint("write the mount point as in /etc/fstab, such as \"/srv/data\"");
+    } else if !reader.is_for_units
+        && let Err(error) = mountable_line(&point)
+    {
+        report.error_if_strict(span, format!("cannot mount {text}: {error}")).hint(error.hint(&text));
+    }
+
+    plan.command = proxy::mount_command(&text);
+    plan.after_stop.insert(0, proxy::unmount_command(&text));
+    plan.ready = Some(Probe::Notify);
+    plan.working_directory = Some(Path::new("/").to_owned());
+    plan.mount = Some(point);
+}
+
+/// Replaces the default timeouts of a service.
+pub fn set_timeouts(child: &mut spec::Child, settings: &DecodedTable) {
+    if settings.get("shutdown").is_none() {
+        child.shutdown = spec::Shutdown::Time(TIMEOUT);
+    }
+    if let spec::Kind::Worker(worker) = &mut child.kind
+        && settings.table("ready").is_none_or(|ready| ready.get("within").is_none())
+    {
+        worker.ready.within = Some(TIMEOUT);
+    }
+}

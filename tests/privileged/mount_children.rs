@@ -1,0 +1,113 @@
+//! Children with `mount`, on one host.
+
+use std::fs::{self, File};
+
+use super::mount_points::{Share, run};
+use crate::supervision::problems::start;
+use crate::support::bed::{Bed, kill};
+use crate::support::daemon::kill_the_daemon;
+
+const DISK: &str = "[[child]]\nid = 'disk'\nmount = 'ROOT/share'\n";
+const SERVICE: &str = "[[child]]\nid = 'a'\ncommand = ['sh', '-c', 'echo hello; exec sleep 1000']
+    directories = ['ROOT/share/db']\noutput.file = 'ROOT/share/log'\n";
+const HOOKS: &str = "before_start = [['sh', '-c', 'echo open $(ls ROOT/share) >>ROOT/hooks']]
+    after_stop = [['sh', '-c', 'echo close $(ls ROOT/share) >>ROOT/hooks']]\n";
+
+fn hooks(share: &Share) -> String {
+    fs::read_to_string(share.join("hooks")).unwrap()
+}
+
+fn wait_for_event(bed: &Bed, text: &str) {
+    bed.wait(text, |bed| run(bed, &["events"]).1.contains(text));
+}
+
+#[test]
+fn a_disk_is_mounted_between_its_hooks_and_outlasts_the_daemon_and_its_proxy() {
+    let share = Share::new("noauto");
+    share.sh("rmdir share && echo A=1 >disk/env");
+    let root = "id = 't'\nenvironment_file = 'ROOT/share/env'\ndefaults.working_directory = 'ROOT/share'\n";
+    let bed = Bed::up(&share.fill(&format!("{root}{DISK}{HOOKS}{SERVICE}")));
+    let pids = || [bed.pid("t/disk"), bed.pid("t/a")];
+    let before = pids();
+
+    kill_the_daemon(&bed);
+    bed.wait_until_up();
+    bed.client_ok(&["upgrade"]);
+    assert_eq!((pids(), &*hooks(&share)), (before, "open\n"));
+
+    kill(before[0], libc::SIGKILL);
+    bed.wait("a new proxy", |bed| bed.row("t/disk")["pid"] != before[0] && bed.state("t/disk") == "up");
+    assert!(!run(&bed, &["events"]).1.contains("cannot unmount"));
+
+    bed.stop();
+    assert!(share.is_untouched() && share.join("disk/db").exists());
+    assert!(hooks(&share).ends_with("\nclose\n") && hooks(&share).matches("close").count() == 1);
+}
+
+#[test]
+fn an_unmount_fails_while_the_disk_is_busy_or_its_device_is_in_use() {
+    let share = Share::new("noauto");
+    share.sh("truncate -s 8M image && mkfs.ext4 -q image && echo ROOT/image ROOT/share ext4 noauto >fstab");
+    let bed = Bed::up(&share.fill(&format!("id = 't'\n{DISK}{HOOKS}")));
+    let busy = File::open(share.join("share")).unwrap();
+
+    bed.client(&["restart", "t/disk"]);
+    wait_for_event(&bed, "share: target is busy");
+    bed.wait_until_up();
+
+    share.sh("umount -l share");
+    wait_for_event(&bed, "share: its device is still in use");
+    bed.wait("the disk to be mounted again", |_| !share.is_untouched());
+    assert!(!hooks(&share).contains("close"));
+
+    drop(busy);
+    bed.stop();
+    assert!(share.is_untouched() && hooks(&share).ends_with("close\n"));
+}
+
+#[test]
+fn a_missing_disk_is_not_up_although_mount_succeeds() {
+    let share = Share::new("noauto");
+    share.sh("echo /dev/woodward-absent ROOT/share ext4 noauto,nofail >fstab");
+    let bed = start("", &share.fill(&format!("id = 't'\n{DISK}limit.intensity = 0\n{SERVICE}")));
+
+    wait_for_event(&bed, "cannot mount");
+    assert!(bed.state("t/disk") != "up" && share.is_untouched());
+}
+
+#[test]
+fn check_names_what_is_wrong_with_a_disk_and_suggests_the_key() {
+    let share = Share::new("noauto");
+    let bed = Bed::new();
+    let check = |tree: &str, flags: &[&str], is_ok: bool, expected: &str| {
+        bed.write("t.toml", &share.fill(&format!("id = 't'\n{tree}")));
+        let (has_passed, text) = run(&bed, &[&["check", "t.toml"], flags].concat());
+        assert!(has_passed == is_ok && text.contains(&share.fill(expected)), "{tree}\n{text}");
+    };
+    let group = format!("failover.nodes = ['a', 'b']\n{DISK}");
+
+    check(
+        &format!("order = 'dependencies'\n{SERVICE}after = ['disk']\n{DISK}"),
+        &["--strict"],
+        true,
+        "no errors",
+    );
+    check(
+        &format!("{SERVICE}before_start = 'mount ROOT/share'"),
+        &["--strict"],
+        true,
+        "mount = \"ROOT/share\"",
+    );
+    check(&format!("{SERVICE}{DISK}"), &[], true, "does not start after t/disk");
+    check(&group, &[], true, "without `fencing`");
+    check(&format!("{DISK}command = 'true'"), &[], false, "`command` does not apply");
+    check(&DISK.replace("ROOT/", ""), &[], false, "must be an absolute path");
+    check(&DISK.replace("share", "other"), &[], false, "/etc/fstab has no line for it");
+
+    share.sh("echo files:/x ROOT/share nfs noauto >fstab");
+    check(&group, &["--strict"], true, "no errors");
+    let (program, file) = (crate::support::bed::program(), bed.path().join("t.toml"));
+    share.sh(&format!(
+        "setpriv --bounding-set -sys_admin {program:?} check {file:?} | grep 'lacks the right'"
+    ));
+}
