@@ -70,7 +70,7 @@ pub fn exit(exit: Exit) -> String {
     }
 }
 
-/// Makes a service's output safe for a terminal. Colour codes are removed, and other control characters
+/// Makes a service's output safe for a terminal. Escape sequences are removed, and other control characters
 /// except tabs are replaced.
 pub fn printable(text: &str) -> Cow<'_, str> {
     // Remove the carriage return of a CRLF line ending.
@@ -158,7 +158,7 @@ mod tests {
         check("Größe:\t5 € …", "Größe:\t5 € …");
         check("\x1b[1;32mINFO\x1b[0m up", "INFO up");
         check("INFO up\r", "INFO up");
-        check("\x1b[2J\x07\u{9b}31m\r\x1b[", "?[2J??31m??[");
+        check("\x1b[2J\x07\u{9b}31m\r\x1b[", "??31m??[");
     }
 
     #[test]

@@ -283,7 +283,7 @@ mod tests {
 
     last lines (woodward logs acs/manager):
       03:13:18 reading /alma/ACS
-      03:13:18 ?[2Jcleared?
+      03:13:18 cleared?
     "#);
     }
 

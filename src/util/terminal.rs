@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-/// Removes colour codes, and replaces all other control characters except tabs and line breaks by `?`.
+/// Removes escape sequences, and replaces other control characters except tabs and line breaks by `?`.
 pub(crate) fn inert(text: &str) -> Cow<'_, str> {
     inert_except(text, &[])
 }
@@ -27,6 +27,10 @@ pub(crate) fn inert_except<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> 
             rest = after;
             continue;
         }
+        if let Some(after) = skip_sequence(rest) {
+            rest = after;
+            continue;
+        }
 
         rest = &rest[c.len_utf8()..];
         match c {
@@ -44,6 +48,22 @@ fn split_colour(text: &str) -> Option<(&str, &str)> {
     let (parameters, end) = code.split_at(code.find(|c: char| !c.is_ascii_digit() && c != ';' && c != ':')?);
 
     Some((parameters, end.strip_prefix('m')?))
+}
+
+/// Returns the text after the escape sequence that `text` begins with, if that sequence is complete (ECMA-48).
+fn skip_sequence(text: &str) -> Option<&str> {
+    let sequence = text.strip_prefix('\x1b')?;
+
+    if let Some(control) = sequence.strip_prefix('[') {
+        control.trim_start_matches(|c| matches!(c, ' '..='?')).strip_prefix(|c| matches!(c, '@'..='~'))
+    } else if let Some(command) = sequence.strip_prefix(']') {
+        let end = command.trim_start_matches(|c: char| !c.is_control());
+        end.strip_prefix('\x07').or_else(|| end.strip_prefix("\x1b\\"))
+    } else if let Some(character_set) = sequence.strip_prefix(['(', ')']) {
+        character_set.strip_prefix(|c: char| c.is_ascii_alphanumeric())
+    } else {
+        sequence.strip_prefix(['c', '7', '8', '=', '>', 'M'])
+    }
 }
 
 /// Escapes the control characters that JSON allows in a string, which leaves its value unchanged.
@@ -71,7 +91,8 @@ mod tests {
     #[test]
     fn only_text_and_the_listed_colours_remain() {
         assert_eq!(inert("5 °C\t€\r\nnext\n"), "5 °C\t€\nnext\n");
-        assert_eq!(inert("\x1b]0;title\x07\x1b[2J\u{9b}1m\r\x7f\x1b["), "?]0;title??[2J?1m???[");
+        assert_eq!(inert("\x1b]0;title\x07\x1b[2J\u{9b}1m\r\x7f\x1b["), "?1m???[");
+        assert_eq!(inert("\x1b[2J\x1b[H\x1b[?25l\x1b(B\x1bcready\x1b]0;open\n"), "ready?]0;open\n");
         assert_eq!(inert_except("\x1b[32mup\x1b[8m!\x1b[0m", &["32", "0"]), "\x1b[32mup!\x1b[0m");
     }
 

@@ -70,5 +70,5 @@ fn run_filters_the_output_of_a_service_only_on_a_terminal() {
     let output =
         command.env("WOODWARD_SETTINGS", "/dev/null").current_dir(bed.path()).output().expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.contains("marker?[2J") && !text.contains("\x1b[2J"), "{text:?}");
+    assert!(text.contains("marker") && !text.contains("[2J"), "{text:?}");
 }

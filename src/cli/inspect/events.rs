@@ -327,7 +327,7 @@ mod tests {
         let held = FactLine::note(NOW, 1, "t", 2, "held", "held by ana: \"now\nor \x1b[2Jnever\"".to_owned());
         assert_eq!(
             printer.format_event(&held).lines().last(),
-            Some("03:13:20.000  t                       held by ana: \"now or ?[2Jnever\"")
+            Some("03:13:20.000  t                       held by ana: \"now or never\"")
         );
         assert!(printer.format_event(&fact(NOW - 86_400_000)).starts_with("2026-11-20\n"));
         printer.zone = |at| if at < NOW { 0 } else { 3600 };
