@@ -95,6 +95,18 @@ fn files_of_logrotate_are_searched_with_and_without_a_daemon() {
 }
 
 #[test]
+fn compressed_lines_without_timestamps_are_not_reported_as_lost() {
+    let bed = up("echo done", "output = { file = \"${dir}/a.log\", keep = 1 }");
+    bed.wait("the line", |bed| bed.read("a.log") == "done\n");
+    assert!(Command::new("gzip").arg(bed.write("a.log.1", "first\n")).status().expect("gzip runs").success());
+
+    let (lines, warnings) = search(&bed, &["--since", "1h", "a"]);
+    assert_eq!(lines, ["first", "done"]);
+    assert!(!warnings.contains("no longer stored") && warnings.contains("how far back"), "{warnings}");
+    bed.stop();
+}
+
+#[test]
 fn the_last_lines_of_a_long_file_are_found() {
     let bed = up("seq 100000; echo done", "output = { file = \"${dir}/a.log\" }");
     let expected: Vec<String> =

@@ -73,6 +73,11 @@ impl FileCursor {
         self.parts.len().saturating_sub(1)
     }
 
+    /// Returns whether the file system shows when the oldest file was begun. Compressing or copying hides that.
+    pub fn has_known_beginning(&self) -> bool {
+        self.regions.front().is_some_and(|region| region.earliest > 0)
+    }
+
     /// Returns the time of the oldest stored line, and whether that time is exact.
     pub fn oldest(&mut self) -> (u64, bool) {
         let Some(region) = self.regions.front() else { return (0, false) };

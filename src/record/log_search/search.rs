@@ -277,9 +277,16 @@ impl<'a> Search<'a> {
         let has_lost =
             |stream: &Stream<'_>| past.has_output_between(stream.store, self.filter.since, oldest, delay);
         if self.asks_for(oldest) && (is_full || streams.iter().any(has_lost)) {
-            streams
-                .iter()
-                .for_each(|stream| self.warnings.add_gap(&stream.store.path, oldest, GapCause::File));
+            if is_exact || cursor.has_known_beginning() {
+                for stream in streams {
+                    self.warnings.add_gap(&stream.store.path, oldest, GapCause::File);
+                }
+            } else {
+                let name = file.name.display();
+                self.warnings.add(format!(
+                    "cannot tell how far back {name} reaches: its oldest part has no timestamps"
+                ));
+            }
         }
 
         if file.writers > streams.iter().map(|stream| &stream.store.path).collect::<HashSet<_>>().len() {
