@@ -79,11 +79,15 @@ fn rank_causes(shares: CauseTotals<'_>) -> Vec<Share> {
 
 /// Merges the timelines of children into that of their supervisor. At each moment it has the worst state
 /// among them, with the cause of the child that entered that state first.
-pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = &'a [Span]>) -> Vec<Span> {
+///
+/// Each timeline comes with a flag that lets its uptime prevail over the planned downtime of the others.
+pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = (&'a [Span], bool)>) -> Vec<Span> {
     // In each step, one child leaves its span and enters the next, if it has one.
     let mut steps: Vec<(u64, usize, Option<&Span>)> = Vec::new();
     let mut places = Vec::new();
-    for (child, spans) in children.enumerate() {
+    let mut prevails = Vec::new();
+    for (child, (spans, flag)) in children.enumerate() {
+        prevails.push(flag);
         steps.extend(spans.iter().map(|span| (span.from, child, Some(span))));
         steps.extend(spans.last().map(|last| (last.until, child, None)));
         places.push(None);
@@ -92,14 +96,16 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = &'a [Span]>) ->
 
     // The current spans, from the worst state to the best and then in the order in which they were entered.
     // `places` has the key of each child.
-    let mut present: BTreeMap<(Reverse<Condition>, usize), &Span> = BTreeMap::new();
+    let mut present: BTreeMap<(Reverse<(Condition, bool)>, usize), &Span> = BTreeMap::new();
     let mut merged: Vec<Span> = Vec::new();
     for (step, (at, child, after)) in steps.into_iter().enumerate() {
         if let Some(place) = places[child].take() {
             present.remove(&place);
         }
         if let Some(after) = after {
-            let place = (Reverse(after.condition), step);
+            let is_serving = after.condition == Condition::Up && prevails[child];
+            let rank = if is_serving { (Condition::Planned, true) } else { (after.condition, false) };
+            let place = (Reverse(rank), step);
             present.insert(place, after);
             places[child] = Some(place);
         }

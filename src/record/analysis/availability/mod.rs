@@ -14,10 +14,11 @@
 //! The ratio is up ÷ (up + down). Planned and unknown time is reported separately and never improves the
 //! ratio.
 //!
-//! A supervisor, and thus a tree, is up while all its current children are up. Otherwise it has the state of
-//! its worst child, in the order down, unknown, planned. An interruption is one continuous period of being
-//! down, and is attributed to the cause that began it. Scheduled jobs have figures of their own, but do not
-//! count toward their supervisors, because no service is missing between two runs.
+//! A supervisor, and thus a tree, is down while any of its services is down, and otherwise unknown while any
+//! is unknown. Its downtime is planned only while none of them runs, because the others can still fail. An
+//! interruption is one continuous period of being down, and is attributed to the cause that began it.
+//! Scheduled jobs have figures of their own, but do not count toward their supervisors, because no service is
+//! missing between two runs.
 
 #[cfg(feature = "full")]
 pub(crate) mod cache;
@@ -94,7 +95,7 @@ pub struct Figures {
     pub mtbf_ms: Option<u64>,
     /// The causes of unplanned downtime, most frequent first.
     pub causes: Vec<Share>,
-    /// The causes of planned downtime, most frequent first.
+    /// The causes of planned downtime, most frequent first. A supervisor also has those of single services.
     pub planned: Vec<Share>,
     /// The targets that were met over the last day, week and month.
     pub goals: Vec<Goal>,
@@ -159,7 +160,14 @@ pub(crate) fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availabil
             continue;
         }
         let supervisor = !lines.spans.contains_key(path);
-        rows.push(figures_with_goals(path, supervisor, &timeline_for(lines, path), since, begin, asked.now));
+        let mut row =
+            figures_with_goals(path, supervisor, &timeline_for(lines, path), since, begin, asked.now);
+        if supervisor {
+            let worst =
+                figures::merge_timelines(services_below(lines, path).map(|(_, spans)| (spans, false)));
+            row.planned = figures::summarize(path, &worst, since, asked.now).planned;
+        }
+        rows.push(row);
     }
     Availability { records_since: begin, since, until: asked.now, rows }
 }
@@ -190,10 +198,15 @@ fn timeline_for<'l>(lines: &'l Timelines, path: &str) -> Cow<'l, [Span]> {
         Some(spans) => Cow::Borrowed(spans),
         None => {
             let below =
-                lines.spans.iter().filter(|(key, _)| is_within(key, path) && !lines.jobs.contains(*key));
-            Cow::Owned(figures::merge_timelines(below.map(|(_, spans)| spans.as_slice())))
+                services_below(lines, path).map(|(key, spans)| (spans, !lines.finished.contains(key)));
+            Cow::Owned(figures::merge_timelines(below))
         }
     }
+}
+
+fn services_below<'l>(lines: &'l Timelines, path: &str) -> impl Iterator<Item = (&'l String, &'l [Span])> {
+    let below = lines.spans.iter().filter(move |(key, _)| is_within(key, path) && !lines.jobs.contains(*key));
+    below.map(|(key, spans)| (key, spans.as_slice()))
 }
 
 fn figures_with_goals(

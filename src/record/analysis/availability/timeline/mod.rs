@@ -95,6 +95,8 @@ pub(crate) struct Timelines {
     pub(super) spans: HashMap<String, Vec<Span>>,
     /// The paths of the scheduled jobs.
     pub(super) jobs: HashSet<String>,
+    /// The services that have counted as up without running, because they had finished their work.
+    pub(super) finished: HashSet<String>,
 }
 
 /// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is running, so
@@ -151,6 +153,8 @@ struct Track {
     exited_normally: bool,
     /// Whether it has completed. Running it again is then not an interruption.
     done: bool,
+    /// Whether it has ever counted as up without running.
+    has_finished: bool,
     /// Whether the current daemon has recorded an event about it.
     mentioned: bool,
     /// Whether it is being removed from the tree.
@@ -204,6 +208,7 @@ impl Track {
     fn resolve_normal_exit(&mut self) {
         if std::mem::take(&mut self.exited_normally) && self.condition == Condition::Down {
             self.condition = Condition::Up;
+            self.has_finished = true;
         }
     }
 }
@@ -361,6 +366,7 @@ impl TimelineBuilder {
         let Some(track) = self.tracks.get_mut(path) else { return };
         track.set(self.at, Condition::Up, self.no_cause.clone());
         track.done = is_done;
+        track.has_finished |= is_done;
         track.is_starting = false;
         track.is_following = false;
     }
@@ -419,6 +425,7 @@ impl TimelineBuilder {
             incident: fact.incident,
             exited_normally: false,
             done: false,
+            has_finished: false,
             mentioned: true,
             is_removed: false,
             is_starting: false,
@@ -608,6 +615,7 @@ impl TimelineBuilder {
     /// Ends the timelines at `now`. `live` is as in [`build`].
     pub(super) fn finish(mut self, now: u64, live: bool) -> Timelines {
         let mut spans = HashMap::new();
+        let mut finished = HashSet::new();
         let supervisors: HashSet<&str> =
             self.order.iter().filter_map(|path| path.rsplit_once('/')).map(|(above, _)| above).collect();
         let unseen = new_cause("", "no daemon is running");
@@ -616,6 +624,9 @@ impl TimelineBuilder {
                 continue;
             }
             track.resolve_normal_exit();
+            if track.has_finished {
+                finished.insert(path.clone());
+            }
             let root = ChildPath::new(&path).tree();
             let seen = live || self.ended_trees.contains(root);
             if !seen && matches!(track.condition, Condition::Up | Condition::Down) {
@@ -627,7 +638,7 @@ impl TimelineBuilder {
             }
             spans.insert(path, track.spans);
         }
-        Timelines { begin: self.begin.min(now), order: self.order, spans, jobs: self.jobs }
+        Timelines { begin: self.begin.min(now), order: self.order, spans, jobs: self.jobs, finished }
     }
 }
 
