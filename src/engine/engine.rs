@@ -10,6 +10,7 @@
 //! | `exits` | The outcomes that children report, restart decisions, restart limits and parking |
 //! | `requests` | OTP's supervisor API, operator commands and their impact, and jobs |
 //! | `changes` | Applying a new plan |
+//! | `forecast` | What a crash or a command would lead to, played on a copy |
 //! | `recovery` | Saving state and adopting running services |
 
 use crate::changes::trial::Trial;
@@ -29,7 +30,7 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 
 /// The supervision state of all trees, with their supervisors and children.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Engine {
     pub(crate) now: Time,
     pub(crate) paths: PathTable,
@@ -222,6 +223,15 @@ impl Engine {
     /// Returns the time at which the engine next needs an [`Event::Tick`].
     pub fn next_deadline(&self) -> Option<Time> {
         self.timers.first().map(|(at, ..)| at).into_iter().chain(self.followers.deadline).min()
+    }
+
+    /// Returns whether no timer is left, other than the retries of parked children and the ends of holds.
+    #[doc(hidden)]
+    pub fn is_settled(&self) -> bool {
+        self.timers.iter().all(|(at, timer, alarm)| {
+            matches!(alarm, Alarm::Unpark(_) | Alarm::Release(_))
+                || !timer_is_valid(&self.child, &self.nodes, &self.paths, at, timer, alarm)
+        })
     }
 
     /// Returns how many input events were ignored because their generation was no longer current.

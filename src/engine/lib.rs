@@ -13,6 +13,8 @@ mod changes;
 pub mod cluster;
 pub mod engine;
 mod exits;
+#[doc(hidden)]
+pub mod forecast;
 mod interface;
 mod ordering;
 mod records;

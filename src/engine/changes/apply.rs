@@ -63,7 +63,7 @@ pub(crate) struct ApplyPart {
 }
 
 /// An [`ApplyPart`] that waits for children to stop before the plans are swapped.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PendingSwap {
     pub part: ApplyPart,
     /// Children to start after the swap, if they still exist.
@@ -265,7 +265,9 @@ impl Engine {
         for &child_index in changed.iter().chain(along.iter().map(|(other, _)| other)) {
             let child = &mut self.child[child_index];
             child.summary.restart = planned.get(&*child.item.id).copied().unwrap_or(child.summary.restart);
-            child.history.restarts += u32::from(child.state.is_live());
+            if child.state.is_live() {
+                child.history.count_restart();
+            }
         }
 
         to_start.extend(changed.iter().copied().chain(along.iter().map(|&(other, _)| other)));
@@ -617,7 +619,7 @@ impl Engine {
         for &child_index in &others {
             self.child[child_index].incident = self.current_incident;
             self.child[child_index].desired = DesiredState::Up;
-            self.child[child_index].history.restarts += 1;
+            self.child[child_index].history.count_restart();
             self.record_fact(child_index, What::ByApply { what: ByApply::Restarted });
             self.clear_parked(child_index);
             self.queue_for_start(child_index);

@@ -28,7 +28,7 @@ use std::time::Duration;
 const LONGEST_TURN: Duration = Duration::from_secs(300);
 
 /// A rolling restart in progress.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RollingRestart {
     /// The instances that still run the old configuration.
     remaining: VecDeque<(ChildIndex, Gen)>,
@@ -339,7 +339,7 @@ impl Engine {
 
             self.child[child_index].incident = self.current_incident;
             self.record_fact(child_index, What::ByApply { what: ByApply::Restarted });
-            self.child[child_index].history.restarts += 1;
+            self.child[child_index].history.count_restart();
             if self.nodes[node_index].by_dependencies() {
                 self.restart_group_by_dependencies(node_index, child_index, &[child_index], true);
             } else {

@@ -11,7 +11,7 @@ use crate::records::node::NodeIndex;
 use crate::{Engine, Gen};
 
 /// The stops of the latest apply of one tree, and the services that wait for their end.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SecondTries {
     /// The last generation before the apply.
     began: Gen,

@@ -52,7 +52,7 @@ fn fatal_signal(exit: Exit) -> Option<i32> {
 }
 
 /// The failures that a dependency has caused, or may yet turn out to have caused.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Suspicions {
     /// The children that have failed within [`GRACE`], oldest first.
     recent: VecDeque<(Time, ChildIndex)>,

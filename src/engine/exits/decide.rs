@@ -392,8 +392,10 @@ impl Engine {
             }
             let child = &mut self.child[other];
             // A delayed restart is added to the child's statistics when the delay ends.
-            child.history.restarts +=
-                u32::from(if other == child_index { now } else { child.state.is_live() });
+            let is_restarted = if other == child_index { now } else { child.state.is_live() };
+            if is_restarted {
+                child.history.count_restart();
+            }
             self.mark_dirty(other);
         }
 

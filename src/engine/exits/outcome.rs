@@ -45,6 +45,7 @@ impl Engine {
     pub(crate) fn start_generation(&mut self, child_index: ChildIndex) {
         let generation = self.new_generation();
         self.generations.insert(generation, child_index);
+        self.count_start(child_index);
 
         let child = &mut self.child[child_index];
         child.generation = generation;

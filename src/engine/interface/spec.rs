@@ -108,7 +108,7 @@ pub fn after(children: &[Child]) -> Vec<Vec<usize>> {
     positions(children, |child| &child.after)
 }
 
-fn positions(children: &[Child], ids: impl Fn(&Child) -> &[Box<str>]) -> Vec<Vec<usize>> {
+pub(crate) fn positions(children: &[Child], ids: impl Fn(&Child) -> &[Box<str>]) -> Vec<Vec<usize>> {
     let places: HashMap<&str, usize> =
         children.iter().enumerate().map(|(at, child)| (&*child.id, at)).collect();
     let named = |child: &Child| ids(child).iter().filter_map(|id| places.get(&**id).copied()).collect();
@@ -164,7 +164,7 @@ pub fn dependents(at: usize, after: &[Vec<usize>]) -> Vec<usize> {
 }
 
 /// Returns, for each sibling, the indices of the siblings that name it in `after`.
-fn direct_dependents(after: &[Vec<usize>]) -> Vec<Vec<usize>> {
+pub(crate) fn direct_dependents(after: &[Vec<usize>]) -> Vec<Vec<usize>> {
     let mut behind = vec![Vec::new(); after.len()];
     for (late, early) in after.iter().enumerate() {
         early.iter().for_each(|&early| behind[early].push(late));

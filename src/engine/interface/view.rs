@@ -28,7 +28,7 @@ pub struct Row {
     pub state: State,
     /// When the child entered its state.
     pub since: Time,
-    /// The number of restarts since the tree was started, including those caused by a sibling.
+    /// The number of restarts since the tree was started, including those with a sibling or a supervisor.
     pub restarts: u32,
     /// The last exit status.
     pub exit: Option<Exit>,

@@ -21,7 +21,7 @@ use std::time::Duration;
 const EXTERNAL_OUTAGE: Duration = Duration::from_secs(300);
 
 /// What has to be examined at the end of each turn, because it can depend on any other child.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Followers {
     /// The dependencies whose outdated followers may still be running.
     lost: BTreeSet<PathId>,
@@ -149,7 +149,7 @@ impl Engine {
         if self.child[follower].state == ChildStatus::Done {
             self.bring_up(follower);
         } else {
-            self.child[follower].history.restarts += 1;
+            self.child[follower].history.count_restart();
             self.record_sibling_restart(follower, dependency);
             self.mark_to_stop(follower);
         }

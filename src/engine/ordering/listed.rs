@@ -25,7 +25,7 @@ use crate::{Engine, Reason, Reply, Time};
 use std::collections::HashSet;
 
 /// A stack of children that needs no allocation for a single element.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ChildStack {
     first: Option<ChildIndex>,
     more: Vec<ChildIndex>,
@@ -87,7 +87,7 @@ impl FromIterator<ChildIndex> for ChildStack {
 }
 
 /// An operation of a supervisor: stop some children, start some, and then perform a final action.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Op {
     /// The children to stop, in start order. The last one stops first.
     pub stop: ChildStack,

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub const QUEUE_STALL: Duration = Duration::from_millis(250);
 
 /// The children whose timeouts are paused, and the clock that runs only while the queue is stuck.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Queued {
     pauses: HashMap<Gen, Pause>,
     last_move: Time,

@@ -126,7 +126,7 @@ pub(crate) enum DesiredState {
 }
 
 /// A child's direct neighbours in the dependency graph defined by `after`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Edges {
     pub after: Vec<ChildIndex>,
     pub dependents: Vec<ChildIndex>,
@@ -153,7 +153,7 @@ impl Edges {
 }
 
 /// The state of one child of a running supervisor.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Child {
     /// The child's supervisor.
     pub node: NodeIndex,
@@ -192,7 +192,7 @@ pub(crate) struct Child {
 }
 
 /// Rarely needed state of a child, allocated on first use.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Extensions {
     /// The restart delay of an unhealthy child that is still being stopped. It applies once the child is
     /// down.
@@ -354,7 +354,7 @@ impl Child {
 }
 
 /// An arena of child records with a free list.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Children {
     all: Vec<Child>,
     free: Vec<ChildIndex>,

@@ -17,7 +17,7 @@ use crate::{Engine, Reply};
 use std::sync::Arc;
 
 /// The state of a tree in addition to its root's child record.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Tree {
     pub root: ChildIndex,
     /// The seed for the jitter of its backoffs.

@@ -87,6 +87,28 @@ impl Engine {
         child_index
     }
 
+    /// Updates the restart statistics of a child that is about to get a new generation. The restart of a
+    /// supervisor is also a restart of each child that has run before and has not finished its work.
+    pub(crate) fn count_start(&mut self, child_index: ChildIndex) {
+        let child = &self.child[child_index];
+        let follows_supervisor = self.node_of(child_index).child.is_some_and(|above| {
+            let above = &self.child[above].history;
+            above.was_restarted && child.history.started && child.history.generation < above.generation
+        });
+        let has_finished =
+            || child.history.reason == Some(Reason::Normal) && child.worker().is_some_and(|it| it.oneshot);
+        let is_restart = follows_supervisor
+            && !child.summary.job
+            && !has_finished()
+            && !self.has_start_request(child_index);
+
+        let history = &mut self.child[child_index].history;
+        if is_restart {
+            history.count_restart();
+        }
+        history.was_restarted = std::mem::take(&mut history.is_restart_due);
+    }
+
     /// Tells the parent that this supervisor has started.
     pub(crate) fn report_started(&mut self, node_index: NodeIndex) {
         if let Some(child_index) = self.nodes[node_index].child

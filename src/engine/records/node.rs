@@ -54,7 +54,7 @@ pub(crate) enum Phase {
 }
 
 /// A message in a supervisor's mailbox.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Msg {
     /// A child exited without being asked to.
     Exited(ChildIndex, Gen),
@@ -86,7 +86,7 @@ impl Msg {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub id: ReqId,
     /// The supervisor for OTP's API, or the target of an operator command.
@@ -98,7 +98,7 @@ pub(crate) struct Request {
 }
 
 /// A request that several children answer. The combined reply is the first error, or else the last reply.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct SharedReply {
     /// The number of replies that are still outstanding.
     pub left: usize,
@@ -142,7 +142,7 @@ pub(crate) struct StopDeadline {
 }
 
 /// One incarnation of a supervisor. It has nothing to do with the nodes of a cluster.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Node {
     /// This supervisor's record as a child of its parent. `None` for the forest, and for a killed supervisor
     /// whose children are still stopping.
@@ -279,7 +279,7 @@ impl Node {
 }
 
 /// An arena of supervisor records with a free list.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Nodes {
     all: Vec<Node>,
     free: Vec<NodeIndex>,

@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub(crate) const FOREST: PathId = PathId(0);
 
 /// The state of one path.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PathRecord {
     pub parent: PathId,
     pub name: Arc<str>,
@@ -55,6 +55,10 @@ pub(crate) struct PathHistory {
     pub exit: Option<Exit>,
     pub reason: Option<Reason>,
     pub restarts: u32,
+    /// `restarts` already includes the next start.
+    pub is_restart_due: bool,
+    /// The latest start was a restart.
+    pub was_restarted: bool,
     /// The number of restarts since the backoff was last reset. The backoff continues when the supervisor is
     /// restarted.
     pub tries: u32,
@@ -70,6 +74,15 @@ pub(crate) struct PathHistory {
     pub stays_finished: bool,
 }
 
+impl PathHistory {
+    /// Counts the next start as a restart. It counts once, however many decisions lead to it.
+    pub fn count_restart(&mut self) {
+        if !std::mem::replace(&mut self.is_restart_due, true) {
+            self.restarts += 1;
+        }
+    }
+}
+
 /// Operator overrides and parking. They stay with a path whatever happens to the supervisors above it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct StickyState {
@@ -81,7 +94,7 @@ pub(crate) struct StickyState {
     pub parked: Option<Option<Time>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PathTable {
     records: Vec<PathRecord>,
     free: Vec<PathId>,

@@ -38,7 +38,7 @@ pub(crate) enum Alarm {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimerId(u64);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Timers {
     heap: BinaryHeap<Reverse<(Time, TimerId, Alarm)>>,
     last: u64,
@@ -93,6 +93,11 @@ impl Timers {
 
     pub fn first(&self) -> Option<(Time, TimerId, Alarm)> {
         self.heap.peek().map(|Reverse(entry)| *entry)
+    }
+
+    /// Returns all entries in no particular order, including the cancelled ones.
+    pub fn iter(&self) -> impl Iterator<Item = (Time, TimerId, Alarm)> + '_ {
+        self.heap.iter().map(|Reverse(entry)| *entry)
     }
 
     pub fn pop(&mut self) {

@@ -13,7 +13,7 @@ use crate::records::plan::ChildSpec;
 use crate::{Engine, Output, Reply};
 
 /// The step that an [`crate::Input::RemoveChild`] request has reached.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Removal {
     Terminating { supervisor: Box<str>, child: Box<str> },
     Deleting,

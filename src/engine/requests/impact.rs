@@ -1,4 +1,5 @@
-//! Says which children a request would affect. Previews, verdicts and waits for busy services all ask here.
+//! Says which siblings a request is addressed to. Verdicts and waits for busy services ask here for every
+//! request, so the cost depends only on the restart group. A [forecast](crate::forecast) says how it ends.
 
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::{Engine, PathId, Verb};
@@ -8,7 +9,7 @@ use std::collections::HashSet;
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Impact {
-    /// The siblings that start with the child. Those that are running stop first.
+    /// The siblings that are meant to start with the child. Those that are running stop first.
     pub starts: Vec<PathId>,
     /// The siblings that stop and stay down.
     pub stops: Vec<PathId>,

@@ -120,10 +120,13 @@ impl<'p> World<'p> {
     /// Advances the clock until the tree has settled, or up to `until`. Returns `false` if the tree never
     /// settles.
     pub fn run_until_settled(&mut self, until: Option<Time>) -> bool {
-        let longest = self.now + MAX_SETTLE_TIME;
+        let longest = until.unwrap_or(self.now).max(self.now) + MAX_SETTLE_TIME;
         for _ in 0..MAX_STEPS {
             let event = self.queue.keys().next().map(|(at, _)| *at);
-            let deadline = self.engine.next_deadline().filter(|_| !self.is_settled());
+            // The retries of parked children never end, so they take place only while time passes anyway.
+            let time_passes = until.is_some() || event.is_some() || !self.engine.is_settled();
+            let deadline =
+                if time_passes && self.ended.is_none() { self.engine.next_deadline() } else { None };
             let next = match (event, deadline) {
                 (Some(event), Some(deadline)) => event.min(deadline),
                 (Some(at), None) | (None, Some(at)) => at,
@@ -159,13 +162,6 @@ impl<'p> World<'p> {
             }
         }
         (up, others)
-    }
-
-    /// Returns whether no service is starting, stopping or backing off. The only deadlines left are then
-    /// those of parked or held children.
-    fn is_settled(&self) -> bool {
-        let moves = |state| matches!(state, State::Starting | State::Backoff | State::Stopping);
-        self.ended.is_some() || !self.engine.rows().iter().any(|row| row.key.is_some() && moves(row.state))
     }
 
     fn deliver(&mut self, event: Event) {
