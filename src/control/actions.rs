@@ -135,7 +135,8 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
             is_supervisor && (row.held.is_some() || supervisors.any(|above| above.held.is_some()));
         let is_idle_job = is_job && row.state == State::Done;
         let is_down = matches!(row.state, State::Stopped | State::Parked | State::Done);
-        let can_restart = row.state != State::Stopped && !is_idle_job && !(is_frozen && is_running(row));
+        let is_stopped = row.state == State::Stopped && !(row.has_given_up() && parent(path).is_some());
+        let can_restart = !is_stopped && !is_idle_job && !(is_frozen && is_running(row));
 
         // A stop tells woodward that a service which has failed is no longer wanted.
         let is_left_down =

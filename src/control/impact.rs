@@ -1,4 +1,4 @@
-//! `GET /v1/impact`: reports which services a stop or a restart of a child would interrupt.
+//! `GET /v1/impact`: reports which services a stop, a restart or a crash of a child would interrupt.
 
 use std::collections::HashSet;
 
@@ -6,7 +6,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
-use woodward_engine::Verb;
+use woodward_engine::forecast::{Change, Forecast};
+use woodward_engine::{Engine, PathId, Time, Verb};
 
 use super::api::DaemonApi;
 use super::message::Problem;
@@ -18,12 +19,26 @@ use crate::record::format::parent;
 use crate::record::state::ChildState;
 use crate::record::view::{self, Kind};
 
+const STOP: Verb = Verb::Stop { with_dependents: false };
+const RESTART: Verb = Verb::Restart { only: false };
+
 /// The consequences of the manual commands for one child. All paths are full paths, in start order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Impact {
     pub path: String,
     pub stop: StopImpact,
     pub restart: RestartImpact,
+    /// It is set for a service that is up, if the engine has a forecast.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crash: Option<CrashImpact>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct CrashImpact {
+    /// The services that are started as a result, whether or not they run now.
+    pub restarts: Vec<String>,
+    /// The running services that stay down, which may include the one that crashes.
+    pub stops: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,8 +64,7 @@ pub(crate) struct RestartImpact {
     pub with_only: Vec<String>,
     /// The running services that are stopped and started again.
     pub restarts: Vec<String>,
-    /// The running services that are stopped and stay down, because they are temporary or below a temporary
-    /// sibling.
+    /// The running services that are stopped and stay down, because they are temporary or lack a dependency.
     pub stops: Vec<String>,
     /// The other running services that the same `each` has declared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -67,29 +81,56 @@ pub(super) async fn impact<H: DaemonApi>(
     let path = resolve_one(&server.daemon, &asked)?;
     let plan = server.daemon.plan_of(&path);
     let children = server.daemon.states_around(parent(&path).unwrap_or(&path));
-    let [stop, restart, alone] =
-        [Verb::Stop { with_dependents: false }, Verb::Restart { only: false }, Verb::Restart { only: true }];
-    let siblings = siblings::planned_impact(plan.as_deref(), &path, &restart).starts;
-    let stop = server.daemon.impact(&path, stop).await;
-    let restart = server.daemon.impact(&path, restart).await;
-    let alone = server.daemon.impact(&path, alone).await;
+    let siblings = siblings::planned_impact(plan.as_deref(), &path, &RESTART).starts;
+    let stop = server.daemon.impact(&path, STOP).await;
+    let restart = server.daemon.impact(&path, RESTART).await;
+    let [after_stop, after_restart, after_crash] = match server.daemon.handle() {
+        Ok(runtime) => runtime.forecast(&path, play).await.unwrap_or_default(),
+        Err(_) => Default::default(),
+    };
 
     let workers = plan.iter().flat_map(|plan| &plan.workers);
     let drainable = workers.filter(|worker| worker.busy.as_ref().is_some_and(|busy| busy.drain.is_some()));
     let drainable: HashSet<&str> = drainable.map(|worker| &*worker.path).collect();
-    let stops = running_below(&children, stop.stops.iter().chain([&path]));
+    let stops = match &after_stop {
+        Some(forecast) => services(forecast, Change::Stops),
+        None => running_below(&children, stop.stops.iter().chain([&path])),
+    };
     let mut stays_drained = running_below(&children, &stop.stays_up);
     stays_drained.retain(|path| !stops.is_empty() && drainable.contains(path.as_str()));
 
     let stop = StopImpact { stays_drained, stops, stays_up: stop.stays_up, siblings: stop.stops };
+    let (restarts, stops) = match &after_restart {
+        Some(forecast) if restart.refusal.is_none() => {
+            (services(forecast, Change::Restarts), services(forecast, Change::Stops))
+        }
+        _ => (
+            running_below(&children, restart.starts.iter().chain([&path])),
+            running_below(&children, &restart.stops),
+        ),
+    };
     let restart = RestartImpact {
-        restarts: running_below(&children, restart.starts.iter().chain([&path])),
-        stops: running_below(&children, &restart.stops),
+        restarts,
+        stops,
         replicas: running_below(&children, &siblings::replicas(plan.as_deref(), &path)),
         siblings,
-        with_only: alone.starts,
+        with_only: server.daemon.returning_siblings(&path, true).await,
     };
-    Ok(json(StatusCode::OK, &Impact { path, stop, restart }))
+    let crash = after_crash.map(|forecast| CrashImpact {
+        restarts: [services(&forecast, Change::Restarts), services(&forecast, Change::Starts)].concat(),
+        stops: services(&forecast, Change::Stops),
+    });
+    Ok(json(StatusCode::OK, &Impact { path, stop, restart, crash }))
+}
+
+/// Plays a stop, a restart and a crash.
+fn play(engine: &Engine, now: Time, id: PathId) -> Option<[Option<Forecast>; 3]> {
+    let [stop, restart] = [STOP, RESTART].map(|verb| engine.forecast_request(now, id, &verb));
+    Some([stop, restart, engine.forecast_crash(now, id)])
+}
+
+fn services(forecast: &Forecast, change: Change) -> Vec<String> {
+    forecast.services(change).map(str::to_owned).collect()
 }
 
 /// Returns the running services at or below any of `tops`.

@@ -12,7 +12,9 @@ use crate::control::resolve;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::{self, Condition, Report};
+use crate::record::analysis::escalation::LATEST_EVENTS;
 use crate::record::analysis::problems::ProblemList;
+use crate::record::analysis::tally::Tally;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::steady::steady;
@@ -456,6 +458,10 @@ impl LastKnown {
             }
         }
 
+        list.add_details(&|_| self.rows.clone(), &|path| {
+            let own: Vec<&FactLine> = self.all_events.iter().filter(|it| it.path == path).collect();
+            own[own.len().saturating_sub(LATEST_EVENTS)..].iter().copied().cloned().collect()
+        });
         list
     }
 
@@ -551,6 +557,7 @@ fn replay_last_run(facts: &[FactLine], start: usize, stored: &[&LastRow]) -> Vec
 /// siblings are in order of first appearance.
 fn replay_rows<'a>(stored: &[&'a LastRow], facts: impl Iterator<Item = &'a FactLine>) -> Vec<ChildState> {
     let mut order: Vec<&str> = stored.iter().map(|child| child.row.path.as_str()).collect();
+    let mut tally = Tally::default();
     let mut folded: HashMap<&str, RowBuilder> =
         stored.iter().map(|child| (child.row.path.as_str(), RowBuilder::resume(child))).collect();
 
@@ -569,7 +576,10 @@ fn replay_rows<'a>(stored: &[&'a LastRow], facts: impl Iterator<Item = &'a FactL
             order.push(path);
             RowBuilder::new(path)
         });
-        fact.into_iter().for_each(|fact| row.apply_event(fact));
+        if let Some(fact) = fact {
+            row.apply_event(fact);
+            row.row.restarts += tally.count_restarts(fact);
+        }
     }
 
     mark_waiting_followers(&mut folded);
@@ -655,7 +665,7 @@ impl RowBuilder {
         self.row.wanted = self.wanted.unwrap_or(Wanted::usual(self.row.kind, self.row.state));
     }
 
-    /// Notes the process, the restarts and the hold. Returns the new state, if there is one, and when it ends.
+    /// Notes the process and the hold. Returns the new state, if there is one, and when it ends.
     fn follow(&mut self, fact: &FactLine) -> Option<(State, Option<u64>)> {
         let row = &mut self.row;
 
@@ -670,12 +680,10 @@ impl RowBuilder {
             Event::Backoff { until, .. } => return Some((State::Backoff, until)),
             Event::Parked { until } => return Some((State::Parked, until)),
             Event::DependencyDown { .. } if row.state == State::Stopped => {
-                row.restarts += 1;
                 return Some((State::Waiting, None));
             }
 
             Event::Started { pid, .. } => row.pid = pid,
-            Event::Restart { .. } | Event::DraggedAlong { .. } => row.restarts += 1,
             Event::Held { until } => {
                 let who = fact.operator().unwrap_or_default();
                 row.held = Some(Held { by: who.by, text: who.text, until: until.map(format::rfc3339) });

@@ -27,7 +27,12 @@ pub(super) async fn list<H: DaemonApi>(
     params: Params,
 ) -> Result<Response, Problem> {
     params.finish()?;
-    Ok(json(StatusCode::OK, &current(&server).await?))
+
+    let mut list = current(&server).await?;
+    if let Ok(runtime) = server.daemon.handle() {
+        list.add_details(&|top| runtime.states_around(top), &|path| runtime.record().latest_facts(path));
+    }
+    Ok(json(StatusCode::OK, &list))
 }
 
 /// Responds with the silence, once it is stored.

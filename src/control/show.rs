@@ -118,7 +118,7 @@ pub(super) async fn show<H: DaemonApi>(
         return Ok(json(StatusCode::OK, &shown));
     }
 
-    shown.goes_along = server.daemon.impact(&path, Verb::Restart { only: false }).await.starts;
+    shown.goes_along = server.daemon.returning_siblings(&path, false).await;
     shown.stays_up = server.daemon.impact(&path, Verb::Stop { with_dependents: false }).await.stays_up;
 
     let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), Moment::now());

@@ -364,6 +364,12 @@ impl Record {
         self.0.store.locked().within(path).into_iter().map(Arc::new).collect()
     }
 
+    /// Returns the latest events of exactly this path, oldest first.
+    #[cfg(feature = "full")]
+    pub(crate) fn latest_facts(&self, path: &str) -> Vec<FactLine> {
+        self.0.store.locked().latest(path, analysis::escalation::LATEST_EVENTS)
+    }
+
     /// Like [`Record::facts`], but corrects the timestamps for later changes of the wall clock.
     pub fn steady_facts(&self, path: &str) -> Vec<Arc<FactLine>> {
         self.0.store.locked().within_clock_corrected(path).into_iter().map(Arc::new).collect()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use woodward_engine::forecast::{CrashEffect, crash_effects};
 use woodward_engine::spec::{Child, Exhausted, Kind, Order, Restart, Strategy, Supervisor};
 
 use super::style::wrap_indented;
@@ -16,6 +17,7 @@ use crate::tree::Known;
 use crate::util::secrets::{hide, hide_arguments, hide_value};
 use crate::util::sort::StableSort;
 use crate::util::values::durations::show;
+use crate::util::values::list_first;
 
 /// The width of the `wave` column, which precedes the IDs.
 const WAVE_WIDTH: usize = 6;
@@ -23,10 +25,14 @@ const WAVE_WIDTH: usize = 6;
 const READY_WIDTH: usize = 21;
 /// The width of the `within` column.
 const WITHIN: usize = 6;
-/// The maximum number of supervisors for which the plan shows what happens if all their services fail.
-const MAX_BUDGETS_SHOWN: usize = 16;
+/// The maximum number of supervisors for which the plan finds out what happens if all their services fail.
+const MAX_BUDGETS_PLAYED: usize = 16;
 /// The summary of the stop names at most this many children.
 const MAX_STOPS_SHOWN: usize = 8;
+/// The other notes below the table name at most this many children.
+const MAX_NAMED: usize = 4;
+/// If the services have more different restart limits than this, only the extremes are described.
+const MAX_LIMITS_SHOWN: usize = 2;
 
 struct PlanFormatter<'a> {
     plan: &'a Plan,
@@ -44,10 +50,11 @@ struct PlanFormatter<'a> {
 
 /// The restart group of one child.
 enum Group {
-    /// The indexes of its members.
-    Small(Vec<usize>),
+    Small(CrashEffect),
     /// Its members are too many to name. The flag is set if any sibling is temporary.
-    Large { has_temporary: bool },
+    Large {
+        has_temporary: bool,
+    },
 }
 
 /// Formats the plan of a whole tree.
@@ -161,7 +168,7 @@ impl PlanFormatter<'_> {
         let children = outline::children(supervisor);
         let waves = outline::waves(supervisor);
         let sizes = outline::group_sizes(supervisor);
-        let group_of = supervisor.restart_groups();
+        let effect_of = crash_effects(supervisor);
         let has_temporary = children.iter().any(outline::is_temporary);
         let mut order: Vec<usize> = (0..children.len()).collect();
         order.stable_sort_by_key(|at| waves[*at]);
@@ -179,7 +186,7 @@ impl PlanFormatter<'_> {
             }
 
             let is_small = sizes[at] <= outline::SMALL_GROUP;
-            let group = if is_small { Group::Small(group_of(at)) } else { Group::Large { has_temporary } };
+            let group = if is_small { Group::Small(effect_of(at)) } else { Group::Large { has_temporary } };
             match &child.kind {
                 Kind::Worker(_) => {
                     let worker = self.worker(child);
@@ -194,7 +201,8 @@ impl PlanFormatter<'_> {
                 Kind::Supervisor(inner) => {
                     let then = match inner.exhausted {
                         Exhausted::Park => "then parks".to_owned(),
-                        _ if child.restart == Restart::Temporary => "then stays down".to_owned(),
+                        _ if child.restart != Restart::Permanent => "then stays down".to_owned(),
+                        _ if supervisor.intensity == 0 => format!("then {path} gives up"),
                         _ => format!(
                             "then {path} restarts {}",
                             restarted_with_supervisor(supervisor, &group, at)
@@ -234,9 +242,17 @@ impl PlanFormatter<'_> {
     /// tolerance.
     fn write_restart_limits(&mut self) {
         let all = self.by_crash_tolerance.len() == 1;
-        for (patience, paths) in std::mem::take(&mut self.by_crash_tolerance) {
+        let mut groups = Vec::from_iter(std::mem::take(&mut self.by_crash_tolerance));
+        groups.stable_sort_by_key(|(patience, _)| patience.never());
+        let mut labels = ["restart limit"; MAX_LIMITS_SHOWN];
+        if groups.len() > MAX_LIMITS_SHOWN {
+            groups.drain(1..groups.len() - 1);
+            labels = ["tightest restart limit,", "loosest restart limit,"];
+        }
+
+        for (label, (patience, paths)) in labels.into_iter().zip(groups) {
             let names: Vec<&str> = paths.iter().map(|path| format::leaf(path)).collect();
-            let subject = if all { "any child".to_owned() } else { names.join(", ") };
+            let subject = if all { "any child".to_owned() } else { list_first(&names, MAX_NAMED) };
             let limit = if patience.never() {
                 "never exceeded, because the backoff delays spread the restarts over more than `period`"
                     .to_owned()
@@ -253,46 +269,56 @@ impl PlanFormatter<'_> {
                     format::span(patience.slowest)
                 ),
             };
-            self.text += &wrap_indented(&format!("restart limit for {subject}: {limit}{slow}"), 2);
+            self.text += &wrap_indented(&format!("{label} for {subject}: {limit}{slow}"), 2);
         }
     }
 
     /// Names the children whose exits are not counted while one of their dependencies is down.
     fn write_uncounted(&mut self) {
         if !self.dependents.is_empty() {
-            let text =
-                format!("not counted while a dependency is down: exits of {}", self.dependents.join(", "));
+            let text = format!(
+                "not counted while a dependency is down: exits of {}",
+                list_first(&self.dependents, MAX_NAMED)
+            );
             self.text += &wrap_indented(&text, 2);
         }
     }
 
     /// Writes what happens if all services of a supervisor crash at the same time, as they would from a
-    /// common cause.
+    /// common cause. It describes the supervisor that stops the tree soonest, or else gives up soonest.
     fn write_shared_failures(&mut self) {
         let accounts = failing::accounts(&self.plan.tree);
-        for (above, paths) in
-            accounts.into_iter().filter(|(_, paths)| paths.len() > 1).take(MAX_BUDGETS_SHOWN)
-        {
-            let Some(outcome) = failing::outcome(&self.plan.tree, &paths) else { continue };
-            let Some(first) = outcome.gave_up.get(&above) else { continue };
-            let when = |time: Duration| match time {
-                Duration::ZERO => "immediately".to_owned(),
-                time => format!("after {}", format::about(time)),
-            };
-            let name = if above == *self.plan.tree.id { &above } else { format::leaf(&above) };
-            let mut text = format!(
-                "if all services of {name} keep crashing: its restart limit is exceeded {}",
-                when(*first)
-            );
-            match outcome.tree_ended {
-                Some(end) if above != *self.plan.tree.id => {
-                    text += &format!(", and the tree stops {}", when(end))
-                }
-                Some(_) => text += ", and the tree stops",
-                None => {}
+        let shared = accounts.iter().filter(|(_, paths)| paths.len() > 1).take(MAX_BUDGETS_PLAYED);
+        let outcomes: Vec<_> = shared
+            .filter_map(|(above, paths)| {
+                let outcome = failing::outcome(&self.plan.tree, paths)?;
+                Some((outcome.tree_ended, *outcome.gave_up.get(above)?, above))
+            })
+            .collect();
+        let worst = outcomes.iter().min_by_key(|(end, first, _)| (end.unwrap_or(Duration::MAX), *first));
+        let Some(&(tree_ended, first, above)) = worst else { return };
+
+        let when = |time: Duration| match time {
+            Duration::ZERO => "immediately".to_owned(),
+            time => format!("after {}", format::about(time)),
+        };
+        let name = format::leaf(above);
+        let mut text =
+            format!("if all services of {name} keep crashing: its restart limit is exceeded {}", when(first));
+        match tree_ended {
+            Some(end) if **above != *self.plan.tree.id => {
+                text += &format!(", and the tree stops {}", when(end))
             }
-            self.text += &wrap_indented(&text, 2);
+            Some(_) => text += ", and the tree stops",
+            None => {}
         }
+
+        let fatal = outcomes.iter().filter(|(end, _, other)| end.is_some() && *other != above);
+        let others: Vec<&str> = fatal.map(|(.., other)| format::leaf(other)).collect();
+        if !others.is_empty() {
+            text += &format!("; the services of {} can stop it too", list_first(&others, MAX_NAMED));
+        }
+        self.text += &wrap_indented(&text, 2);
     }
 
     /// Lists the services that have a `before_kill` hook, each with the time that it can add to a stop.
@@ -392,24 +418,35 @@ fn describe_many_siblings(supervisor: &Supervisor) -> &'static str {
 fn restarted_with_supervisor(supervisor: &Supervisor, group: &Group, at: usize) -> String {
     let Group::Small(group) = group else { return format!("it and {}", describe_many_siblings(supervisor)) };
 
-    let others = group.iter().filter(|other| **other != at).map(|other| &*supervisor.list()[*other].id);
-    std::iter::once("it").chain(others).collect::<Vec<_>>().join(", ")
+    let children = supervisor.list();
+    let others = group.restarts.iter().filter(|other| **other != at).map(|other| &*children[*other].id);
+    std::iter::once("it").chain(others).collect::<Vec<_>>().join(", ") + &name_exceptions(children, group)
 }
 
-/// Names the members of the restart group of the child at index `at`.
-fn name_members(children: &[Child], group: &[usize], at: usize) -> String {
-    let temporary = |at: &usize| outline::is_temporary(&children[*at]);
-    let names = |group: &mut dyn Iterator<Item = &usize>| {
-        group.map(|at| children[*at].id.to_string()).collect::<Vec<_>>().join(", ")
-    };
+fn join_ids(children: &[Child], members: &[usize]) -> String {
+    members.iter().map(|at| &*children[*at].id).collect::<Vec<_>>().join(", ")
+}
 
-    let stopped = names(&mut group.iter().filter(|other| **other != at && temporary(other)));
-    let restarted = match group.iter().filter(|at| !temporary(at)).count() {
+/// Names the members of a restart group.
+fn name_members(children: &[Child], group: &CrashEffect) -> String {
+    let restarted = match group.restarts.len() {
         1 => "itself".to_owned(),
         n if n == children.len() && n > 3 => "all".to_owned(),
-        _ => names(&mut group.iter().filter(|at| !temporary(at))),
+        _ => join_ids(children, &group.restarts),
     };
-    if stopped.is_empty() { restarted } else { format!("{restarted}; stops {stopped}") }
+    restarted + &name_exceptions(children, group)
+}
+
+/// Names the members of a restart group that do not simply restart.
+fn name_exceptions(children: &[Child], group: &CrashEffect) -> String {
+    let mut text = String::new();
+    if !group.stops.is_empty() {
+        text += &format!("; stops {}", join_ids(children, &group.stops));
+    }
+    if !group.manual.is_empty() {
+        text += &format!("; affects {} only if started", join_ids(children, &group.manual));
+    }
+    text
 }
 
 /// Describes what a crash of a service restarts, and what happens when it exceeds its own restart limit.
@@ -417,18 +454,20 @@ fn describe_crash_effect(supervisor: &Supervisor, group: &Group, at: usize, path
     let children = outline::children(supervisor);
     let child = &children[at];
     let many = describe_many_siblings(supervisor);
+    let Kind::Worker(worker) = &child.kind else { return String::new() };
+    let own_limit = worker.limit.as_ref();
 
     let mut text = match group {
         _ if outline::is_temporary(child) => return "nothing".to_owned(),
-        Group::Small(group) => name_members(children, group, at),
+        _ if own_limit.is_none() && supervisor.intensity == 0 => return format!("nothing; {path} gives up"),
+        _ if own_limit.is_some_and(|it| it.intensity == 0 && it.min_uptime.is_none()) => "nothing".to_owned(),
+        Group::Small(group) => name_members(children, group),
         Group::Large { has_temporary: true } => format!("itself and {many}; only stops the temporary ones"),
         Group::Large { .. } if supervisor.strategy == Strategy::OneForAll => "all".to_owned(),
         Group::Large { .. } => format!("itself and {many}"),
     };
 
-    if let Kind::Worker(worker) = &child.kind
-        && let Some(limit) = &worker.limit
-    {
+    if let Some(limit) = own_limit {
         text += &match limit.exhausted {
             _ if worker.is_external() => "; not counted".to_owned(),
             Exhausted::Park => "; then parks".to_owned(),

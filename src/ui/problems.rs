@@ -38,6 +38,13 @@ pub(crate) fn headline(problem: &OpenProblem, now: u64) -> String {
     format!("{} ({tense}{}, {age} old{silenced})", problem.summary, problem.severity.name())
 }
 
+/// Describes the way of an escalation, such as `axes used up 2 restarts in 10m, then mount gave up`.
+pub(crate) fn escalation(problem: &OpenProblem) -> Option<String> {
+    let levels: Vec<String> = problem.escalation.iter().map(ToString::to_string).collect();
+
+    (!levels.is_empty()).then(|| levels.join(", then "))
+}
+
 /// Formats a list, or returns `None` if it is empty. `host` names the host among several.
 pub(crate) fn format(list: &ProblemList, host: Option<&str>, layout: Layout) -> Option<String> {
     let place = host.map(|host| format!(" on {host}")).unwrap_or_default();
@@ -77,6 +84,10 @@ fn entry(problem: &OpenProblem, layout: Layout) -> String {
         layout.paragraph("    cause: ", &clause(&problem.cause)),
     ];
 
+    for line in &problem.last_lines {
+        lines.push(layout.paragraph("      > ", line));
+    }
+    lines.extend(escalation(problem).map(|way| layout.paragraph("    escalation: ", &way)));
     if !problem.affected.is_empty() {
         let (named, others) = problem.affected.split_at(problem.affected.len().min(MAX_AFFECTED));
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };

@@ -66,7 +66,7 @@ impl HistoryReplay {
         let clock = format::clock_ms(fact.at, zone);
         let incident = match fact.incident {
             0 => String::new(),
-            number => format!("  (incident {number:04x})"),
+            number => format!("  (incident {number})"),
         };
         let path = if fact.path.is_empty() { "woodward" } else { &fact.path };
         let _ = writeln!(text, "{}/{all}  {clock}  {path}  {}{incident}", self.steps, fact.text);
@@ -129,11 +129,11 @@ mod tests {
         insta::assert_snapshot!(text, @r"
         2026-11-21
         1/4  03:13:21.000  woodward  daemon started
-        2/4  03:13:22.000  t/a  starting  (incident 0001)
+        2/4  03:13:22.000  t/a  starting  (incident 1)
             t/a: absent -> starting as 2
-        3/4  03:13:23.000  t/a  ready  (incident 0001)
+        3/4  03:13:23.000  t/a  ready  (incident 1)
             t/a: starting as 2 -> up as 2
-        4/4  03:13:24.000  t/a  ended: exit 1  (incident 0001)
+        4/4  03:13:24.000  t/a  ended: exit 1  (incident 1)
             t/a: up as 2 -> stopped as 2
         end after 4 events
             t/a: stopped as 2

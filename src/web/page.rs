@@ -23,6 +23,7 @@ const ASSETS: &[(&str, &str)] = assets![
     "cluster.js",
     "dialog.js",
     "dom.js",
+    "escalation.js",
     "format.js",
     "icon-degraded.svg",
     "icon-failed.svg",

@@ -138,7 +138,7 @@ fn dependents_start_after_their_provider_and_restart_with_each_new_life() {
         why(&antenna),
         format!(
             "dv/containers was restarted because acs/manager was restarted on gas01 because it was killed \
-             (incident {incident:04x} on gas01)"
+             (incident {incident} on gas01)"
         )
     );
     loose.wait_until_up();

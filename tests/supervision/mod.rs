@@ -20,6 +20,7 @@ pub mod devices;
 mod drain;
 mod embedding_guide;
 mod environment;
+pub mod escalation;
 mod evidence;
 mod excuses;
 mod exec;

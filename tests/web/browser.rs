@@ -5,6 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 
 use super::{Console, TREE, create_accounts};
+use crate::supervision::escalation::{TELESCOPE, crash_encoder};
 use crate::support::bed::{Bed, program, repository};
 use crate::support::etcd::Etcd;
 
@@ -81,6 +82,19 @@ fn run_on_tree(scenario: &str, tree: &str) {
 #[test]
 fn the_overview_filters_and_controls_several_services_without_moving_rows() {
     run_on_tree("overview", NESTED);
+}
+
+#[test]
+fn an_escalation_shows_its_culprit_and_is_repaired_on_a_phone() {
+    let bed = Bed::up(TELESCOPE);
+    bed.client_ok(&["stop", "motor"]);
+    crash_encoder(&bed, 4);
+
+    let console = Console::start(&bed, &[]);
+    run_scenario("escalation", &console, &[]);
+    assert_eq!(["t/mount/plc", "t/mount/axes/motor"].map(|path| bed.state(path)), ["up", "stopped"]);
+    drop(console);
+    bed.stop();
 }
 
 #[test]

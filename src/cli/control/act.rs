@@ -151,16 +151,25 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         restarted.extend(goes_along.iter().filter(|_| request.command == "restart").cloned());
 
         let rows = client.status(endpoint, ChildPath::new(&path).tree())?.rows;
-        let dropped = match request.command {
-            "restart" if !is_only => followers(&client, endpoint, &path, "/restart/stops"),
+        let mut dropped = match request.command {
+            "restart" => followers(&client, endpoint, &path, "/restart/stops"),
             _ => Vec::new(),
         };
+        if is_only && !dropped.is_empty() {
+            // Such a restart interrupts the same services as a stop.
+            let interrupted =
+                HashSet::<String>::from_iter(followers(&client, endpoint, &path, "/stop/stops"));
+            dropped.retain(|service| interrupted.contains(service));
+        }
         let stops = goes_along.iter().chain(&dropped).chain([&path]).map(String::as_str).collect();
         let work = WorkAtRisk::find(&rows, &stops, !has_flag("now"));
 
         if args.json {
             let step = &Step::Plan { path, goes_along, stays_up };
-            let plan = serde_json::json!(WithCutWork { step, cut: work.cut_if_any() });
+            let mut plan = serde_json::json!(WithCutWork { step, cut: work.cut_if_any() });
+            if !dropped.is_empty() {
+                plan["stops"] = serde_json::json!(dropped);
+            }
             report::print(&format!("{plan}\n"));
             continue;
         }
@@ -171,6 +180,9 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         }
         if !goes_along.is_empty() {
             text += &format!("  would also {}: {}\n", request.command, goes_along.join(", "));
+        }
+        if !dropped.is_empty() {
+            text += &format!("  would stop and not start again: {}\n", dropped.join(", "));
         }
         if !stays_up.is_empty() {
             text += &format!("  would not stop its dependents: {}\n", stays_up.join(", "));

@@ -251,15 +251,22 @@ pub(in crate::cli) fn escalation_note(plan: &Plan, file: &Path) -> Option<String
 
     let accounts = failing::accounts(&plan.tree);
     let services = plan.workers.len();
-    let ends = |(above, paths): &(String, Vec<String>)| {
-        let worst = failing::outcome(&plan.tree, &paths[..1])?;
-        Some((above.clone(), paths.clone(), worst.tree_ended?))
-    };
-    let (above, paths, after) =
-        accounts.iter().take(MAX_BUDGETS_EXAMINED).find_map(ends).filter(|_| services > 1)?;
+    let ends = |path: &String| failing::outcome(&plan.tree, std::slice::from_ref(path))?.tree_ended;
+    let mut examined = accounts.iter().take(MAX_EXAMINED).filter(|_| services > 1);
+    let (paths, after) = examined.find_map(|(_, paths)| Some((paths, ends(&paths[0])?)))?;
 
-    let subject = if paths.len() > 1 { format!("any service of {above}") } else { paths[0].clone() };
-    let after = format::about(after);
+    // The note speaks of all services only if the crash loop of each has been played.
+    let can_play_all = paths.len() == services && services <= MAX_EXAMINED;
+    let times: Option<Vec<_>> = if can_play_all { paths.iter().map(ends).collect() } else { None };
+    let (subject, after) = match times.and_then(|times| times.into_iter().max()) {
+        Some(longest) => {
+            (format!("any service of {}", plan.tree.id), format!("at most {}", format::about(longest)))
+        }
+        None if paths.len() > 1 || accounts.len() > 1 => {
+            (format!("{}, for example,", paths[0]), format::about(after))
+        }
+        None => (paths[0].clone(), format::about(after)),
+    };
 
     let text = input::peek(file, limits::FILE_SIZE.max)
         .and_then(|bytes| encoding::decode(&bytes).ok())
@@ -292,8 +299,8 @@ pub(in crate::cli) fn escalation_note(plan: &Plan, file: &Path) -> Option<String
     ))
 }
 
-/// The maximum number of restart budgets that [`escalation_note`] examines.
-const MAX_BUDGETS_EXAMINED: usize = 8;
+/// The maximum number of restart budgets, and of services in one, that [`escalation_note`] examines.
+const MAX_EXAMINED: usize = 8;
 
 /// Counts the diagnostics in words, such as `2 errors, 1 warning`.
 pub fn summary(diagnostics: &[Diagnostic]) -> String {

@@ -7,12 +7,14 @@
 mod foreign_apply;
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use woodward_engine::Verb;
+use woodward_engine::forecast::Change;
 
 use super::api::DaemonApi;
 use super::message::Problem;
@@ -112,6 +114,25 @@ impl<H: DaemonApi> Backend<H> {
             impact.starts.retain(|sibling| !impact.stays_down.contains(sibling));
         }
         impact
+    }
+
+    /// Returns the siblings that would be up again after a restart of `path`.
+    pub(super) async fn returning_siblings(&self, path: &str, only: bool) -> Vec<String> {
+        let verb = Verb::Restart { only };
+        let Impact { mut starts, refusal, .. } = self.impact(path, verb.clone()).await;
+
+        if let Some(runtime) = &self.runtime
+            && !starts.is_empty()
+            && refusal.is_none()
+            && let Some(forecast) =
+                runtime.forecast(path, move |engine, now, id| engine.forecast_request(now, id, &verb)).await
+        {
+            let started =
+                forecast.children.iter().filter(|it| matches!(it.change, Change::Restarts | Change::Starts));
+            let started: HashSet<&String> = started.map(|it| &it.path).collect();
+            starts.retain(|sibling| started.contains(sibling));
+        }
+        starts
     }
 
     /// Returns a plan that has at least the child at `path` and the supervisors above it.

@@ -134,8 +134,9 @@ fn hint(kind: ErrorKind, path: &str, rows: &[ChildState]) -> Option<String> {
             };
             let down = ChildPath::new(path).ancestors().take_while(is_down);
             let above = down.last().or(parent(path))?;
+            let command = find(rows, above).map_or("start", ChildState::repair_command);
             Some(format!(
-                "run woodward start {above}, or find out why that supervisor is down with woodward why {above}"
+                "run woodward {command} {above}, or find out why that supervisor is down with woodward why {above}"
             ))
         }
         ErrorKind::Restarting => Some(format!("woodward status {path}")),

@@ -188,6 +188,13 @@ pub(in crate::control) async fn why<H: DaemonApi>(
         why = explain();
     }
 
+    if why.next.is_some()
+        && let Ok(runtime) = server.daemon.handle()
+        && let Some(escalation) = runtime.forecast(&path, woodward_engine::Engine::forecast_escalation).await
+    {
+        why.mention_escalation(&escalation);
+    }
+
     #[cfg(feature = "full")]
     why.mention_problems(&crate::control::problems::open(&server).await);
     Ok(json(StatusCode::OK, &why))

@@ -2,9 +2,11 @@
 
 pub mod availability;
 pub(crate) mod condition;
+pub(crate) mod escalation;
+#[cfg(test)]
+mod forecast_tests;
 #[cfg(feature = "full")]
 pub(crate) mod incidents;
 pub(crate) mod problems;
-#[cfg(feature = "full")]
 pub mod tally;
 pub mod why;

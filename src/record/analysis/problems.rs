@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::record::analysis::condition::{ProblemKind, Report, RowFault};
+use crate::record::analysis::escalation::Level;
 use crate::record::format::is_within;
 use crate::record::state::Cause;
 use crate::util::sort::StableSort;
@@ -124,6 +125,12 @@ pub(crate) struct OpenProblem {
     pub cause: String,
     /// The typed cause of the state of `root`, if that is a row.
     pub root_cause: Option<Cause>,
+    /// The way of the failure from `root` up to `path`, if that supervisor gave up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub escalation: Vec<Level>,
+    /// What `root` printed before its last exit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub last_lines: Vec<String>,
     /// The other paths that are down because of this problem.
     pub affected: Vec<String>,
     /// The time of the first sign of trouble, in milliseconds since 1970.

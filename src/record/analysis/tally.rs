@@ -10,6 +10,7 @@ use woodward_engine::{ByApply, Time};
 
 use crate::record::events::fact::FactLine;
 use crate::record::events::meaning::{Command, Failure, Meaning};
+use crate::record::format::parent;
 use crate::util::hash::FastMap;
 
 /// The reason why a child was restarted.
@@ -26,7 +27,7 @@ pub enum Restarted {
     Unhealthy,
     /// The child was not ready in time, or could not be started.
     StartFailed,
-    /// The supervisor's strategy restarted it together with a sibling.
+    /// The supervisor's strategy restarted it together with a sibling, or its supervisor was restarted.
     Sibling,
     /// An apply changed its configuration.
     Apply,
@@ -62,25 +63,32 @@ pub struct Counts {
 /// The counters of all children. The values are boxed, because a hash table allocates up to twice as many
 /// slots as it uses.
 #[derive(Debug, Default)]
-pub(in crate::record) struct Tally(FastMap<Box<str>, Box<ChildTally>>);
+pub(crate) struct Tally(FastMap<Box<str>, Box<ChildTally>>);
 
 #[derive(Debug, Default)]
 struct ChildTally {
     counts: Counts,
-    /// How the last generation exited, which becomes the reason for the next restart.
+    /// How the latest generation has failed, if it has. That becomes the reason for the next restart.
     last_exit: Option<Restarted>,
     /// The generation that exited last, and the last one whose restart was counted.
     exited: u64,
     restarted: u64,
     /// The generation that was started last, and its start time on the monotonic clock.
     started: Option<(u64, Time)>,
+    /// The reason under which the next start has been counted, and the same for the latest start.
+    due: Option<Restarted>,
+    latest: Option<Restarted>,
+    /// Whether the child has finished its work or an operator has stopped it, so that it is not restarted
+    /// when its supervisor is.
+    is_at_rest: bool,
 }
 
 impl Tally {
     /// Updates the counters for an event that happens at `now`.
     pub(in crate::record) fn count(&mut self, fact: &FactLine, now: Time) {
         match fact.meaning() {
-            Meaning::Starting => self.child(fact).started = Some((fact.generation, now)),
+            Meaning::Starting => self.count_start(fact, now),
+            Meaning::Completed | Meaning::Command(Command::Stop) => self.child(fact).is_at_rest = true,
             Meaning::Ready => {
                 let child = self.child(fact);
                 let start = child.started.filter(|(generation, _)| *generation == fact.generation);
@@ -88,23 +96,61 @@ impl Tally {
             }
             Meaning::Failure(failure) => self.child(fact).note_exit(fact, restart_reason(failure)),
             Meaning::ChildNotStarted => self.child(fact).note_exit(fact, Restarted::StartFailed),
-            Meaning::NormalExit | Meaning::Stopped => self.child(fact).note_exit(fact, Restarted::Exit),
+            Meaning::NormalExit => self.child(fact).note_exit(fact, Restarted::Exit),
+            Meaning::Stopped => self.child(fact).exited = fact.generation,
             Meaning::Restart => {
                 let child = self.child(fact);
-                child.count_restart(fact, child.last_exit.unwrap_or(Restarted::Exit));
+                child.count_restart(fact.generation, child.last_exit.unwrap_or(Restarted::Exit));
             }
             Meaning::Blame { .. } => {
                 // The child may have been restarted before its dependency turned out to be the cause.
                 let child = self.child(fact);
                 if child.restarted != child.exited {
-                    child.count_restart(fact, Restarted::Sibling);
+                    child.count_restart(fact.generation, Restarted::Sibling);
                 }
             }
-            Meaning::WithSibling => self.child(fact).count_restart(fact, Restarted::Sibling),
-            Meaning::Changed(ByApply::Restarted) => self.child(fact).count_restart(fact, Restarted::Apply),
-            Meaning::Command(Command::Restart) => self.child(fact).count_restart(fact, Restarted::Manual),
+            Meaning::WithSibling => self.child(fact).count_restart(fact.generation, Restarted::Sibling),
+            Meaning::Changed(ByApply::Restarted) => {
+                self.child(fact).count_restart(fact.generation, Restarted::Apply)
+            }
+            Meaning::Command(Command::Restart) => {
+                self.child(fact).count_restart(fact.generation, Restarted::Manual)
+            }
             _ => {}
         }
+    }
+
+    /// Updates the counters for an event of the history, and returns how many restarts it adds.
+    pub(crate) fn count_restarts(&mut self, fact: &FactLine) -> u32 {
+        let total = |tally: &Tally| tally.counts(&fact.path).restarts.values().sum::<u64>();
+        let before = total(self);
+
+        self.count(fact, Time(0));
+        u32::from(total(self) > before)
+    }
+
+    /// Counts a start that follows the restart of the supervisor, for which the child has no event of its own.
+    fn count_start(&mut self, fact: &FactLine, now: Time) {
+        let above = parent(&fact.path).and_then(|path| self.0.get(path));
+        let restart_above = above.and_then(|above| above.latest.zip(above.started));
+
+        let child = self.child(fact);
+        if let Some((why, (generation, _))) = restart_above
+            && (1..generation).contains(&child.exited)
+            && !child.is_at_rest
+            && !fact.is_of_job()
+        {
+            let is_planned = matches!(why, Restarted::Manual | Restarted::Apply);
+            child.count_restart(
+                child.exited,
+                if is_planned { why } else { child.last_exit.unwrap_or(Restarted::Sibling) },
+            );
+        }
+
+        child.latest = child.due.take();
+        child.started = Some((fact.generation, now));
+        child.last_exit = None;
+        child.is_at_rest = false;
     }
 
     fn child(&mut self, fact: &FactLine) -> &mut ChildTally {
@@ -117,6 +163,7 @@ impl Tally {
     }
 
     /// Removes the counters of a child that no longer exists.
+    #[cfg(any(test, feature = "full"))]
     pub(in crate::record) fn forget(&mut self, path: &str) {
         self.0.remove(path);
     }
@@ -128,9 +175,14 @@ impl ChildTally {
         self.exited = fact.generation;
     }
 
-    fn count_restart(&mut self, fact: &FactLine, why: Restarted) {
-        self.restarted = fact.generation.max(self.exited);
-        *self.counts.restarts.entry(why).or_default() += 1;
+    /// Counts the restart that follows `generation`. It counts once, however many decisions lead to it.
+    fn count_restart(&mut self, generation: u64, why: Restarted) {
+        let generation = generation.max(self.exited);
+        if self.due.is_none() || generation > self.restarted {
+            *self.counts.restarts.entry(why).or_default() += 1;
+        }
+        self.restarted = generation;
+        self.due = Some(why);
     }
 }
 

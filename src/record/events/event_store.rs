@@ -118,6 +118,13 @@ impl EventStore {
         decode_sorted(self.entries(path))
     }
 
+    /// Returns the last `count` events of exactly this path, oldest first.
+    #[cfg(feature = "full")]
+    pub(in crate::record) fn latest(&self, path: &str, count: usize) -> Vec<FactLine> {
+        let Some((key, facts)) = self.paths.get_key_value(path) else { return Vec::new() };
+        decode_sorted(facts.iter(key).skip(facts.len().saturating_sub(count)))
+    }
+
     /// Returns the events of the daemon and of the notable paths that follow number `seq`, oldest first.
     #[cfg(feature = "full")]
     pub(in crate::record) fn notable_after(&self, seq: u64) -> Vec<FactLine> {

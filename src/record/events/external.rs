@@ -85,7 +85,7 @@ impl Link {
             text.push_str(&format!(" {cause}"));
         }
         if self.incident != 0 {
-            text.push_str(&format!(" (incident {:04x} on {})", self.incident, self.node));
+            text.push_str(&format!(" (incident {} on {})", self.incident, self.node));
         }
         text
     }

@@ -68,8 +68,6 @@ pub(crate) struct ChildState {
     /// Whether an apply has started the service, and no earlier process has run steadily since. Only its own
     /// daemon knows this.
     pub is_on_trial: bool,
-    /// Whether it is a supervisor that a sibling names in `restart_with`. Only its own daemon knows this.
-    pub is_followed: bool,
 }
 
 /// What a child is supposed to do. A stop or a hold of a supervisor above it shows in its [`RootCause`].
@@ -182,7 +180,6 @@ impl ChildState {
             is_outdated: false,
             is_parked_without_trial: false,
             is_on_trial: false,
-            is_followed: false,
         }
     }
 
@@ -220,6 +217,21 @@ impl ChildState {
     /// Returns whether the child has exited normally, and its restart type leaves it down.
     pub(crate) fn has_exited_normally(&self) -> bool {
         self.state == State::Stopped && self.wanted == Wanted::Completed && self.kind != Kind::Oneshot
+    }
+
+    /// Returns whether the child is a supervisor that gave up and has not been started since.
+    pub(crate) fn has_given_up(&self) -> bool {
+        matches!(self.cause(), Some(Cause::GaveUp { .. }))
+    }
+
+    /// Returns the subcommand that brings the child back when it is down. The `start` of a supervisor that gave
+    /// up would also start the services that an operator has stopped below it.
+    pub(crate) fn repair_command(&self) -> &'static str {
+        match self.state {
+            State::Parked if self.kind == Kind::Supervisor => "restart",
+            State::Stopped if self.has_given_up() && self.path.contains('/') => "restart --only",
+            _ => "start",
+        }
     }
 
     /// Returns the schedule of a job that is idle or running.

@@ -1,11 +1,17 @@
-//! The engine's answer to the question which children a request affects, with their full paths.
+//! Asks the engine which children a request affects, and what a request or a crash would lead to.
+
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use woodward_engine::effect::ErrorKind;
-use woodward_engine::{Engine, PathId, Verb};
+use woodward_engine::{Engine, PathId, Time, Verb};
 
 use super::inbox::Input;
+use crate::os::clock;
 use crate::runtime::Handle;
+
+/// A query does without its forecast after this time, so that it is answered even if the dispatcher hangs.
+const FORECAST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A [`woodward_engine::Impact`] that stays valid outside the dispatcher's turn.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +43,30 @@ impl Impact {
 }
 
 impl Handle {
+    /// Calls `play` with a copy of the engine, the time and the ID of `path`. The dispatcher only makes the copy,
+    /// so a long forecast delays no restart.
+    pub(crate) async fn forecast<T: Send + 'static>(
+        &self,
+        path: &str,
+        play: impl FnOnce(&Engine, Time, PathId) -> Option<T> + Send + 'static,
+    ) -> Option<T> {
+        let forecast = async {
+            let (answer, copied) = oneshot::channel();
+            self.inbox.post(Input::CopyEngine(answer));
+            let engine = copied.await.ok()?;
+            let id = engine.find(path)?;
+
+            // Tokio's pool would panic on a host that has run out of threads, where `why` is needed most.
+            let (answer, played) = oneshot::channel();
+            let work: Box<dyn FnOnce() + Send> =
+                Box::new(move || drop(answer.send(play(&engine, clock::now(), id))));
+            std::thread::Builder::new().name("forecast".to_owned()).spawn(work).ok()?;
+            played.await.ok()?
+        };
+
+        tokio::time::timeout(FORECAST_TIMEOUT, forecast).await.ok()?
+    }
+
     /// Returns what `verb` would do now to the siblings and the children of `path`.
     pub(crate) async fn impact(&self, path: &str, verb: Verb) -> Impact {
         let (answer, answered) = oneshot::channel();

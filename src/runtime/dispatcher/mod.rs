@@ -515,6 +515,7 @@ impl Dispatcher {
                 let id = self.requests.register(ReplyChannel::Plain(answer));
                 self.feed_engine(Event::Request { id, path, verb });
             }
+            Input::CopyEngine(answer) => drop(answer.send(Box::new(self.engine.clone()))),
             Input::Impact { path, verb, answer } => {
                 drop(answer.send(super::Impact::of(&self.engine, &path, &verb)))
             }

@@ -561,7 +561,7 @@ impl CurrentInput {
                 CurrentInput::WorkerEvent(*generation)
             }
             Input::WorkerFailed { .. } => CurrentInput::Other("the failure of a worker"),
-            Input::Impact { .. } => CurrentInput::Other("a preview"),
+            Input::Impact { .. } | Input::CopyEngine(_) => CurrentInput::Other("a preview"),
             Input::FindService { .. } => CurrentInput::Other("an attach or an exec"),
             Input::ServiceAction { .. } | Input::ForwardSignal { .. } => {
                 CurrentInput::Other("a signal to a child")

@@ -10,10 +10,9 @@ use crate::record::analysis::condition::{Encoding, ExternalStatus, Externals, js
 use crate::record::analysis::why::Why;
 use crate::record::format::{is_within, parent};
 use crate::record::state::ChildState;
-use crate::record::view::{Kind, View};
+use crate::record::view::View;
 use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
 use crate::runtime::{CompactView, Handle};
-use crate::util::sort::StableSort;
 
 impl Handle {
     /// Returns when the daemon started, as in [`View::started`].
@@ -88,14 +87,7 @@ impl Handle {
     /// Explains the state of `path`. `zone` is the UTC offset in seconds.
     pub(crate) fn why(&self, path: &str, zone: i32) -> Why {
         let view = self.view.load();
-        let mut positions = view.around(path);
-        // The answer names the siblings that stay up if the supervisor that counts the crashes gives up.
-        let is_supervisor = view.row(path).is_some_and(|row| row.kind == Kind::Supervisor);
-        let supervisor = if is_supervisor { Some(path) } else { parent(path) };
-        positions.extend(supervisor.and_then(parent).map(|above| view.children(above)).unwrap_or_default());
-        positions.stable_sort();
-        positions.dedup();
-        self.record.explain(path, &self.corrected_states(&view.select(positions)), zone)
+        self.record.explain(path, &self.corrected_states(&view.select(view.around(path))), zone)
     }
 
     /// Returns the rows at and below `top` with their conditions, as a JSON array.

@@ -222,7 +222,6 @@ impl Annotations {
                 && external.is_none()
                 && !engine.has_failed_trial(row.path),
             is_on_trial: engine.is_on_apply_trial(row.path),
-            is_followed: worker.is_none() && engine.has_followers(row.path),
             failing_since: annotation.and_then(|annotation| annotation.outage.as_ref()?.failing_since()),
             proof,
             has_failed_by_itself: annotation.is_some_and(|annotation| annotation.has_failed_by_itself),

@@ -4,7 +4,7 @@
 //! * Two generations of one path never run at the same time, and none starts before the exit of the previous
 //!   one is recorded.
 //! * A finished generation leaves no processes behind.
-//! * A child that was down at the start comes up only if an operator starts it.
+//! * A child that was down at the start comes up only if an operator starts it, or a forecast says so.
 //!
 //! The status and the process list are not read at the same instant. So a mismatch counts as a violation only
 //! if it persists for [`CONFIRMATION_TIME`].
@@ -58,6 +58,11 @@ impl InvariantChecker {
         if !self.violations.contains(&what) {
             self.violations.push(what);
         }
+    }
+
+    /// Accepts that a service comes up, with the supervisors above it, because a restart includes it.
+    pub(crate) fn allow_start(&mut self, service: &str) {
+        self.down.retain(|down| !is_within(service, down));
     }
 
     /// Returns whether the event has not been checked yet.

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::control::client::{Client, Endpoint, routes};
+use crate::control::impact::{CrashImpact, Impact};
 use crate::control::message::Problem;
 use crate::os::{Members, clock};
 use crate::plan::ChildPath;
@@ -243,22 +244,33 @@ impl ChaosRun<'_> {
         self.rows.iter().find(|row| row.path == path)
     }
 
-    /// Returns the subtree that a crash of `path` may restart. Under a `one_for_one` root, this is the root's
-    /// child that contains `path`. Otherwise it is the whole tree.
-    fn branch(&self, path: &str) -> String {
-        let root = ChildPath::new(path).tree();
-        let alone = self
-            .row(root)
-            .is_none_or(|row| row.strategy.as_deref().is_none_or(|strategy| strategy == "one_for_one"));
-        match path.match_indices('/').nth(1) {
-            Some((end, _)) if alone => path[..end].to_owned(),
-            _ if alone => path.to_owned(),
-            _ => root.to_owned(),
+    /// Asks the daemon what a crash of the fault's service would do. An earlier daemon only knows what a
+    /// restart does.
+    fn forecast(&self, planned: &PlannedFault) -> Option<CrashImpact> {
+        if planned.kind == Kind::Daemon {
+            return None;
+        }
+
+        let Impact { crash, restart, .. } =
+            self.client.call(self.endpoint, routes::impact(&planned.path).read_as()).ok()?;
+        crash.or(Some(CrashImpact { restarts: restart.restarts, stops: restart.stops }))
+    }
+
+    /// Accepts what the tree's own rules do after a crash of `path`, such as leaving a temporary sibling down.
+    fn expect(&mut self, path: &str, forecast: &CrashImpact) {
+        for service in &forecast.stops {
+            self.expected_up
+                .retain(|other| !is_within(service, other) || other != service && is_within(path, other));
+        }
+        for service in &forecast.restarts {
+            self.checker.allow_start(service);
         }
     }
 
     fn inject(&mut self, planned: &PlannedFault) -> Result<(), Failure> {
-        if let Some(why) = self.skip_reason(planned) {
+        let forecast = self.forecast(planned);
+        let branch = branch(&planned.path, forecast.as_ref()).to_owned();
+        if let Some(why) = self.skip_reason(planned, &branch, forecast.as_ref()) {
             self.printer.fault_skipped(clock::now().0 - self.started_at, planned, &why);
             return Ok(());
         }
@@ -273,7 +285,9 @@ impl ChaosRun<'_> {
                 self.printer.fault_injected(at - self.started_at, planned, &done);
                 let services = self.rows.iter().filter(|row| row.kind == view::Kind::Service);
                 let generations_before = services.map(|row| (row.path.clone(), row.generation)).collect_map();
-                let branch = self.branch(&planned.path);
+                if let Some(forecast) = &forecast {
+                    self.expect(&planned.path, forecast);
+                }
                 if planned.kind != Kind::Daemon {
                     self.affected.insert((*n, branch.clone()), None);
                 }
@@ -296,13 +310,17 @@ impl ChaosRun<'_> {
     }
 
     /// Returns why the fault cannot be injected now, or `None` if it can.
-    fn skip_reason(&self, planned: &PlannedFault) -> Option<String> {
+    fn skip_reason(
+        &self,
+        planned: &PlannedFault,
+        branch: &str,
+        forecast: Option<&CrashImpact>,
+    ) -> Option<String> {
         if planned.kind == Kind::Daemon {
             let dying = self.active_faults.iter().any(|case| case.planned.kind == Kind::Daemon);
             return dying.then(|| "the daemon has only just restarted".to_owned());
         }
-        let branch = self.branch(&planned.path);
-        let touches = |other: &str| is_within(other, &branch) || is_within(&branch, other);
+        let touches = |other: &str| is_within(other, branch) || is_within(branch, other);
         if let Some(case) = self.active_faults.iter().find(|case| touches(&case.branch)) {
             let kind = case.planned.kind != Kind::Daemon;
             return Some(if kind {
@@ -311,16 +329,24 @@ impl ChaosRun<'_> {
                 "the daemon has only just restarted".to_owned()
             });
         }
-        let down = self.expected_up.iter().filter(|path| is_within(path, &branch));
+        let down = self.expected_up.iter().filter(|path| is_within(path, branch));
         if let Some(path) = down.into_iter().find(|path| !self.row(path).is_some_and(Row::is_as_planned)) {
             return Some(format!("{path} is not up"));
         }
-        let own = self.row(&planned.path)?;
+        let Some(own) = self.row(&planned.path).filter(|row| row.state == State::Up) else {
+            return Some(format!("{} is not up", planned.path));
+        };
+
         let above = parent(&planned.path).and_then(|above| self.row(above)?.limit);
         let limit = own.limit.or(above)?;
         let left = limit.intensity.saturating_sub(limit.used) as usize;
-        (schedule::restart_cost(planned.kind) > left)
-            .then(|| "a restart would exceed its restart limit".to_owned())
+        let cost = schedule::restart_cost(planned.kind);
+        if cost > left {
+            return Some("a restart would exceed its restart limit".to_owned());
+        }
+
+        let is_final = cost > 0 && forecast.is_some_and(|it| it.stops.contains(&planned.path));
+        is_final.then(|| "it would not be restarted".to_owned())
     }
 
     /// Removes the active faults that have recovered or timed out. A timeout is a violation.
@@ -440,6 +466,17 @@ impl ChaosRun<'_> {
             self.checker.record_violation(format!("still not up at the end of the test: {missing}"));
         }
         Ok(())
+    }
+}
+
+/// Returns the root's child that contains `path`, if a crash affects nothing outside it, and otherwise the root.
+fn branch<'p>(path: &'p str, forecast: Option<&CrashImpact>) -> &'p str {
+    let root = ChildPath::new(path).tree();
+    let top = ChildPath::new(path).with_ancestors().find(|it| parent(it) == Some(root)).unwrap_or(root);
+
+    match forecast {
+        Some(it) if it.restarts.iter().chain(&it.stops).all(|other| is_within(other, top)) => top,
+        _ => root,
     }
 }
 

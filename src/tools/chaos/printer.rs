@@ -142,6 +142,12 @@ impl ChaosPrinter {
             return Ok(());
         }
 
+        // The table can be longer than the screen, so the verdict follows it.
+        if let Some(found) = found {
+            let zone = clock::zone(found.since);
+            report::print(&format!("\n{}", pages(&found, zone, self.style).join("\n")));
+        }
+
         let Tally { faults, skipped, .. } = &self.tally;
         let slowest = faults.iter().filter_map(|outcome| outcome.over_after).max().unwrap_or(0);
         let restarted: usize = faults.iter().map(|outcome| outcome.restarted).sum();
@@ -153,17 +159,12 @@ impl ChaosPrinter {
         ));
 
         if broken.is_empty() {
-            self.line("all checks passed: no orphaned or duplicate processes, everything is up\n");
+            self.line("all checks passed: no orphaned or duplicate processes, every recovery complete");
         }
         for what in broken {
             let mut lines = wrap(&self.style.for_locale(what), WIDTH - 8).into_iter();
             self.line(&format!("broken: {}", lines.next().unwrap_or_default()));
             lines.for_each(|line| self.line(&format!("        {line}")));
-        }
-
-        if let Some(found) = found {
-            let zone = clock::zone(found.since);
-            report::print(&pages(&found, zone, self.style).join("\n"));
         }
         Ok(())
     }

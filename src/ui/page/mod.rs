@@ -140,6 +140,62 @@ pub fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> Stri
     }
 }
 
+/// The part that a failed child has in its problem.
+#[derive(Clone, Copy, PartialEq)]
+enum Role<'a> {
+    Culprit,
+    /// A supervisor that gave up because of the service at this path.
+    Escalated(&'a str),
+    /// It is down only because of the child at this path.
+    Victim(&'a str),
+}
+
+fn role(Status { row, verdict }: Status<'_>) -> Option<Role<'_>> {
+    if verdict.condition != Condition::Failed {
+        return None;
+    }
+
+    let root = &verdict.root.as_ref()?.path;
+    if *root == row.path {
+        Some(Role::Culprit)
+    } else if is_within(root, &row.path) {
+        row.has_given_up().then_some(Role::Escalated(root))
+    } else {
+        (row.state != State::Parked).then_some(Role::Victim(root))
+    }
+}
+
+/// Returns the colour for the text of a row, which makes the culprit stand out from its victims.
+pub(crate) fn emphasis(status: Status<'_>) -> Option<Colour> {
+    match role(status)? {
+        Role::Culprit => Some(Colour::BoldRed),
+        Role::Escalated(_) => None,
+        Role::Victim(_) => Some(Colour::Dim),
+    }
+}
+
+/// Returns the short text for a table row that is down after an escalation. Only the culprit has the details.
+pub(crate) fn part_in_escalation(status: Status<'_>, now: u64) -> Option<String> {
+    let row = status.row;
+    if row.held.is_some() {
+        return None;
+    }
+
+    Some(match (role(status)?, row.state) {
+        (Role::Culprit, State::Stopped) if matches!(row.cause(), Some(Cause::LimitExceeded { .. })) => {
+            format!("failed: {}; its supervisor gave up", row.cause()?.innermost())
+        }
+        (Role::Escalated(root), State::Stopped) => format!("gave up because of {}", leaf(root)),
+        (Role::Escalated(root), State::Parked) => {
+            let next = row.next.as_deref().and_then(format::from_rfc3339);
+            let retry = next.map(|at| format!(", retry in {}", remaining(at.saturating_sub(now))));
+            format!("parked{}: gave up because of {}", retry.unwrap_or_default(), leaf(root))
+        }
+        (Role::Victim(root), State::Stopped) => format!("down with {}", leaf(root)),
+        _ => return None,
+    })
+}
+
 /// Turns a sentence into a clause that can follow a colon.
 pub fn clause(sentence: &str) -> String {
     let text = sentence.strip_suffix('.').unwrap_or(sentence);
@@ -283,7 +339,7 @@ pub fn styled_mark(status: Status<'_>, style: Style) -> (&'static str, Colour) {
 }
 
 fn mark(Status { row, verdict }: Status<'_>) -> (&'static str, &'static str, Colour) {
-    let colour = colour(verdict.condition);
+    let colour = emphasis(Status { row, verdict }).unwrap_or(colour(verdict.condition));
     match verdict.condition {
         Condition::Failed => ("!", "!", colour),
         Condition::Unknown => ("?", "?", colour),
@@ -306,6 +362,7 @@ struct TableRow {
     lasted: String,
     restarts: String,
     reason: String,
+    emphasis: Option<Colour>,
 }
 
 impl Page<'_> {
@@ -467,6 +524,7 @@ impl Page<'_> {
                 lasted: String::new(),
                 restarts: String::new(),
                 reason: String::new(),
+                emphasis: None,
             });
         }
 
@@ -484,7 +542,8 @@ impl Page<'_> {
         let since = format::from_rfc3339(&row.since);
         let name = leaf(&row.path).to_owned();
         let status = self.status(row);
-        let mut reason = explain(Status { row: &as_listed(row), ..status }, self.now, self.zone);
+        let mut reason = part_in_escalation(status, self.now)
+            .unwrap_or_else(|| explain(Status { row: &as_listed(row), ..status }, self.now, self.zone));
         let mut strategy = row.strategy.clone().filter(|_| supervisor);
         let begin = STRATEGY_START.max(2 * depth + 3 + width(&name));
         if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end()) {
@@ -503,6 +562,7 @@ impl Page<'_> {
             lasted: since.map(|since| compact(self.now.saturating_sub(since))).unwrap_or_default(),
             restarts: row.restarts.to_string(),
             reason,
+            emphasis: emphasis(status),
         }
     }
 
@@ -512,11 +572,16 @@ impl Page<'_> {
         let indent =
             |out: &mut String| (0..entry.depth).for_each(|_| out.extend([style.vertical_line(), " "]));
 
+        let write = |out: &mut String, text: &str| match entry.emphasis {
+            Some(colour) => out.push_str(&style.paint(colour, text)),
+            None => out.push_str(text),
+        };
+
         let (unicode, ascii, colour) = entry.mark;
         indent(out);
         out.push_str(&style.paint(colour, if style.unicode { unicode } else { ascii }));
         out.push(' ');
-        out.push_str(&entry.name);
+        write(out, &entry.name);
 
         // The marks and the vertical lines are each one column wide.
         let mut column = 2 * entry.depth + 2 + width(&entry.name);
@@ -546,7 +611,7 @@ impl Page<'_> {
         }
         if let Some(text) = reason.first() {
             pad(out, (pid_end + REASON_OFFSET).saturating_sub(column).max(1));
-            out.push_str(text);
+            write(out, text);
         }
         end_line(out);
 
@@ -554,7 +619,7 @@ impl Page<'_> {
             indent(out);
             out.push_str(style.vertical_line());
             pad(out, (pid_end + REASON_OFFSET).saturating_sub(2 * entry.depth + 1));
-            out.push_str(text);
+            write(out, text);
             out.push('\n');
         }
     }
@@ -569,7 +634,11 @@ impl Page<'_> {
                 State::Waiting => false,
                 _ => true,
             };
-            (is_cause, self.conditions.get(row).condition.urgency())
+            (
+                is_cause,
+                self.conditions.get(row).condition.urgency(),
+                role(self.status(row)) == Some(Role::Culprit),
+            )
         };
         let needs_attention = |row: &&ChildState| match self.conditions.get(row).condition {
             Condition::Healthy | Condition::Unknown => false,

@@ -101,7 +101,7 @@ pub fn why(why: &Why) -> String {
     if let Some(cause) = why.facts.first() {
         let at = cause.fact.at;
         let heading =
-            format!("incident {:04x}, {} {}", cause.fact.incident, day(at, why.zone), clock_ms(at, why.zone));
+            format!("incident {}, {} {}", cause.fact.incident, day(at, why.zone), clock_ms(at, why.zone));
         y = paragraph(&mut picture, 0, y, "small dim", &heading);
         y = draw_bars(&mut picture, why, y + 14);
         y = draw_steps(&mut picture, why, y);

@@ -51,7 +51,7 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
     let shown = board.visible_children();
     // The problems are at the bottom. At the top, they would make the rows jump.
     let room = if board.problems_only { usize::MAX } else { MAX_PINNED };
-    let pinned = pinned(board, room.min(usize::from(table.height / 4)));
+    let pinned = pinned(board, room.min(usize::from(table.height / 4)), table);
     let [table, strip] =
         Layout::vertical([Constraint::Min(1), Constraint::Length(pinned.len() as u16)]).areas(table);
     frame.render_widget(Paragraph::new(pinned), strip);
@@ -77,11 +77,14 @@ fn reason(board: &Board, child: &ChildRow) -> String {
     let row = page::as_listed(child.status().row);
     let mut status = child.status();
     status.row = &row;
-    marks(board).for_locale(&printable(&page::describe_state(status, now, clock::zone(now))))
+    let text = page::part_in_escalation(status, now)
+        .unwrap_or_else(|| page::describe_state(status, now, clock::zone(now)));
+    marks(board).for_locale(&printable(&text))
 }
 
 /// Returns a heading and two lines for each of the `most` urgent problems, or nothing if there are none.
-fn pinned(board: &Board, most: usize) -> Vec<Line<'static>> {
+/// Their details are added as long as the lines take at most half of `area`.
+fn pinned(board: &Board, most: usize, area: Rect) -> Vec<Line<'static>> {
     let title = match board.problems.len() {
         all if all.min(most) == 0 => return Vec::new(),
         all if all <= most => "problems".to_owned(),
@@ -90,13 +93,25 @@ fn pinned(board: &Board, most: usize) -> Vec<Line<'static>> {
 
     let line = |text: String| Line::from(marks(board).for_locale(&printable(&text)));
     let mut lines = vec![rule(board, &title)];
+    let mut spare = usize::from(area.height / 2).saturating_sub(1 + 2 * most.min(board.problems.len()));
     for problem in board.problems.iter().take(most) {
         // With `-H`, a path begins with its host.
         let host = problem.path.split_once(':').map(|(host, _)| format!("{host}: ")).unwrap_or_default();
         let headline =
             format!("{host}{}; next: {}", problems::headline(problem, clock::wall()), problem.next_step);
         lines.push(line(headline).style(paint(problems::colour(problem))));
-        lines.extend((!problem.recovering).then(|| line(format!("  {}", problem.cause))));
+        if problem.recovering {
+            continue;
+        }
+
+        let wrap =
+            |text: &str| style::wrap(&printable(text), usize::from(area.width).saturating_sub(2).max(1));
+        let mut details = wrap(&problem.cause);
+        details.extend(problem.last_lines.iter().map(|text| format!("> {}", text.replace('\t', "    "))));
+        details.extend(problems::escalation(problem).iter().flat_map(|way| wrap(way)));
+        details.truncate(1 + spare);
+        spare -= details.len().saturating_sub(1);
+        lines.extend(details.iter().map(|text| line(format!("  {text}"))));
     }
 
     lines
@@ -201,6 +216,7 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildR
         ];
         let figures = figures.map(|figure| Line::from(figure.unwrap_or_default()).right_aligned());
         Row::new(columns(name, figures, Line::from(format!(" {}", reason(board, child))), fits))
+            .style(page::emphasis(child.status()).map(paint).unwrap_or_default())
     };
 
     let sorted = match board.sort {

@@ -89,11 +89,11 @@ pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
         _ => {}
     }
 
-    let Impact { path, stop, restart } = match get(place, &action.path, |path| routes::impact(path).read_as())
-    {
-        Ok(impact) => impact,
-        Err(problem) => return format!("cannot tell what else would stop: {}", problem.error),
-    };
+    let Impact { path, stop, restart, .. } =
+        match get(place, &action.path, |path| routes::impact(path).read_as()) {
+            Ok(impact) => impact,
+            Err(problem) => return format!("cannot tell what else would stop: {}", problem.error),
+        };
     let lists = match action.command {
         "stop" => [("also stops", stop.stops), ("leaves its dependents running:", stop.stays_up)],
         _ => [("also restarts", restart.restarts), ("stops and does not restart", restart.stops)],

@@ -4,13 +4,14 @@
 import { command, get, hasRole, toProblem } from "./api.js";
 import { confirm, inform, toast } from "./dialog.js";
 import { el, put, throttled } from "./dom.js";
-import { isWithin, plural, viewLink } from "./format.js";
+import { basename, isWithin, plural, viewLink } from "./format.js";
 import { isFromHistory, isSupervisor, on, status } from "./status.js";
 import { button, problemText } from "./widgets.js";
 
 /** @typedef {"start" | "stop" | "restart" | "reload" | "signal" | "hold" | "release"} Action */
 /** @typedef {{ stop: { stops: string[], stays_up: string[] },
- *   restart: { siblings: string[], with_only?: string[], restarts: string[], stops: string[] } }} Impact */
+ *   restart: { siblings: string[], with_only?: string[], restarts: string[], stops: string[] },
+ *   crash?: { restarts: string[], stops: string[] } }} Impact */
 /** @typedef {{ path: string, actions: Action[], undo: Partial<Record<Action, Action>>, job: boolean }} Offer */
 
 /** The commands, with their labels and keyboard shortcuts. @type {Record<Action, { label: string, done: string, key?: string }>} */
@@ -45,6 +46,12 @@ export async function impactOf(path) {
 function runningBelow(paths) {
   const running = [...status.rows.values()].filter((row) => !isSupervisor(row) && row.pid !== null);
   return running.map((row) => row.path).filter((path) => paths.some((ancestor) => isWithin(path, ancestor)));
+}
+
+/** Returns what operators have stopped below these paths. @param {string[]} paths */
+function stoppedBelow(paths) {
+  const stopped = [...status.rows.values()].filter((row) => row.state === "stopped" && row.cause?.kind === "stopped");
+  return stopped.map((row) => row.path).filter((path) => paths.some((ancestor) => isWithin(path, ancestor)));
 }
 
 /**
@@ -134,9 +141,10 @@ function describeEffects(action, targets, impacts, only) {
     const restarts = impacts.flatMap((impact) => impact.restart.restarts);
     const followers = impacts.flatMap((impact) => impact.restart.with_only ?? []);
     const others = restarts.filter((path) => !isTarget(path) && (!only || followers.some((follower) => isWithin(path, follower))));
-    const stops = only ? [] : impacts.flatMap((impact) => impact.restart.stops);
+    const stops = impacts.flatMap((impact) => impact.restart.stops.filter((path) => !only || impact.stop.stops.includes(path)));
     return [pathList("Restarts", restarts.filter(isTarget)), pathList("Also stops and restarts", others, "notable"),
-      pathList("Also stops, and does not start again", stops, "severe"), others.length + stops.length === 0 && note("Nothing else stops.")];
+      pathList("Also stops, and does not start again", stops, "severe"), others.length + stops.length === 0 && note("Nothing else stops."),
+      pathList("Stays stopped, as an operator has decided", stoppedBelow(targets))];
   }
   const notes = {
     start: "Nothing is stopped.",
@@ -146,7 +154,7 @@ function describeEffects(action, targets, impacts, only) {
     release: "Automatic restarts resume. Nothing is stopped.",
     stop: "", restart: "",
   };
-  const siblings = impacts.flatMap((impact) => [...impact.restart.restarts, ...impact.restart.stops]).filter((path) => !isTarget(path));
+  const siblings = impacts.flatMap(({ restart, crash = restart }) => [...crash.restarts, ...crash.stops]).filter((path) => !isTarget(path));
   return [pathList("Applies to", targets), pathList("Also stops if the signal causes a restart", siblings, "notable"), note(notes[action])];
 }
 
@@ -184,9 +192,11 @@ async function perform(action, paths, onDone, check) {
 
   const effects = el("div");
   const describe = () => put(effects, describeEffects(action, targets, impacts, only.checked));
-  const only = el("input", { type: "checkbox", onchange: describe });
+  // The siblings of a child that is down have been running without it.
+  const areDown = targets.every((path) => ["parked", "stopped"].includes(status.rows.get(path)?.state ?? ""));
+  const only = el("input", { type: "checkbox", checked: action === "restart" && areDown, onchange: describe });
   describe();
-  const hasSiblings = action === "restart" && impacts.some((impact) => impact.restart.siblings.length > 0);
+  const hasSiblings = action === "restart" && !areDown && impacts.some((impact) => impact.restart.siblings.length > 0);
   const select = (/** @type {string} */ name, /** @type {string[][]} */ options) =>
     el("select", { name }, options.map(([value, text]) => el("option", { value }, text ?? value)));
   const fields = action === "hold" ? [{ label: "Duration", field: select("for", HOLD_TIMES) }]
@@ -237,6 +247,17 @@ async function perform(action, paths, onDone, check) {
       pathList(`Skipped, because there is nothing to ${action}`, skipped),
       hasSiblings && el("label", { class: "inline" }, only, "Do not restart siblings")],
   });
+}
+
+/**
+ * Returns the button that brings back a child that has failed. A supervisor is restarted, because its start would
+ * also start the services that an operator has stopped below it.
+ *
+ * @param {string} path
+ */
+export function repairButton(path) {
+  const action = status.rows.get(path)?.kind === "supervisor" ? "restart" : "start";
+  return button(`${ACTIONS[action].label} ${basename(path)}`, () => perform(action, [path]), { class: "small primary" });
 }
 
 /**

@@ -11,7 +11,7 @@ import { readLines, SilenceError } from "./stream.js";
  *   since: string, reason: string | null, held: { by: string, text: string | null, until: string | null } | null,
  *   next: string | null, exit: string | null, strategy: string | null, order?: string, limit: Budget | null,
  *   waits_for: string | null, dropped_lines: number, status_text: string | null, manual?: boolean,
- *   condition: Condition, condition_reason: string, services?: { up: number, total: number },
+ *   condition: Condition, condition_reason: string, cause?: { kind: string } | null, root_cause?: { path: string } | null, services?: { up: number, total: number },
  *   health: Health | null, runbook?: string, job?: object, busy?: boolean, protection?: { drained?: boolean, never_busy?: boolean }, waits?: Wait[] }} Row
  * @typedef {{ id: string, path: string, operation: string, since: string, can_cancel: boolean,
  *   services: { path: string, host?: string | null, reason: string, until?: string | null }[] }} Wait
@@ -24,6 +24,7 @@ import { readLines, SilenceError } from "./stream.js";
  * @typedef {{ path: string, tree: string, by: string, text: string | null, since: number, until: number }} Silence
  * @typedef {{ path: string, tree: string, kind: string, severity: "warning" | "critical", summary: string, root: string,
  *   cause: string, affected: string[], since: number, failures: number, next_step: string, runbook: string | null,
+ *   escalation?: { path: string, limit: { intensity: number, period: number } | null }[], last_lines?: string[],
  *   recovering: boolean, silence: Omit<Silence, "tree"> | null }} OpenProblem
  * @typedef {{ problems: OpenProblem[], silences: Silence[] }} ProblemList
  * @typedef {{ name: string, role: "viewer" | "operator" | "admin", token: string, accounts: boolean,

@@ -21,6 +21,8 @@ const PERIODS = [["1 hour", HOUR], ["12 hours", 12 * HOUR], ["24 hours", DAY], [
 const TICK_STEPS = [10_000, 30_000, ...[1, 2, 5, 10, 30].map((n) => n * MINUTE), ...[1, 2, 3, 6, 12].map((n) => n * HOUR), DAY, 2 * DAY, 7 * DAY];
 /** The number of lanes in the timeline. Further services share one more lane. */
 const MAX_LANES = 12;
+/** The number of downtimes that are drawn in one lane. */
+const MAX_DOWNTIMES = 500;
 /** The number of incidents on the overview. */
 const RECENT = 5;
 
@@ -99,15 +101,39 @@ function incidentList() {
   };
 }
 
+/** Returns the paths that get a lane of their own. @param {Incident[]} incidents */
+function lanesOf(incidents) {
+  const causes = incidents.map((incident) => incident.path);
+  return [...new Set([...causes, ...incidents.flatMap((incident) => incident.affected)])].slice(0, MAX_LANES).sort();
+}
+
 /**
- * Draws one lane per service, with a bar for each incident that it caused and a paler bar for each that
- * affected it. The axis starts shortly before the first incident.
+ * Asks when the affected services were down. Between the crashes of one incident, they are usually up.
+ *
+ * @param {Incident[]} incidents
+ * @param {number} since
+ */
+async function loadDowntimes(incidents, since) {
+  /** @type {Map<string, import("./charts.js").Stretch[]>} */
+  const downtimes = new Map();
+  const affected = new Set(incidents.flatMap((incident) => incident.affected));
+  for (const path of lanesOf(incidents).filter((lane) => affected.has(lane))) {
+    const stretches = /** @type {import("./charts.js").Stretch[]} */ (await get("/v1/stretches", { path, since }).catch(() => []));
+    downtimes.set(path, stretches.filter(({ condition }) => condition === "down" || condition === "planned").slice(-MAX_DOWNTIMES));
+  }
+  return downtimes;
+}
+
+/**
+ * Draws one lane per service, with a bar for each incident that it caused and a paler bar for each time that
+ * another one took it down. The axis starts shortly before the first incident.
  *
  * @param {Incident[]} incidents oldest first
  * @param {number} since
+ * @param {Awaited<ReturnType<typeof loadDowntimes>>} downtimes
  * @param {(incident: Incident) => void} onChoose
  */
-function renderTimeline(incidents, since, onChoose) {
+function renderTimeline(incidents, since, downtimes, onChoose) {
   const until = now();
   const start = Math.max(since, until - Math.max(MINUTE, (until - incidents[0].began) * 1.05));
   const position = (/** @type {number} */ at) => Math.min(100, Math.max(0, ((at - start) / (until - start)) * 100));
@@ -117,9 +143,8 @@ function renderTimeline(incidents, since, onChoose) {
   for (let at = Math.ceil((start - zone) / step) * step + zone; position(at) < 98; at += step) ticks.push(at);
   const label = (/** @type {number} */ at) =>
     (step >= DAY || time(at) === time(new Date(at).setHours(0, 0, 0, 0)) ? date(at) : step < MINUTE ? time(at) : time(at).slice(0, 5));
-  const causes = [...new Set(incidents.map((incident) => incident.path))];
-  const named = [...new Set([...causes, ...incidents.flatMap((incident) => incident.affected)])].slice(0, MAX_LANES).sort();
-  const place = (/** @type {HTMLElement} */ bar, /** @type {Incident} */ { began, ended }) =>
+  const named = lanesOf(incidents);
+  const place = (/** @type {HTMLElement} */ bar, /** @type {Pick<Incident, "began" | "ended">} */ { began, ended }) =>
     styled(bar, { left: `min(${position(began)}%, 100% - 6px)`, width: `${position(ended ?? until) - position(began)}%` });
   const bar = (/** @type {Incident} */ incident) => {
     const text = `${dateTime(incident.began)}, ${duration(incident.duration_ms)}, ${headline(incident)}`;
@@ -127,6 +152,10 @@ function renderTimeline(incidents, since, onChoose) {
     const attributes = { type: "button", tabindex: -1, class: `bar condition-${severity(incident)}`, title: text, "aria-label": text };
     return place(el("button", { ...attributes, onclick: () => onChoose(incident) }), incident);
   };
+  const affectedBars = (/** @type {string} */ path, /** @type {Incident} */ incident) => (downtimes.get(path) ?? [])
+    .map((stretch) => ({ began: Math.max(stretch.from, incident.began), ended: Math.min(stretch.until, incident.ended ?? until) }))
+    .filter(({ began, ended }) => began < ended)
+    .map((period) => place(el("span", { class: `bar affected condition-${severity(incident)}`, title: headline(incident) }), period));
   const lane = (/** @type {string} */ name, /** @type {HTMLElement[]} */ bars) =>
     [el("span", { class: "lane-name", title: name }, el("bdi", {}, name)), el("div", { class: "lane" }, bars)];
   const others = incidents.filter((incident) => !named.includes(incident.path));
@@ -134,8 +163,7 @@ function renderTimeline(incidents, since, onChoose) {
   return [
     el("div", { class: "timeline" },
       named.flatMap((path) => lane(path || "Host", [
-        ...incidents.filter((incident) => incident.affected.includes(path))
-          .map((incident) => place(el("span", { class: `bar affected condition-${severity(incident)}`, title: headline(incident) }), incident)),
+        ...incidents.filter((incident) => incident.affected.includes(path)).flatMap((incident) => affectedBars(path, incident)),
         ...incidents.filter((incident) => incident.path === path).map(bar),
       ])),
       others.length > 0 ? lane("Other services", others.map(bar)) : [],
@@ -199,12 +227,13 @@ export function incidentsView(signal, parameters) {
     const own = ++request;
     try {
       const found = /** @type {Incidents} */ (await get("/v1/incidents", { path, since: Math.round(now()) - period, n: 500 }));
+      const failures = found.incidents.filter((incident) => incident.kind !== "operator");
+      const shown = onlyFailures ? failures : found.incidents;
+      const downtimes = await loadDowntimes(shown, found.since);
       // Events can be more frequent than responses, so only a newer response makes this one obsolete.
       if (own < answered) return;
       answered = own;
 
-      const failures = found.incidents.filter((incident) => incident.kind !== "operator");
-      const shown = onlyFailures ? failures : found.incidents;
       const open = failures.filter((incident) => incident.ended === null).length;
       put(summary, `${plural(failures.length, "incident")}${open > 0 ? `, ${open} still open,` : ""} and `,
         `${plural(found.incidents.length - failures.length, "manual action")}.`,
@@ -212,7 +241,7 @@ export function incidentsView(signal, parameters) {
       put(error);
       list.show(shown);
       timeline.hidden = listCard.hidden = shown.length === 0;
-      if (shown.length > 0) redraw(timeline, () => put(timeline, renderTimeline(shown, found.since, list.reveal)));
+      if (shown.length > 0) redraw(timeline, () => put(timeline, renderTimeline(shown, found.since, downtimes, list.reveal)));
     } catch (failure) {
       put(summary);
       put(error, problemText(toProblem(failure)));

@@ -2,8 +2,9 @@
 
 import { hostOf } from "./api.js";
 import { el, put, setText, styled } from "./dom.js";
+import { budgetOf, describeBriefly, roleOf } from "./escalation.js";
 import { availability, basename, percent, plural, size, viewLink } from "./format.js";
-import { describe, PROBLEMS } from "./status.js";
+import { PROBLEMS } from "./status.js";
 import { budgetGauge, conditionPill, healthLabel, runbookLink } from "./widgets.js";
 
 /** @typedef {{ path: string, slots: string, ratio: number | null, interruptions: number }} Strip */
@@ -72,7 +73,7 @@ export function createRow(path) {
      * @param {{ isFlat: boolean, isExpanded: boolean, isSelected: boolean, load?: Load, strip?: Strip }} state
      */
     show({ row, depth, children }, { isFlat, isExpanded, isSelected, load, strip }) {
-      const text = describe(row);
+      const text = describeBriefly(row);
       setText(link, isHost ? path.slice(1) : isFlat ? path : basename(path.slice(hostOf(path) ? hostOf(path).length + 1 : 0)));
       setText(summary, text);
       summary.title = row.condition === "healthy" ? text : row.condition_reason;
@@ -84,11 +85,12 @@ export function createRow(path) {
         title: name === "rest_for_one" && row.order ? "A crash restarts that child and the children that depend on it." : STRATEGIES[name],
       }, name));
       update(runbook, PROBLEMS.includes(row.condition) ? row.runbook : null, runbookLink);
-      update(cells.limit, row.limit, budgetGauge);
+      update(cells.limit, budgetOf(row), budgetGauge);
       update(cells.checks, row.health, healthLabel);
       update(cells.history, strip, renderStrip);
       checkbox.checked = isSelected;
       element.dataset.condition = row.condition;
+      element.dataset.role = roleOf(row) ?? "";
       element.classList.toggle("group", isHost || row.kind === "supervisor");
       element.style.setProperty("--depth", String(isFlat ? 0 : depth));
       element.setAttribute("aria-level", String(isFlat ? 1 : depth + 1));

@@ -1,11 +1,13 @@
 // The list of open problems and silences. The daemons decide what is on it, and the page adds nothing.
 
+import { repairButton } from "./actions.js";
 import { command, hasRole, hostOf } from "./api.js";
 import { confirm, toast } from "./dialog.js";
 import { el, put, redraw, setText } from "./dom.js";
-import { dateTime, duration, localTimes, plural } from "./format.js";
+import { escalationSteps } from "./escalation.js";
+import { basename, dateTime, duration, localTimes, plural } from "./format.js";
 import { isFromHistory, now, on, status } from "./status.js";
-import { button, conditionPill, runbookLink, serviceLink } from "./widgets.js";
+import { button, conditionPill, outputLines, runbookLink, serviceLink } from "./widgets.js";
 
 /** @typedef {import("./api.js").OpenProblem} OpenProblem */
 /** @typedef {import("./api.js").Silence} Silence */
@@ -31,7 +33,7 @@ async function send(name, target, values) {
 }
 
 /** @param {{ path: string, tree: string }} target */
-const canSilence = ({ tree }) => hasRole("operator") && !status.outage && !isFromHistory(tree);
+const canAct = ({ tree }) => hasRole("operator") && !status.outage && !isFromHistory(tree);
 
 /**
  * Returns the button that starts a silence, unless the user may not or no daemon would keep it.
@@ -49,7 +51,7 @@ export function silenceButton(target, label = "Silence", attributes = {}) {
       run: (values) => send("silence", target, values),
     });
   };
-  return canSilence(target) && button(label, open, attributes);
+  return canAct(target) && button(label, open, attributes);
 }
 
 /** @param {Silence} silence */
@@ -59,7 +61,7 @@ function endButton(silence) {
     details: [el("p", { class: "muted" }, "Problems that are still open are announced.")],
     run: () => send("unsilence", silence, {}),
   });
-  return canSilence(silence) && button("End silence", open, { class: "small" });
+  return canAct(silence) && button("End silence", open, { class: "small" });
 }
 
 /** @param {Omit<Silence, "tree">} silence */
@@ -68,12 +70,18 @@ const describeSilence = ({ by, until, text }) => `Silenced by ${by} until ${date
 /** A failover group on another node, or an invalid tree, has no page. @param {string} path */
 const linkTo = (path, text = path) => (status.rows.has(path) ? serviceLink(path, text) : text);
 
+/** Returns whether the subject of a problem is down, and the user may bring it back. @param {OpenProblem} problem */
+function isLeftDown(problem) {
+  const row = status.rows.get(problem.path);
+  return canAct(problem) && row?.condition === "failed" && (row.state === "parked" || (row.state === "stopped" && row.path.includes("/")));
+}
+
 /** @param {OpenProblem} problem */
 function renderProblem(problem) {
-  const { path, tree, root, severity, affected, silence } = problem;
+  const { path, tree, root, severity, affected, silence, last_lines: lines = [] } = problem;
   const host = hostOf(tree);
   const tone = silence ? "stopped" : severity === "critical" ? "failed" : "degraded";
-  const names = affected.slice(0, FIRST_AFFECTED).flatMap((other, index) => [index > 0 && ", ", linkTo(other)]);
+  const names = affected.slice(0, FIRST_AFFECTED).flatMap((other, index) => [index > 0 && ", ", linkTo(other, other.startsWith(`${path}/`) ? other.slice(path.length + 1) : other)]);
   const more = affected.length > FIRST_AFFECTED && ` and ${affected.length - FIRST_AFFECTED} more`;
 
   return el("li", { class: `condition-${tone}`, "data-problem": path, "data-root": root },
@@ -82,12 +90,15 @@ function renderProblem(problem) {
       el("p", {}, el("strong", {}, host && `${host}: `, linkTo(path, problem.summary)), " ",
         el("span", { class: "muted" }, el("time", { "data-since": problem.since, title: `Since ${dateTime(problem.since)}` }),
           problem.failures > 1 && ` · ${plural(problem.failures, "failure")}`, problem.recovering && " · recovering")),
-      el("p", {}, root !== path ? ["Root cause: ", linkTo(root), ". "] : [], localTimes(problem.cause)),
+      el("p", {}, root !== path && el("strong", { class: "culprit" }, "Root cause: ", linkTo(root, basename(root)), ". "), localTimes(problem.cause)),
+      lines.length > 0 && outputLines(lines.map((text) => ({ text }))),
+      escalationSteps(problem),
       el("p", { class: "details" },
         el("span", {}, host ? `Next, on ${host}: ` : "Next: ", el("code", {}, problem.next_step)),
         affected.length > 0 && el("span", {}, "Also down: ", names, more), runbookLink(problem.runbook ?? undefined),
         silence && el("span", {}, describeSilence(silence)))),
-    silence ? endButton({ ...silence, tree }) : silenceButton(problem, "Silence …", { class: "small" }));
+    el("span", { class: "actions" }, isLeftDown(problem) && repairButton(path),
+      silence ? endButton({ ...silence, tree }) : silenceButton(problem, "Silence …", { class: "small" })));
 }
 
 /** @param {Silence} silence */
@@ -124,7 +135,7 @@ export function problemList(signal, isWanted) {
     element.hidden = problems.length + silences.length === 0;
 
     // Drawing again would clear the selection of a command that the user is about to copy.
-    const key = JSON.stringify([problems, silences, limit, status.outage === null]);
+    const key = JSON.stringify([problems, problems.map(isLeftDown), silences, limit, status.outage === null]);
     if (key === drawn) return showAges();
     drawn = key;
     redraw(element, () => {

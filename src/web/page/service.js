@@ -5,6 +5,7 @@ import { command, get, hasRole, toProblem } from "./api.js";
 import { availabilityBar, resourceCharts } from "./charts.js";
 import { confirm } from "./dialog.js";
 import { el, put, redraw, throttled } from "./dom.js";
+import { budgetOf } from "./escalation.js";
 import { availability, basename, dateTime, DAY, duration, HOUR, isWithin, localTimes, plural, shellQuote, time, viewLink } from "./format.js";
 import { logPanel } from "./log-panel.js";
 import { problemList, silenceButton } from "./problems.js";
@@ -103,14 +104,16 @@ export function serviceView(signal, path) {
 
   function renderStatus() {
     const row = status.rows.get(path);
-    redraw(buttons, () => put(buttons, actions.buttons(), row && silenceButton({ path, tree: path })));
+    // The card of such a problem has its own button.
+    const hasProblem = status.problems.some((problem) => problem.path !== "" && isWithin(path, problem.path));
+    redraw(buttons, () => put(buttons, actions.buttons(), row && !hasProblem && silenceButton({ path, tree: path })));
     element.dataset.condition = row?.condition;
     if (!row) return put(state, status.isLoaded && "This path is not running. Its daemon has exited, or it was removed from the tree file.");
     redraw(state, () => put(state, conditionPill(row.condition), " ", describe(row), " ", runbookLink(row.runbook)));
     const fact = (/** @type {string} */ name, /** @type {import("./dom.js").Child} */ value) =>
       (value === 0 || value ? el("div", {}, el("dt", {}, name), el("dd", {}, value)) : null);
     const parent = status.rows.get(parts.slice(0, -1).join("/"));
-    const budget = row.limit ?? parent?.limit;
+    const budget = budgetOf(row) ?? (parent && budgetOf(parent));
     const siblings = details?.goes_along ?? [];
     redraw(facts, () => put(facts, fact("Process", row.pid && `pid ${row.pid}`), fact("Restarts", row.restarts), fact("Health", healthLabel(row.health)),
       fact("Strategy", row.strategy), fact(row.limit ? "Restart budget" : `Budget of ${basename(parent?.path ?? "")}`, budget && budgetGauge(budget)),

@@ -34,9 +34,9 @@ export function runbookLink(href) {
   return /^https?:\/\//i.test(href ?? "") && el("a", { href, class: "runbook", target: "_blank", rel: "noreferrer" }, "Runbook");
 }
 
-/** Renders how much of a restart limit is used. @param {import("./api.js").Budget} budget */
-export function budgetGauge({ used, intensity, period }) {
-  const fraction = intensity === 0 ? Math.min(used, 1) : Math.min(1, used / intensity);
+/** Renders how much of a restart limit is used. @param {import("./api.js").Budget & { isUsedUp?: boolean }} budget */
+export function budgetGauge({ used, intensity, period, isUsedUp }) {
+  const fraction = isUsedUp ? 1 : intensity === 0 ? Math.min(used, 1) : Math.min(1, used / intensity);
   const level = fraction >= 1 ? "failed" : fraction >= 0.5 ? "degraded" : "healthy";
   const window = duration(period * 1000);
   const bar = el("span", { class: `gauge condition-${level}`, "aria-hidden": true });
@@ -56,7 +56,7 @@ export function healthLabel(health) {
   return el("span", { class: `health condition-${level}`, title: detail }, text);
 }
 
-/** Renders a few lines of output. @param {import("./api.js").Line[]} lines */
+/** Renders a few lines of output. @param {{ text: string }[]} lines */
 export function outputLines(lines) {
   return el("div", { class: "terminal excerpt" }, lines.map((line) => el("div", {}, renderAnsi(line.text))));
 }

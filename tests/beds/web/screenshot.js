@@ -83,8 +83,8 @@ try {
   insertGaps();
 
   daemon = await startTree();
-  await fail("mount");
-  await fail("archive", 3);
+  await fail("readout");
+  await fail("encoder", 6);
   web = spawn(program, ["web", "--listen", "127.0.0.1:0"], { env, stdio: ["ignore", "pipe", "inherit"] });
   const link = String(await once(web.stdout, "data")).trim();
   if (keep) {
@@ -94,8 +94,7 @@ try {
     const { browser, page } = await open({ viewport: { width: 1440, height: 900 }, locale: "en-GB" });
     await page.goto(link);
     await page.locator("td.cpu", { hasText: "%" }).first().waitFor();
-    await page.locator("tr[data-path$='/mount'] .summary").hover();
-    await page.locator("[data-effect]").first().waitFor();
+    await page.locator(".escalation").waitFor();
     await page.screenshot({ path: join(import.meta.dirname, "../../../docs/images/console.png") });
     await browser.close();
   }

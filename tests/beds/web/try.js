@@ -205,6 +205,29 @@ const scenarios = {
     await problem.waitFor({ state: "hidden" });
   },
 
+  /** Finds the culprit of an escalation, and brings its subtree back. The tree is `TELESCOPE` in escalation.rs. */
+  async escalation(page) {
+    const problem = page.locator("[data-problem='t/mount']");
+    await problem.getByRole("list", { name: "Escalation" }).waitFor();
+    assert.deepEqual(await problem.locator(".escalation a").allTextContents(), ["encoder", "axes", "mount"]);
+    assert.deepEqual(await listedPaths(page, "[data-role=culprit]"), ["t/mount/axes/encoder"]);
+    assert.deepEqual(await listedPaths(page, "[data-role=victim]"), ["t/mount/plc"]);
+    await row(page, "t/mount/axes").getByText("1/1").waitFor();
+    await assertAccessible(page);
+
+    await page.setViewportSize({ width: 360, height: 640 });
+    for (const part of [problem.getByText("no index pulse"), button(problem, "Restart mount")]) {
+      const { x, y, width, height } = await part.boundingBox();
+      assert.ok(x + width <= 360 && y + height <= 640, `${part} is not on the first screen`);
+    }
+
+    await openService(page, "t/mount/axes/encoder");
+    assert.equal(await button(page, /^Silence/).count(), 1);
+    await button(problem, "Restart mount").click();
+    await dialog(page).getByRole("list", { name: "Stays stopped" }).getByText("t/mount/axes/motor").waitFor();
+    await confirmDialog(page);
+  },
+
   /** Waits until the overview lists exactly the problems with these root causes. */
   async problems(page, ...roots) {
     await button(page, /^Show all/).click();

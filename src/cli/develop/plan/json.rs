@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use woodward_engine::forecast::crash_effects;
 use woodward_engine::spec::{Child, Kind, Strategy, Supervisor};
 
 use crate::plan::{Plan, outline};
@@ -72,29 +73,22 @@ fn supervisor_json(supervisor: &Supervisor) -> Value {
 fn print_children(plan: &Plan, supervisor: &Supervisor, path: &str, separator: &mut &str) {
     let children = outline::children(supervisor);
     let waves = outline::waves(supervisor);
-    let group_of = supervisor.restart_groups();
+    let effect_of = crash_effects(supervisor);
     let paths: Vec<String> = children.iter().map(|child| format!("{path}/{}", child.id)).collect();
     let quoted: Vec<String> =
         paths.iter().map(|path| report::for_stdout(&format!(",{}", json!(path))).into_owned()).collect();
-    let is_temporary: Vec<bool> = children.iter().map(outline::is_temporary).collect();
+    let list = |members: &[usize]| members.iter().map(|&at| &*quoted[at]).collect::<String>();
 
     for (at, child) in children.iter().enumerate().take_while(|_| !report::is_output_closed()) {
-        // The crash of a temporary child affects no sibling. A temporary sibling is stopped and not started
-        // again.
-        let (mut restarts, mut stops) = (String::new(), String::new());
-        for other in if is_temporary[at] { Vec::new() } else { group_of(at) } {
-            let list = if is_temporary[other] { &mut stops } else { &mut restarts };
-            list.push_str(&quoted[other]);
-        }
-
+        let effect = effect_of(at);
         let mut entry = describe(plan, child);
         entry["path"] = json!(paths[at]);
         entry["wave"] = json!((supervisor.strategy != Strategy::SimpleOneForOne).then(|| waves[at]));
         report::print_unfiltered(&format!(
             "{}{{\"crash_restarts\":[{}],\"crash_stops\":[{}],{}",
             std::mem::replace(separator, ","),
-            restarts.trim_start_matches(','),
-            stops.trim_start_matches(','),
+            list(&effect.restarts).trim_start_matches(','),
+            list(&effect.stops).trim_start_matches(','),
             report::for_stdout(&continue_with(&entry)),
         ));
 

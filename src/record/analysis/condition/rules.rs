@@ -218,11 +218,7 @@ impl<'a> Forest<'a> {
             State::Backoff => {
                 RowCondition::new(Degraded, sentence("It is waiting to be restarted", cause(row)))
             }
-            State::Parked if row.next.is_some() => RowCondition::new(
-                Failed,
-                sentence("It is parked (left down) until its next retry", cause(row)),
-            ),
-            State::Parked => RowCondition::new(Failed, sentence("It is parked", cause(row))),
+            State::Parked => RowCondition::new(Failed, describe_parking(row)),
             State::Waiting => self.waiting_verdict(at),
             State::Stopping | State::Stopped => self.down_verdict(at),
         }
@@ -609,6 +605,19 @@ pub(super) fn failing_checks(row: &Row) -> Option<RowCondition> {
     };
     let delay = checks_wait_for(row).map(|path| format!(", and any restart waits for {path}"));
     Some(RowCondition::new(Degraded, sentence(&(text + &delay.unwrap_or_default()), &why)))
+}
+
+fn describe_parking(row: &ChildState) -> String {
+    let parked =
+        if row.next.is_some() { "It is parked (left down) until its next retry" } else { "It is parked" };
+    let Some((culprit, last)) = row.cause().and_then(Cause::culprit) else {
+        return sentence(parked, cause(row));
+    };
+
+    // The count in the cause is only that of the innermost limit, which may have been used up many times.
+    let failed =
+        if matches!(last, Cause::LimitExceeded { intensity: 1.., .. }) { "kept failing" } else { "failed" };
+    sentence(&format!("{parked} because {culprit} {failed}"), &last.innermost().to_string())
 }
 
 fn has_exceeded_limit(row: &ChildState) -> bool {

@@ -14,6 +14,7 @@
 //! The answer is a pure function of [`Known`].
 
 mod answer;
+mod forecast;
 mod outlook;
 mod text;
 
@@ -125,7 +126,7 @@ pub(in crate::record) fn explain_with(
         facts,
         left_out,
         now: outlook::now(present),
-        next: outlook::next(present, &chain),
+        next: outlook::next(present),
         lines: chain.last_lines(lines),
         at: known.now,
         zone: known.zone,

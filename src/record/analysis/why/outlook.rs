@@ -2,16 +2,12 @@
 
 use std::time::Duration;
 
-use woodward_engine::RestartReason;
-use woodward_engine::spec::{Order, Strategy, restart_group};
-
+use super::Present;
 use super::answer::{describe_hold, nearest_hold, state_name};
-use super::{Chain, Present, list_names};
 use crate::record::analysis::condition::Condition;
-use crate::record::events::typed::{Event, Restart};
-use crate::record::format::{about, clock, from_rfc3339, is_within, leaf, parent, span};
+use crate::record::format::{about, from_rfc3339, is_within, parent, span};
 use crate::record::state::{Cause, ChildState};
-use crate::record::view::{Exhausted, Kind, Limit, State};
+use crate::record::view::{Limit, State};
 
 /// Returns the `now` line, such as `up for 38s`.
 pub(super) fn now(known: &Present<'_>) -> Option<String> {
@@ -97,9 +93,9 @@ impl super::Why {
 }
 
 /// Returns the `next` line.
-pub(super) fn next(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
+pub(super) fn next(known: &Present<'_>) -> Option<String> {
     let row = known.row(known.path)?;
-    let Some(path) = path_to_start(known, row) else { return forecast(known, chain) };
+    let Some(path) = path_to_start(known, row) else { return forecast(known) };
 
     if let Some(Cause::WaitingFor { path }) =
         row.cause().filter(|_| row.has_failed_by_itself && path == row.path)
@@ -107,13 +103,14 @@ pub(super) fn next(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
         return Some(format!("it starts again with its dependency: run woodward start {path}"));
     }
 
-    let mut repair = format!("fix the cause, then run woodward start {path}");
+    let command = known.row(path)?.repair_command();
+    let mut repair = format!("fix the cause, then run woodward {command} {path}");
     if matches!(row.cause().map(Cause::innermost), Some(Cause::Exited { code: 0 })) && row.job.is_none() {
         repair = format!(
             "if it is meant to exit regularly, set `limit.min_uptime` and run woodward apply; otherwise {repair}"
         );
     }
-    Some(match forecast(known, chain).filter(|_| row.job.is_some()) {
+    Some(match forecast(known).filter(|_| row.job.is_some()) {
         Some(schedule) => format!("{schedule}; to repeat the failed run, {repair}"),
         None => repair,
     })
@@ -130,8 +127,9 @@ fn path_to_start<'a>(known: &Present<'a>, row: &ChildState) -> Option<&'a str> {
     Some(&highest.row.path)
 }
 
-/// Returns when a job runs next, or how many more crashes exceed the restart limit and what happens then.
-fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
+/// Returns when a job runs next, or what is left of the restart limit. Only the engine knows what further
+/// crashes lead to, and its [forecast](super::forecast) replaces this text.
+fn forecast(known: &Present<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     if row.schedule().is_some() {
         let due = from_rfc3339(row.next.as_deref()?)?;
@@ -160,76 +158,9 @@ fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
     };
     let limit = account.limit?;
 
-    let more = (limit.intensity + 1).saturating_sub(limit.used).max(1);
-    let crashes = if more == 1 { "crash" } else { "crashes" };
-    let below = if account.kind == Kind::Supervisor { "below" } else { "of" };
-
-    let counted = chain.events.iter().rfind(|fact| {
-        matches!(
-            fact.event(),
-            Event::Restart { restart: Restart { reason: RestartReason::Counted { .. }, .. } }
-        )
-    });
-    let period = Duration::from_secs(limit.period.into());
-    let window = counted.filter(|_| limit.used > 0).map(|fact| fact.at + u64::from(limit.period) * 1000);
-    let window = match window.filter(|end| *end > known.now) {
-        Some(end) => format!("by {}", clock(end, known.zone)),
-        None => format!("within {}", span(period)),
-    };
-
-    let again = if limit.used > 0 { "more " } else { "" };
-    let then = describe_consequence(known, account, &limit);
-    Some(format!("after {more} {again}{crashes} {below} {} {window}, it {then}", account.path))
-}
-
-/// Describes what happens when the limit is exceeded, such as `gives up: the tree stops`.
-fn describe_consequence(known: &Present<'_>, row: &ChildState, limit: &Limit) -> String {
-    match (limit.exhausted, parent(&row.path)) {
-        (Some(Exhausted::Park), _) => "is parked".to_owned(),
-        (Some(Exhausted::Failover), _) => "gives up: the tree fails over to another node".to_owned(),
-        (Some(Exhausted::Reboot), _) => "gives up: the host is rebooted".to_owned(),
-        (Some(Exhausted::Exit), _) | (_, None) => "gives up: the tree stops".to_owned(),
-        (_, Some(_)) if row.kind != Kind::Supervisor => "gives up".to_owned(),
-        (_, Some(above)) => {
-            let Some(above) = known.row(above) else { return "gives up".to_owned() };
-            let counts = above.limit.map(|limit| {
-                let period = span(Duration::from_secs(limit.period.into()));
-                format!(" and counts that restart ({} of {} in {period})", limit.used, limit.intensity)
-            });
-            let counts = counts.unwrap_or_default();
-            format!(
-                "gives up: {} restarts it{counts}{}",
-                leaf(&above.path),
-                describe_unaffected(known, above, row)
-            )
-        }
-    }
-}
-
-/// Names the running siblings that a restart of `row` does not affect, as in `; naming and cdb stay up`.
-fn describe_unaffected(known: &Present<'_>, above: &ChildState, row: &ChildState) -> String {
-    let siblings: Vec<&ChildState> =
-        known.rows.iter().filter(|other| parent(&other.path) == Some(above.path.as_str())).collect();
-    let group = siblings.iter().position(|other| other.path == row.path).map(|at| {
-        let place = |id: &String| siblings.iter().position(|other| leaf(&other.path) == id);
-        let after: Vec<Vec<usize>> =
-            siblings.iter().map(|row| row.after.iter().filter_map(place).collect()).collect();
-        let order = if above.order.is_some() { Order::Dependencies } else { Order::Listed };
-        let strategy = above.strategy.as_deref().and_then(Strategy::named).unwrap_or(Strategy::OneForOne);
-
-        // The rows do not say which of its dependents follow it, so none of them is promised to stay up.
-        let is_followed = row.is_followed && strategy == Strategy::OneForOne;
-        restart_group(if is_followed { Strategy::RestForOne } else { strategy }, order, at, &after)
-    });
-    let group = group.unwrap_or_default();
-    let spared = siblings.iter().enumerate().filter(|(at, _)| !group.contains(at));
-    let names: Vec<&str> =
-        spared.filter(|(_, other)| other.state == State::Up).map(|(_, other)| leaf(&other.path)).collect();
-    match names.as_slice() {
-        [] => String::new(),
-        [one] => format!("; {one} stays up"),
-        names => format!("; {} stay up", list_names(names)),
-    }
+    let period = span(Duration::from_secs(limit.period.into()));
+    let Limit { used, intensity, .. } = limit;
+    Some(format!("{} has used {used} of its {intensity} restarts in {period}", account.path))
 }
 
 /// Returns the time until the current backoff, parking period or readiness timeout ends.

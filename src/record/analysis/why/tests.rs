@@ -113,7 +113,7 @@ fn a_restart_is_explained_from_cause_to_effect() {
     let text = check("acs/logging/logger", &group_restart_events(), &acs_rows(), &lines, AT + 1829 + 38_000);
     insta::assert_snapshot!(text, @r#"
     acs/logging/logger was restarted because acs/logging/channel was killed
-                                                             incident 7f3a, 03:12:40
+                                                            incident 32570, 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
               +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
               +3  logger    asked to stop: SIGTERM, timeout 10s
@@ -123,8 +123,7 @@ fn a_restart_is_explained_from_cause_to_effect() {
            +1605  logger    started, pid 91240, generation 3
            +1829  logger    ready: "ACS Centralized Logger is running"
     now   up for 38s
-    next  after 4 more crashes below acs/logging by 03:13:40, it gives up: acs
-          restarts it and counts that restart (0 of 3 in 5m); naming and cdb stay up
+    next  acs/logging has used 2 of its 5 restarts in 1m
     last lines of channel before it exited (woodward logs acs/logging/channel):
           03:12:39 event queue 4127 entries
     "#);
@@ -135,14 +134,13 @@ fn the_killed_child_omits_the_events_of_its_sibling() {
     let text = check("acs/logging/channel", &group_restart_events(), &acs_rows(), &[], AT + 1604 + 90_000);
     insta::assert_snapshot!(text, @r"
     acs/logging/channel was restarted because it was killed
-                                                             incident 7f3a, 03:12:40
+                                                            incident 32570, 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
               +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
             +520  channel   started, pid 91223, generation 3; backoff was 100ms
            +1604  channel   ready: tcp 127.0.0.1:3205, stable for 1s
     now   up for 1m 30s
-    next  after 4 more crashes below acs/logging within 1m, it gives up: acs
-          restarts it and counts that restart (0 of 3 in 5m); naming and cdb stay up
+    next  acs/logging has used 2 of its 5 restarts in 1m
     ");
 }
 
@@ -151,7 +149,7 @@ fn a_supervisor_shows_the_events_of_its_children() {
     let text = check("acs/logging", &group_restart_events(), &acs_rows(), &[], AT + 40_000);
     insta::assert_snapshot!(text, @r#"
     acs/logging restarted channel and logger because acs/logging/channel was killed
-                                                             incident 7f3a, 03:12:40
+                                                            incident 32570, 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
               +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
               +3  logger    asked to stop: SIGTERM, timeout 10s
@@ -161,8 +159,7 @@ fn a_supervisor_shows_the_events_of_its_children() {
            +1605  logger    started, pid 91240, generation 3
            +1829  logger    ready: "ACS Centralized Logger is running"
     now   up for 17m 20s
-    next  after 4 more crashes below acs/logging by 03:13:40, it gives up: acs
-          restarts it and counts that restart (0 of 3 in 5m); naming and cdb stay up
+    next  acs/logging has used 2 of its 5 restarts in 1m
     "#);
 }
 
@@ -183,7 +180,7 @@ fn a_waiting_child_names_what_it_waits_for() {
     insta::assert_snapshot!(text, @r"
     acs/manager has not started: it comes after acs/cdb, which is starting
     now   waiting for 5s
-    next  after 4 crashes below acs within 5m, it gives up: the tree stops
+    next  acs has used 0 of its 3 restarts in 5m
     ");
 }
 
@@ -202,7 +199,7 @@ fn a_parked_child_shows_its_next_retry() {
     insta::assert_snapshot!(text, @r"
     acs/interface-repository is parked because it exited with code 1, which exceeded
     its restart limit
-                                                             incident 7f3a, 03:12:40
+                                                            incident 32570, 03:12:40
     03:12:40.118  interface-repository   ended: exit 1
               +0  interface-repository   its own limit is exceeded: it is parked
               +0  interface-repository   parked, next retry in 15m
@@ -249,7 +246,7 @@ fn a_long_chain_of_failed_starts_is_shortened() {
 
     insta::assert_snapshot!(text, @r"
     acs/x is waiting to restart because it exited with code 1
-                                                             incident 7f3a, 03:12:40
+                                                            incident 32570, 03:12:40
     03:12:40.118  x         ended: exit 1
            +1000  x         started, pid 1, generation 1
            +1009  x         start failed: exit 1 before it was ready
@@ -276,7 +273,7 @@ fn a_long_chain_of_failed_starts_is_shortened() {
           +19009  x         start failed: exit 1 before it was ready
           +20000  x         backing off, restart in 30s
     now   backing off for 21s; next start in 9s
-    next  after 1 more crash below acs within 5m, it gives up: the tree stops
+    next  acs has used 3 of its 3 restarts in 5m
     ");
 }
 
@@ -311,7 +308,7 @@ fn a_manual_stop_or_hold_names_the_operator() {
     let text = check(path, &facts, &rows, &[], AT + 9_000);
     insta::assert_snapshot!(text, @r"
     acs/containers/mount was stopped because acs/containers was stopped by ana
-                                                             incident 7f3a, 03:12:40
+                                                            incident 32570, 03:12:40
     03:12:40.118  containers   stopped by ana
               +1  mount        asked to stop: SIGTERM, timeout 10s
               +5  mount        ended: exit 0; no processes left
@@ -338,11 +335,11 @@ fn a_child_that_never_exited_is_reported_as_never_restarted() {
         check("acs/naming", &facts, &[supervisor("acs", "one_for_one", 0, 3, 300), naming], &[], AT + 90_000);
     insta::assert_snapshot!(text, @r"
     acs/naming was started with acs and has not been restarted since
-                                                             incident 7f3a, 03:12:40
+                                                            incident 32570, 03:12:40
     03:12:40.118  acs       starting
               +4  naming    ready
     now   up for 1m 29s
-    next  after 4 crashes below acs within 5m, it gives up: the tree stops
+    next  acs has used 0 of its 3 restarts in 5m
     ");
 }
 
@@ -396,7 +393,7 @@ fn without_a_daemon_the_last_run_involving_the_path_is_used() {
     let text = check(path, &facts, &[], &[], AT + 2 * 86_400_000);
     insta::assert_snapshot!(text, @r#"
     acs/logging/logger was restarted because acs/logging/channel was killed
-                                                  incident 7f3a, 2024-10-04 03:12:40
+                                                 incident 32570, 2024-10-04 03:12:40
     03:12:40.118  channel   ended: SIGKILL, not sent by woodward
               +0  logging   rest_for_one: also restarts logger; restart 2 of 5 in 1m
               +3  logger    asked to stop: SIGTERM, timeout 10s
@@ -448,15 +445,6 @@ fn the_now_line_includes_health_check_results() {
         clock(AT, 0)
     );
     assert_eq!(of(missed), Some(expected));
-}
-
-#[test]
-fn the_unaffected_siblings_follow_from_the_dependencies() {
-    let mut rows = acs_rows();
-    rows[0] = Row { order: Some("dependencies".to_owned()), ..supervisor("acs", "rest_for_one", 0, 3, 300) };
-    rows[1].after = vec!["logging".to_owned()];
-    let text = check("acs/logging/logger", &group_restart_events(), &rows, &[], AT + 40_000);
-    assert!(text.contains("(0 of 3 in 5m); cdb stays up"), "{text}");
 }
 
 fn answer_of(facts: &[FactLine]) -> String {

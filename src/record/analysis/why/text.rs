@@ -45,13 +45,14 @@ impl Why {
         out
     }
 
-    /// Returns a heading such as `incident 7f3a, 03:12:40`, with the date if it is not today.
+    /// Returns a heading such as `incident 12, 03:12:40`, with the date if it is not today. The number is
+    /// decimal, as in the journal and in JSON.
     fn heading(&self, cause: &Step) -> String {
         let at = cause.fact.at;
         let when = clock(at, self.zone);
         let today = day(at, self.zone) == day(self.at, self.zone);
         let when = if today { when } else { format!("{} {when}", day(at, self.zone)) };
-        format!("incident {:04x}, {when}", cause.fact.incident)
+        format!("incident {}, {when}", cause.fact.incident)
     }
 
     fn write_steps(&self, out: &mut String) {
