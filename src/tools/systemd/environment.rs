@@ -92,11 +92,13 @@ pub(crate) fn add_missing_copies(units: &Model, scope: Scope) {
     }
 }
 
-/// Returns whether a unit was last started with the values that its environment files have now.
-pub(crate) fn is_copy_current(unit: &Loaded, scope: Scope) -> bool {
-    let Some(args) = arguments_of(unit, &runtime_directory(scope)) else { return false };
+/// Returns whether a unit was last started with the values that its environment files have now, or `None` if
+/// it has no copy.
+pub(crate) fn is_copy_current(unit: &Loaded, scope: Scope) -> Option<bool> {
+    let args = arguments_of(unit, &runtime_directory(scope))?;
+    let old = fs::read_to_string(&args.copy).ok()?;
 
-    fs::read_to_string(&args.copy).is_ok_and(|old| text_of_copy(&args) == Ok(old))
+    Some(text_of_copy(&args) == Ok(old))
 }
 
 fn has_usable_copy(args: &Args) -> bool {

@@ -156,3 +156,12 @@ fn another_user_sees_why_and_since_when_a_check_fails_but_no_secret() {
     bed.wait("[ $(journalctl -u t-a -o cat | grep -cx details) -ge 4 ]");
     assert_eq!(bed.sh(since), first);
 }
+
+#[test]
+fn an_apply_notices_the_removal_of_a_variable_that_systemd_could_have_set() {
+    let mut bed = Bed::with_tree(&format!("{WRITE_FILE}; echo LC_ALL=C >>/run/a.env"), TREE, "--now");
+    let output = bed.sh("sed -i /LC_ALL/d /run/a.env; woodward units apply /proof/t.toml");
+
+    let variables = bed.sh("tr '\\0' '\\n' </proc/$(systemctl show -P MainPID t-a)/environ");
+    assert!(variables.contains("WORDS=") && !variables.contains("LC_ALL"), "{output}\n{variables}");
+}

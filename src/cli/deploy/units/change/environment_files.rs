@@ -85,11 +85,17 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties, scope: Scope) -> bool {
         return false;
     }
 
+    // Only the copy shows the removal of a variable that systemd could also have set, such as `LC_ALL`.
+    let is_current = is_copy_current(unit, scope);
+    if is_current == Some(false) {
+        return true;
+    }
+
     // A package upgrade also rewrites the files that stay the same. A finished one-shot has only its copy to
     // show which values it ran with.
     let has_finished = state.is_active() && state.number("MainPID") == 0;
     if has_finished && files.len() == unit.all("X-Woodward", "EnvironmentFile").count() {
-        return !is_copy_current(unit, scope);
+        return is_current.is_none();
     }
 
     // Any other process counts as outdated if it has exited, or has overwritten its environment.
