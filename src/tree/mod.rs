@@ -52,10 +52,10 @@ pub use syntax::files::Files;
 #[cfg(feature = "full")]
 pub(crate) use syntax::foreign::Foreign;
 pub(crate) use syntax::layers::describe_io_error;
-#[cfg(feature = "full")]
-pub(crate) use syntax::written_keys::UnprovedKey;
 pub use syntax::written_keys::WrittenKey;
 pub(crate) use syntax::written_keys::{ChildKeys, TreeKeys};
+#[cfg(feature = "full")]
+pub(crate) use syntax::written_keys::{ExportedKey, UnprovedKey};
 
 #[cfg(feature = "full")]
 pub(crate) use service::environment::{is_secret_name, secrets_among};

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use woodward_engine::spec::{Child, Kind, Restart, Strategy, Supervisor};
 
-use super::{Deviation, Options, Rendering};
+use super::native::plain::losses;
+use super::{Deviation, Options, Rendering, surroundings};
 use crate::plan::{Output, Plan, WorkerPlan};
 
 /// The names of former deviations, which `--accept` still allows.
@@ -138,9 +139,42 @@ const PLANNED: &[Planned] = &[
 /// Returns the names that `--accept` allows.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     let rendered = Deviation::ALL.iter().map(|deviation| deviation.name());
-    let planned = PLANNED.chunk_by(|one, next| one.name == next.name).map(|alike| alike[0].name);
+    let planned = PLANNED.iter().map(|planned| planned.name);
+    let all = rendered.chain(planned).chain(surroundings::NAMES).chain(losses::names()).chain(RETIRED);
 
-    rendered.chain(planned.filter(|name| Deviation::named(name).is_none())).chain(RETIRED)
+    let mut seen = BTreeSet::new();
+    all.filter(move |name| seen.insert(*name))
+}
+
+/// The deviations that can keep a service down, or expose or damage data, the most serious first.
+const URGENT: &[&str] = &[
+    "no-failover",
+    surroundings::WORKING_DIRECTORY,
+    "secret-in-unit",
+    "external-blocks-boot",
+    "start-limit",
+    "stop-takes-along",
+    "no-waiting",
+    "not-retried",
+    "needs-dbus",
+    "no-limit",
+    "harden-extras",
+    "no-dev-stdout",
+    "log-file",
+    "log-opened-by-service",
+    "file-wins",
+    "user-manager",
+    "no-apply-first",
+    "no-busy",
+    DEPENDENTS_COUNT,
+    TRANSIENT_STAYS_DOWN,
+    "restart-stops-first",
+    "setup-failure-succeeds",
+];
+
+/// Returns the position of a deviation in a report, which begins with those that can cause an outage.
+pub(crate) fn rank(name: &str) -> usize {
+    URGENT.iter().position(|urgent| *urgent == name).unwrap_or(URGENT.len())
 }
 
 /// An occurrence of a deviation in a tree.

@@ -36,6 +36,7 @@ pub mod service;
 pub mod slices;
 pub mod sockets;
 pub mod supervised;
+pub(crate) mod surroundings;
 pub mod template;
 pub(crate) mod wrapping;
 

@@ -36,6 +36,15 @@ const WRAPPED_KEYS: &[&str] = &[
 
 /// Formats an assignment. In a wrapped line, a command that follows a helper's `--` begins a line of its own.
 pub(super) fn wrap(key: &str, value: &str) -> String {
+    wrap_with(key, value, push_word)
+}
+
+/// Like [`wrap`], but never breaks a line inside quotes, where an editor's indentation would change the value.
+pub(super) fn wrap_between_words(key: &str, value: &str) -> String {
+    wrap_with(key, value, String::push_str)
+}
+
+fn wrap_with(key: &str, value: &str, push_word: fn(&mut String, &str)) -> String {
     if key.len() + value.len() < WIDTH || value.len() > MAX_WRAPPED || !WRAPPED_KEYS.contains(&key) {
         return format!("{key}={value}");
     }

@@ -16,6 +16,7 @@ mod keys;
 mod limits;
 mod manual;
 mod moving_in;
+mod plain_keys;
 mod privileges;
 mod probe_options;
 mod schedules;

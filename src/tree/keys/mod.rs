@@ -5,6 +5,7 @@
 
 mod failover;
 mod meaning;
+mod plain;
 mod probes;
 mod proof;
 #[cfg(test)]
@@ -17,6 +18,7 @@ pub use failover::FAILOVER;
 pub use meaning::{
     Apply, Container, Meaning, PathUse, ServiceKey, Unit, column, find_of_service, of_service,
 };
+pub use plain::Plain;
 pub use probes::{Role, is_probe, repeatable_probes, role};
 pub use proof::Proof;
 pub use service::{CHILD, WORKER};
@@ -43,6 +45,9 @@ pub struct Key {
     /// What is known about the key in native systemd units.
     #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build generates no units"))]
     pub proof: Proof,
+    /// What becomes of the key in plain units.
+    #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build generates no units"))]
+    pub plain: Option<Plain>,
     /// A use of the key for the tests. Every key of a service needs it, unless its value is always a table.
     #[cfg(test)]
     pub sample: samples::Sample,
@@ -156,6 +161,7 @@ const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'sta
         meaning: None,
         role: Role::Setting,
         proof: Proof::None,
+        plain: None,
         #[cfg(test)]
         sample: samples::Sample::NONE,
         #[cfg(test)]

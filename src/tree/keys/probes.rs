@@ -1,6 +1,6 @@
 //! The keys of `ready` and `health`. A key without [`Key::means`] has the meaning of its table.
 
-use super::{Apply, Container, Key, Kind, PathUse, Unit, key};
+use super::{Apply, Container, Key, Kind, PathUse, Plain, Unit, key};
 
 /// What a key of `ready` or `health` has to do with probes. A table may have at most one probe, which
 /// replaces any inherited probe and its options.
@@ -128,6 +128,7 @@ pub const READY: &[Key] = &[
         "For an external child: ready when the service with this path is ready on another host, as reported \
          through etcd.",
     )
+    .plain(Plain::Refused)
     .role(Role::Probe)
     .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
     .sample("'other/b'")
@@ -151,6 +152,7 @@ pub const READY: &[Key] = &[
         "1m",
         "Start timeout: the start fails if the service is not ready within this time.",
     )
+    .plain(Plain::RenderedIfSet)
     .proved()
     .sample("'7s'"),
     key(
@@ -224,6 +226,7 @@ pub const HEALTH: &[Key] = &[
         "",
         "A memory mark, beside any probe: a service that stays above it is restarted in an orderly way.",
     )
+    .plain(Plain::Refused)
     .means(Apply::Now, Unit::InFile, Container::OnHost)
     .sample("'7G'"),
     key(

@@ -1,7 +1,7 @@
 //! The keys inside the tables of a service, apart from `ready` and `health`. A key without [`Key::means`] has
 //! the meaning of its table.
 
-use super::{Apply, Container, Key, Keys, Kind, PathUse, Proof, Unit, key};
+use super::{Apply, Container, Key, Keys, Kind, PathUse, Plain, Proof, Unit, key};
 
 /// Keys of `container`.
 pub const CONTAINER: &[Key] = &[
@@ -100,6 +100,7 @@ pub const SCHEDULE: &[Key] = &[
     .sample("'UTC'")
     .beside("at = '2190-01-01'"),
     key("late", Kind::DurationOrInfinity, "1m", "How late a run may still start after its scheduled time.")
+        .plain(Plain::Differs("timer-rules"))
         .proof(Proof::Differs("timer-rules"))
         .sample("'7h'")
         .beside("at = '2190-01-01'"),
@@ -132,6 +133,7 @@ pub const BACKOFF: &[Key] = &[
         "1",
         "The number of immediate restarts before the backoff delay applies.",
     )
+    .plain(Plain::Differs("backoff-rules"))
     .proved()
     .sample("7"),
     key("first", Kind::Duration, "2s", "The first delay.").proved().sample("'7s'"),
@@ -141,10 +143,15 @@ pub const BACKOFF: &[Key] = &[
         "2",
         "The factor by which each delay is longer than the previous one.",
     )
+    .plain(Plain::Differs("backoff-rules"))
     .proved()
     .sample("7"),
-    key("max", Kind::Duration, "30s", "The longest delay.").proved().sample("'7s'"),
+    key("max", Kind::Duration, "30s", "The longest delay.")
+        .plain(Plain::Differs("backoff-rules"))
+        .proved()
+        .sample("'7s'"),
     key("jitter", Kind::Share, "10%", "The random variation of each delay, in either direction.")
+        .plain(Plain::Differs("backoff-rules"))
         .proved()
         .sample("'7%'"),
     key(
@@ -153,6 +160,7 @@ pub const BACKOFF: &[Key] = &[
         "",
         "Reset the backoff once the service has been ready for this long. Default: max.",
     )
+    .plain(Plain::Differs("backoff-rules"))
     .proved()
     .sample("'7s'"),
 ];
@@ -177,6 +185,7 @@ pub const LIMIT: &[Key] = &[
     .sample("'escalate'")
     .beside("intensity = 5"),
     key("retry_after", Kind::Duration, "", "How long to wait before retrying the parked service.")
+        .plain(Plain::Differs("no-parking"))
         .proved()
         .sample("'7s'")
         .beside("intensity = 5"),
@@ -187,6 +196,7 @@ pub const LIMIT: &[Key] = &[
         "Count only failed starts, and treat a run shorter than this as one. Failed starts are retried \
          whatever the restart type. A longer run clears the count.",
     )
+    .plain(Plain::Ignored)
     .sample("'7s'")
     .beside("intensity = 5"),
 ];
@@ -263,21 +273,29 @@ pub const OUTPUT: &[Key] = &[
         .path(PathUse::Guarded)
         .sample("'${dir}/log'"),
     key("max_size", Kind::Size, "", "Rotate the file when it exceeds this size. Default: no rotation.")
+        .plain(Plain::Differs("log-rotation"))
         .proof(Proof::Differs("log-rotation"))
         .sample("'7M'")
         .beside("file = '${dir}/log'"),
     key("keep", Kind::Integer(0, 1000), "5", "The number of rotated files to keep.")
+        .plain(Plain::Differs("log-rotation"))
         .proof(Proof::Differs("log-rotation"))
         .sample("7")
         .beside("file = '${dir}/log', max_size = '7M'"),
     key("user", Kind::Account, "", "The owner of the file. Default: woodward's user.")
+        .plain(Plain::Differs("log-file"))
         .sample("'nobody'")
         .beside("file = '${dir}/log'"),
     key("group", Kind::Account, "", "The group of the file. Default: the service's group.")
+        .plain(Plain::Differs("log-file"))
         .sample("'adm'")
         .beside("file = '${dir}/log'"),
-    key("mode", Kind::Octal, "0640", "The mode of the file.").sample("'0644'").beside("file = '${dir}/log'"),
+    key("mode", Kind::Octal, "0640", "The mode of the file.")
+        .plain(Plain::Differs("log-file"))
+        .sample("'0644'")
+        .beside("file = '${dir}/log'"),
     key("preserve", Kind::Boolean, "false", "Leave the owner, group and mode of an existing file unchanged.")
+        .plain(Plain::Differs("log-file"))
         .sample("true")
         .beside("file = '${dir}/log'"),
     key(
@@ -286,6 +304,7 @@ pub const OUTPUT: &[Key] = &[
         "none",
         "Prefix each line with the time, the name of the stream, both or nothing.",
     )
+    .plain(Plain::Differs("log-file"))
     .proof(Proof::Differs("log-file"))
     .sample("'time'")
     .beside("file = '${dir}/log'"),
@@ -326,6 +345,7 @@ pub const STOP: &[Key] = &[
         "Text to type into the console to stop the service. The stop signal is sent after half of the \
          `shutdown` timeout.",
     )
+    .plain(Plain::Differs("no-console"))
     .proof(Proof::Differs("no-console"))
     .means(Apply::Now, Unit::InFile, Container::Conflicts)
     .sample("'exit'")

@@ -33,6 +33,15 @@ pub(crate) struct UnprovedKey {
     pub deviation: Option<&'static str>,
 }
 
+/// A key that a child sets or inherits, and what becomes of it in plain units.
+#[cfg(feature = "full")]
+pub(crate) struct ExportedKey {
+    pub name: String,
+    pub plain: keys::Plain,
+    /// Whether the value asks for nothing beyond the default.
+    pub is_default: bool,
+}
+
 /// The tables whose defaults apply even if the table is not written.
 const IMPLICIT_TABLES: &[&str] = &["backoff", "ready", "stop"];
 
@@ -151,6 +160,42 @@ impl ChildKeys {
             };
             into.push(UnprovedKey { path: self.path.clone(), key: name, deviation });
         }
+    }
+
+    /// Returns the keys that are set. Those inside a table are listed if they have an entry of their own.
+    #[cfg(feature = "full")]
+    pub(crate) fn exported(&self) -> Vec<ExportedKey> {
+        let is_default = |key: &Key, value: &TypedValue| {
+            let text = value.to_string();
+            text == default_text(key, false) || key.default.is_empty() && ["false", "[]"].contains(&&*text)
+        };
+
+        let mut found = Vec::new();
+        for entry in &self.settings.entries {
+            let Some(key) = keys::find(self.allowed, entry.key) else { continue };
+            let tables = match &entry.typed {
+                TypedValue::Off => continue,
+                TypedValue::Table(table) => std::slice::from_ref(table),
+                TypedValue::Tables(tables) => tables.as_slice(),
+                _ => &[],
+            };
+            let plain = key.plain.unwrap_or(keys::Plain::Refused);
+            found.push(ExportedKey {
+                name: key.name.to_owned(),
+                plain,
+                is_default: is_default(key, &entry.typed),
+            });
+
+            for entry in tables.iter().flat_map(|table| &table.entries) {
+                if let Some(inner) = keys::find(key.kind.inner_keys(), entry.key)
+                    && let Some(plain) = inner.plain
+                {
+                    let name = format!("{}.{}", key.name, inner.name);
+                    found.push(ExportedKey { name, plain, is_default: is_default(inner, &entry.typed) });
+                }
+            }
+        }
+        found
     }
 
     /// Returns whether both have the same keys and values, wherever those are written.

@@ -41,6 +41,22 @@ pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
         );
     }
 
+    add_exit_statuses(child, worker, unit);
+
+    if let Some(status) = stop_status(child, worker).map(format_status) {
+        let rule =
+            "a program that reports the stop signal with this status has not failed when it is stopped";
+        unit.set(Section::Service, "SuccessExitStatus", &status, "stop.signal", rule);
+        unit.set(Section::Woodward, STOP_STATUS, &status, "stop.signal", rule);
+        if child.restart == Restart::Transient {
+            let rule = "this status is a crash unless systemd has stopped the service";
+            unit.set(Section::Service, "RestartForceExitStatus", status, "restart", rule);
+        }
+    }
+}
+
+/// Adds the lists of the statuses that are a success, prevent a restart, or force one.
+pub(super) fn add_exit_statuses(child: &Child, worker: &Worker, unit: &mut Unit) {
     let ends = &worker.ends;
     let asked = match child.shutdown {
         Shutdown::BrutalKill => SIGKILL,
@@ -83,17 +99,6 @@ pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
         if !statuses.is_empty() {
             let value: Vec<String> = statuses.iter().map(|status| format_status(*status)).collect();
             unit.set(Section::Service, key, value.join(" "), tree_key, rule);
-        }
-    }
-
-    if let Some(status) = stop_status(child, worker).map(format_status) {
-        let rule =
-            "a program that reports the stop signal with this status has not failed when it is stopped";
-        unit.set(Section::Service, "SuccessExitStatus", &status, "stop.signal", rule);
-        unit.set(Section::Woodward, STOP_STATUS, &status, "stop.signal", rule);
-        if child.restart == Restart::Transient {
-            let rule = "this status is a crash unless systemd has stopped the service";
-            unit.set(Section::Service, "RestartForceExitStatus", status, "restart", rule);
         }
     }
 }

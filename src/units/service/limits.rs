@@ -24,9 +24,8 @@ const STRICT: &[(&str, &str, &str)] = &[
     ("SystemCallErrorNumber", "EPERM", "Blocked system calls fail instead of killing the service."),
 ];
 
-/// Further restrictions that systemd can add safely. They forbid nothing that a service without capabilities,
-/// mounts or new privileges could do. A service that generates code at run time, or reads all of `/proc`,
-/// still works.
+/// Further restrictions that only systemd adds. They matter mostly to a service that has capabilities, and are
+/// reported as `harden-extras`.
 const STRICT_EXTRAS: &[(&str, &str, &str)] = &[
     ("PrivateMounts", "yes", "The service's mounts are not visible to other processes."),
     ("ProtectHostname", "yes", "The service cannot change the hostname."),

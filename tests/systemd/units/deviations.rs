@@ -66,6 +66,9 @@ fn every_deviation_has_a_row_and_a_test() {
         "late-blame",
         "follower-rules",
         "apply-restarts-temporary",
+        "working-directory",
+        "not-inherited",
+        "harden-extras",
     ];
     for name in WITHOUT_VARIANT.into_iter().chain(tested_elsewhere) {
         assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");

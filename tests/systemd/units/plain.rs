@@ -66,8 +66,8 @@ fn a_web_stack_runs_without_woodward() {
     bed.write(&files.map(|(name, text)| (name.to_owned(), text.to_owned())), "/srv/site");
     let report = bed.sh("woodward units generate --plain /srv/site/site.toml -o /run/units");
     assert_eq!(
-        bed.sh("ls -A /run/units | wc -l; grep -ri -e woodward -e teapot /run/units"),
-        "9",
+        bed.sh("ls -A /run/units | wc -l; ! grep -r -e woodward -e teapot /run/units"),
+        "10",
         "{report}"
     );
 
@@ -75,12 +75,12 @@ fn a_web_stack_runs_without_woodward() {
     assert_eq!(bed.sh(&format!("{install}; systemd-analyze verify /etc/systemd/system/site*")), "");
     bed.sh_unchecked("systemctl enable --now site.target");
     assert_eq!(
-        bed.sh("systemctl is-active site-cache site-app site-web | xargs"),
-        "active inactive inactive"
+        bed.sh("systemctl is-active site-cache; systemctl show -P ExecMainPID site-app site-web | xargs"),
+        "active\n0 0"
     );
 
     bed.sh("touch /srv/site/fixed");
-    bed.wait(&format!("systemctl start site.target; {SERVES}"));
+    bed.wait(SERVES);
     assert_eq!(
         bed.sh("systemctl is-active site-backup.timer site-admin.socket site-admin | xargs"),
         "active active inactive"
@@ -139,8 +139,138 @@ fn an_export_refuses_to_lose_behaviour_or_files() {
     };
 
     check("[failover]\nnodes = ['a', 'b']", &[], 78, "it is a failover group");
-    check("", &["--strict"], 78, "no-escalation");
+    check("", &["--strict"], 78, "use --accept no-escalation\n");
+    check("", &["--strict", "--dry-run", "--accept=no-escalation"], 0, "no-escalation, accepted");
     check("defaults.limit.exhausted = 'park'", &["--strict"], 0, "3 new");
     check("defaults.nice = 1", &[], 1, "--force");
     check("defaults.nice = 1", &["--force"], 0, "2 changed");
+}
+
+const EXPORT: &str = "woodward units generate --plain /proof/t.toml -o /etc/systemd/system";
+
+/// Boots, runs `preparation`, and starts the plain units of the tree `t` with these keys.
+fn started(preparation: &str, keys: &str) -> Bed {
+    let mut bed = Bed::up();
+    fs::write(bed.path().join("t.toml"), format!("id = 't'\norder = 'dependencies'\n{keys}"))
+        .expect("a tree can be written");
+
+    let output = bed.sh(&format!(
+        "{preparation}\n{EXPORT} && systemctl daemon-reload && systemctl start t.target && echo done"
+    ));
+    assert!(output.ends_with("done"), "{output}");
+    bed
+}
+
+#[test]
+fn a_site_recovers_whenever_its_migration_succeeds_and_keeps_its_start_limit() {
+    let mut bed = started(
+        "",
+        "defaults.backoff = false\nintensity = 2
+        [[child]]\nid = 'migrate'\nkind = 'init'\ncommand = ['sh', '-c', 'echo run >>/run/runs; test -e /run/fixed']
+        [[child]]\neach.n = 2\nid = 'app${n}'\nuser = 'games'\nharden = 'strict'\ncommand = 'sleep infinity'",
+    );
+    bed.wait("[ $(journalctl -u t-app0 | grep -c status=255) -gt 4 ]");
+    assert_eq!(bed.sh("cat /run/runs; systemctl show -P ExecMainPID t-app0"), "run\n0");
+
+    bed.sh("systemctl stop t-app1; touch /run/fixed; systemctl start t-migrate");
+    bed.wait("systemctl -q is-active t-app0");
+    let pids = "systemctl show -P MainPID t-app0 t-app1 | xargs";
+    let before = bed.sh(pids);
+    assert!(before.ends_with(" 0"), "a stopped service was started");
+
+    bed.sh("rm /run/fixed; ! systemctl restart t-migrate");
+    assert_eq!(bed.sh(pids), before);
+
+    bed.sh("touch /run/fixed; systemctl start t-migrate");
+    bed.wait("systemctl kill --kill-whom=main -s KILL t-app0; systemctl -q is-failed t-app0");
+}
+
+#[test]
+fn root_creates_directories_without_the_environment_umask_or_links_of_the_service() {
+    let mut bed = started(
+        "mkdir -m 777 /run/loader; mkdir -m 700 /srv/closed /srv/kept; install -d -o games /srv/own; install -d -o man /srv/other
+        ln -s /srv/closed /srv/own/link; chown -h games /srv/own/link
+        printf 'LD_DEBUG=libs\\nLD_DEBUG_OUTPUT=/run/loader/log\\n' >/run/env",
+        "defaults = { user = 'games', umask = '0077', environment_file = '/run/env', restart = 'temporary' }
+        [[child]]\nid = 'a'\ncommand = 'sleep infinity'\ndirectories = ['/srv/new/a 1%', '/srv/other/b/c', '/srv/kept']
+        [[child]]\nid = 'b'\ncommand = 'sleep infinity'\ndirectories = ['/srv/own/link/x/y']
+        [[child]]\nid = 'c'\ncommand = 'sleep infinity'\ndirectories = ['/run/c']\nlisten = [{ unix = '/run/c/socket' }]
+        [[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'true'\nafter = ['a']\nschedule = '2099-01-01'",
+    );
+
+    assert_eq!(
+        bed.sh("systemctl start t-job; systemctl is-active t-a t-b t-c | xargs"),
+        "active failed active"
+    );
+    assert_eq!(bed.sh("ls /srv/closed; stat -c %U /run/loader/* | sort -u"), "games");
+    assert_eq!(
+        bed.sh("stat -c %U:%G:%a /srv/new /srv/kept '/srv/new/a 1%' /srv/other/b/c /run/c | xargs"),
+        "root:root:755 root:root:700 games:games:755 games:games:755 games:games:755"
+    );
+}
+
+#[test]
+fn a_hung_attempt_of_a_probe_is_repeated() {
+    let probe = "ready.exec = ['sh', '-c', '! mkdir /run/tried || sleep infinity']";
+    let mut bed = started("", &format!("[[child]]\nid = 'a'\ncommand = 'sleep infinity'\n{probe}"));
+
+    assert_eq!(bed.sh("systemctl is-active t-a; systemctl show -P NRestarts t-a"), "active\n0");
+}
+
+#[test]
+fn an_export_names_leftover_units_and_hides_no_others() {
+    let mut bed = started(
+        "touch /usr/lib/systemd/system/t-taken.service",
+        "[[child]]\nid = 'old'\ncommand = 'sleep infinity'",
+    );
+
+    let output = bed.sh(&format!("sed -i s/old/new/ /proof/t.toml; {EXPORT} --force"));
+    assert!(
+        output.contains("/t-old.service is not in this export") && !output.contains("t-new.service"),
+        "{output}"
+    );
+
+    let output = bed.sh(&format!("sed -i s/new/taken/ /proof/t.toml; {EXPORT}; echo $?"));
+    assert!(
+        output.contains("would hide /usr/lib/systemd/system/t-taken.service") && output.ends_with("\n1"),
+        "{output}"
+    );
+}
+
+#[test]
+fn values_are_written_as_an_administrator_would() {
+    let directory = Directory::new();
+    let script = "echo many words; ".repeat(9);
+    let keys = "tasks_max = 'infinity'\nmemory_max = '512M'\nrunbook = 'https://example.org/ä'\nschedule = { every = '7m', late = '1h' }";
+    directory.write(
+        "t.toml",
+        &format!(
+            "id = 't'\n[[child]]\nid = 'a'\nkind = 'oneshot'\ncommand = ['sh', '-c', '{script}']\n{keys}"
+        ),
+    );
+
+    let units = directory.client_ok(&["units", "generate", "--plain", "--systemd=252", "t.toml"]);
+    for text in ["TasksMax=infinity", "MemoryMax=512M", "Documentation=https://example.org/%%C3%%A4", &script]
+    {
+        assert!(units.contains(text), "{text}: {units}");
+    }
+    assert!(!units.contains("Persistent"), "{units}");
+}
+
+#[test]
+fn the_exports_of_the_examples_have_no_lint_warning() {
+    let directory = Directory::new();
+    let mut count = 0;
+
+    for entry in fs::read_dir(repository("supervisors")).expect("the examples are there").flatten() {
+        let (file, name) = (entry.path().display().to_string(), entry.file_name().display().to_string());
+        let Some(name) = name.strip_suffix(".toml") else { continue };
+
+        let output = directory.client(&["units", "generate", "--plain", &file, "-o", name]);
+        if !String::from_utf8_lossy(&output.stderr).contains("leave out --plain") {
+            directory.client_ok(&["units", "lint", "--strict", name]);
+            count += 1;
+        }
+    }
+    assert!(count >= 6, "only {count} examples were exported");
 }

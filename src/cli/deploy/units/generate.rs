@@ -55,6 +55,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         None => args.asked.render()?,
     };
     let mut report = Report::new(&rendered);
+    report.mark_accepted(&args.asked.accept);
     report.lists_common = args.all_deviations || args.asked.strict;
     if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
         report.print(&rendered, args.json)?;

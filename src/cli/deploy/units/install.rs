@@ -57,6 +57,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let update = Update::prepare(&args.asked, &args.dropped, &mut place, true)?;
     let Update { rendered, files, steps, .. } = &update;
     let mut report = Report::new(rendered);
+    report.mark_accepted(&update.asked.accept);
     update.check(&manager, args.now)?;
     update.check_permitted(&place)?;
     if let Some(refused) = strict_failure(rendered, update.asked.strict) {

@@ -10,8 +10,9 @@ use serde::Serialize;
 use crate::tools::systemd::Rendered;
 use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::manifest::{File, Step, What};
-use crate::units::{Mode, all_deviations};
+use crate::units::{Mode, all_deviations, surroundings};
 use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
+use crate::util::sort::StableSort;
 use crate::util::values::pluralize;
 
 /// The report of a rendering.
@@ -136,6 +137,7 @@ impl Report {
                 .collect(),
             deviations: all_deviations::find(plan, rendering, is_native)
                 .into_iter()
+                .chain(surroundings::find(plan, options, rendering))
                 .map(|found| Deviation {
                     common: found.weight == all_deviations::Weight::Common,
                     accepted: found.is_accepted(options),
@@ -155,6 +157,13 @@ impl Report {
                 .collect(),
             files: None,
             lists_common: false,
+        }
+    }
+
+    /// Marks the deviations that `--accept` names.
+    pub(super) fn mark_accepted(&mut self, names: &[String]) {
+        for deviation in &mut self.deviations {
+            deviation.accepted |= names.iter().any(|name| name == deviation.name);
         }
     }
 
@@ -202,7 +211,7 @@ impl Report {
         Ok(())
     }
 
-    /// Groups the deviations that have the same name and text, each group with its paths.
+    /// Groups the deviations that have the same name and text, each group with its paths. The urgent ones come first.
     fn grouped_deviations(&self) -> Vec<(&Deviation, Vec<&str>)> {
         let mut alike: Vec<(&Deviation, Vec<&str>)> = Vec::new();
         for deviates in self.deviations.iter().filter(|found| self.lists_common || !found.common) {
@@ -214,6 +223,7 @@ impl Report {
                 None => alike.push((deviates, vec![&deviates.path])),
             }
         }
+        alike.stable_sort_by_key(|(first, _)| (first.common, all_deviations::rank(first.name)));
         alike
     }
 
@@ -234,7 +244,9 @@ impl Report {
             let accepted = if first.accepted { ", accepted" } else { "" };
             let head = format!("{}{accepted}: {}", first.name, first.text);
             out += &wrap_indented(&head, 2);
-            out += &wrap_indented(&format!("affects: {}", paths.join(", ")), 4);
+            if !surroundings::SELF_CONTAINED.contains(&first.name) {
+                out += &wrap_indented(&format!("affects: {}", paths.join(", ")), 4);
+            }
         }
         if !self.lists_common && self.deviations.iter().any(|found| found.common) {
             out += "  For the harmless and common deviations, use units generate --all-deviations.\n";

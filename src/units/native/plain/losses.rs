@@ -1,95 +1,251 @@
-//! Lists what plain units lose of a tree, beyond the deviations of each service's own settings.
+//! Lists what plain units lose of a tree: what the table of keys says about the keys that are set, and what follows
+//! from the tree's shape.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 
-use woodward_engine::spec::{Exhausted, Restart};
+use woodward_engine::spec::{Exhausted, InitialStart, Restart, Worker};
 
-use super::{is_service, leaders, start_limit, steps};
-use crate::plan::Plan;
-use crate::units::native::followers;
-use crate::units::native::layout::{Layout, NodeKind};
-use crate::units::{Options, service};
+use super::{checks, is_restarted, is_service, leaders, start_limit, steps};
+use crate::plan::{Plan, WorkerPlan};
+use crate::tree::ExportedKey;
+use crate::tree::keys::Plain;
+use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
+use crate::units::native::{followers, gate};
+use crate::units::{Deviation, Options, Rendering, Scope, service};
 
-/// Something that the tree asks of a service, and that its plain unit does not do.
+/// Something that the tree asks for, and that its plain units do not do.
+#[derive(Debug, PartialEq)]
 pub(crate) struct Loss {
     pub path: String,
     pub name: &'static str,
     pub text: String,
+    pub fails_strict: bool,
+    /// Whether only `--all-deviations` lists it.
+    pub is_common: bool,
 }
 
-/// Returns the losses in tree order.
-pub(crate) fn find(plan: &Plan, options: &Options) -> Vec<Loss> {
-    let layout = Layout::new(plan, options);
-    let mut found = Vec::new();
+const IGNORED_KEY: &str = "ignored-key";
+
+/// The names and texts of the losses that `--strict` refuses.
+const STRICT: &[(&str, &str)] = &[
+    ("no-escalation", "no failure escalates, and each unit counts only its own restarts"),
+    (
+        "no-limit",
+        "a service that restarts with another, is lazy or has `retry_after` has no start limit, so a crash loop never fails its unit",
+    ),
+    (
+        "stop-takes-along",
+        "a service stops with those that it restarts with; start the target to bring it back",
+    ),
+    ("no-waiting", "a service starts, and its crashes count, while a service in `after` is down"),
+    ("no-deadline", "a supervisor's `shutdown` is not enforced, so its children may take longer to stop"),
+    (
+        "log-file",
+        "create the log file and its directory yourself, with the right owner and mode, and rotate it with copytruncate",
+    ),
+    ("file-wins", "systemd parses an environment file by its own rules, and lets it override `environment`"),
+    ("no-dev-stdout", "the service names /dev/stdout or /dev/stderr, which it cannot open under systemd"),
+];
+
+/// The losses that `--strict` allows, because they come with systemd or depend on the host and the programs.
+const NOTABLE: &[(&str, &str)] = &[
+    (
+        "start-limit",
+        "a unit stays failed at its start limit, which also counts manual starts; use systemctl reset-failed",
+    ),
+    (
+        "external-blocks-boot",
+        "while an external child is absent, the later services, the target and the boot wait without a limit",
+    ),
+    (
+        "not-retried",
+        "an init step or a `temporary` service stays failed if an earlier one-shot fails at first; start the target again",
+    ),
+    (
+        "needs-dbus",
+        "the service checks its dependencies with systemctl as its own user, so it cannot start on a host without D-Bus",
+    ),
+    ("socket-starts", "a connection starts a service that you have stopped, so stop its sockets too"),
+    (
+        "follows-links",
+        "systemd opens environment files, credentials and log files as root and follows links, so keep them in directories that only root can change",
+    ),
+    ("no-parking", "no supervisor is parked, and nothing pauses for `retry_after`"),
+    (
+        "backoff-rules",
+        "every restart is delayed, without jitter; the delay grows only from systemd 254 on, and a stable run does not reset it",
+    ),
+    ("log-blocks", "whatever `log_overflow` says, a service waits while its output cannot be written"),
+    (
+        "no-apply",
+        "`files` and `before_apply` have no effect, so restart the services yourself after a deploy",
+    ),
+    (
+        "leftovers-killed",
+        "only the main process gets the stop signal, and the others are killed when it exits; behind a launcher such as npm, set `stop.kill = \"group\"`",
+    ),
+    (
+        "systemd-defaults",
+        "SIGPIPE is ignored, an OOM kill of any process stops its service, and the timeouts, task limit and log rate that the tree does not set are systemd's",
+    ),
+];
+
+/// The losses that are harmless, or that every tree has.
+const COMMON: &[(&str, &str)] = &[
+    ("fewer-alerts", "plain units send no alerts"),
+    (
+        "failed-after-stop",
+        "a service that exits with an error when it is stopped, such as 143, is marked as failed",
+    ),
+    (
+        "hook-rules",
+        "`after_stop` also runs after a failed check of a dependency, and `stop.command` also after a normal exit",
+    ),
+];
+
+/// Returns the names of the losses.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    STRICT.iter().chain(NOTABLE).chain(COMMON).map(|(name, _)| *name).chain([IGNORED_KEY])
+}
+
+impl Loss {
+    fn named(path: &str, name: &'static str) -> Loss {
+        let find = |list: &[(&str, &'static str)]| list.iter().find(|row| row.0 == name).map(|row| row.1);
+        let allowed = find(NOTABLE).or(find(COMMON));
+        let text = allowed.or(find(STRICT)).or(Deviation::named(name).map(Deviation::means)).unwrap_or(name);
+
+        Loss {
+            path: path.to_owned(),
+            name,
+            text: text.to_owned(),
+            fails_strict: allowed.is_none(),
+            is_common: find(COMMON).is_some(),
+        }
+    }
+
+    fn ignored(path: &str, what: &str) -> Loss {
+        Loss { text: format!("{what} has no effect"), ..Loss::named(path, IGNORED_KEY) }
+    }
+}
+
+/// Returns the losses in tree order. `keys` has the keys of each node.
+pub(super) fn find(
+    plan: &Plan,
+    layout: &Layout<'_>,
+    keys: &[Vec<ExportedKey>],
+    rendering: &Rendering,
+    options: &Options,
+) -> Vec<Loss> {
+    let rendered: HashSet<(&str, &str)> =
+        rendering.deviations.iter().map(|found| (&*found.path, found.deviation.name())).collect();
+    let mut found = Vec::from(
+        ["systemd-defaults", "fewer-alerts", "failed-after-stop"]
+            .map(|name| Loss::named(&plan.tree.id, name)),
+    );
+    if plan.workers.iter().any(WorkerPlan::signals_leftovers) {
+        found.push(Loss::named(&plan.tree.id, "leftovers-killed"));
+    }
 
     for (at, node) in layout.nodes.iter().enumerate() {
-        let (NodeKind::Worker(spec) | NodeKind::Template(spec)) = node.kind else { continue };
-        let Some(worker) = plan.workers.get(spec.key.0 as usize) else { continue };
-        let mut add =
-            |name, text: &str| found.push(Loss { path: node.path.clone(), name, text: text.to_owned() });
-
-        let is_counted = !node.has_restart_type(Restart::Temporary) && !spec.is_external();
-        let is_alone = layout.nodes.len() == 2 && plan.tree.root.exhausted != Exhausted::Reboot;
-        if is_counted && !is_alone && node.limit().is_none_or(|limit| limit.exhausted != Exhausted::Park) {
-            add(
-                "no-escalation",
-                "no failure escalates, and each unit has its own start limit, which also counts manual starts until systemctl reset-failed",
-            );
-        }
-        if is_counted && start_limit(&layout, at).is_none() {
-            add(
-                "no-limit",
-                "a service that restarts with another, is lazy or has `retry_after` is restarted without a limit",
-            );
-        }
-        if !leaders(&layout, at).is_empty() {
-            add(
-                "stop-takes-along",
-                "a service stops with those that it restarts with; start the target to bring it back",
-            );
-        }
-        if !node.is_job()
-            && steps(&layout, at).any(|step| layout.nodes[step].child.is_some_and(|it| !it.after.is_empty()))
-        {
-            add("no-waiting", "a service starts, and its crashes count, while a service in `after` is down");
-        }
-        if !service::files_opened_by_systemd(worker).is_empty() {
-            add(
-                "log-file",
-                "create the log file and its directory yourself, and rotate it with copytruncate",
-            );
-        }
-        if worker
-            .environment_files
-            .iter()
-            .any(|file| file.there && !file.plain || !file.overridden.is_empty())
-        {
-            add(
-                "file-wins",
-                "systemd parses an environment file by its own rules, and lets it override `environment`",
-            );
-        }
-        if matches!(service::with_pipes(worker, options), Cow::Owned(_)) {
-            add(
-                "no-dev-stdout",
-                "the service names /dev/stdout or /dev/stderr, which it cannot open under systemd",
-            );
+        let path = &*node.path;
+        let mut own = Vec::new();
+        for key in &keys[at] {
+            let loss = match key.plain {
+                Plain::Ignored => Loss::ignored(path, &format!("`{}`", key.name)),
+                Plain::Differs(name) if !rendered.contains(&(path, name)) => Loss::named(path, name),
+                _ => continue,
+            };
+            // A default that is written out must not fail an export that succeeds without it.
+            if !(key.is_default && loss.fails_strict) {
+                own.push(loss);
+            }
         }
 
-        let is_significant =
-            |step| layout.supervisor_of(step).is_some_and(|(_, it)| layout.nodes[step].is_significant(it));
-        let mut followed = steps(&layout, at).flat_map(|step| followers::followed(&layout, step));
-        let ignored = [
-            ("`command_on_restart`", worker.command_on_restart.is_some()),
-            ("`busy`", worker.busy.is_some()),
-            ("`essential`", spec.essential || spec.init),
-            ("`significant`", steps(&layout, at).any(is_significant)),
-            ("`limit.min_uptime`", node.limit().is_some_and(|limit| limit.min_uptime.is_some())),
-            ("a supervisor in `restart_with`", followed.any(|other| !is_service(&layout, other))),
-        ];
-        for (key, _) in ignored.into_iter().filter(|(_, is_set)| *is_set) {
-            add("ignored-key", &format!("{key} has no effect"));
+        own.extend(ignored_values(layout, at).map(|what| Loss::ignored(path, what)));
+        if let NodeKind::Worker(spec) | NodeKind::Template(spec) = node.kind
+            && let Some(worker) = plan.workers.get(spec.key.0 as usize)
+        {
+            let rules = of_supervision(plan, layout, at, spec)
+                .into_iter()
+                .chain(of_process(layout, at, worker, options));
+            own.extend(rules.filter(|(_, applies)| *applies).map(|(name, _)| Loss::named(path, name)));
+        }
+
+        let first = found.len();
+        for loss in own {
+            if !found[first..].contains(&loss) {
+                found.push(loss);
+            }
         }
     }
     found
+}
+
+/// Returns what has no effect at a node, although other values of the same keys are rendered.
+fn ignored_values(layout: &Layout<'_>, at: NodeIndex) -> impl Iterator<Item = &'static str> {
+    let node = &layout.nodes[at];
+    let follows_supervisor =
+        followers::followed(layout, at).into_iter().any(|other| !is_service(layout, other));
+
+    let mut rules = vec![("a supervisor in `restart_with`", follows_supervisor)];
+    match node.kind {
+        NodeKind::Supervisor(supervisor) => rules.extend([
+            ("`initial_start`", supervisor.initial_start == InitialStart::Fail),
+            ("a supervisor's `restart`", at != 0 && !node.has_restart_type(Restart::Permanent)),
+        ]),
+        NodeKind::Worker(worker) | NodeKind::Template(worker) => {
+            rules.push(("the rule that a failed init step stops the tree", worker.init));
+        }
+    }
+    rules.into_iter().filter(|(_, applies)| *applies).map(|(what, _)| what)
+}
+
+/// Returns the losses in the starts and restarts of a service, each with whether it applies.
+fn of_supervision(
+    plan: &Plan,
+    layout: &Layout<'_>,
+    at: NodeIndex,
+    spec: &Worker,
+) -> Vec<(&'static str, bool)> {
+    let node = &layout.nodes[at];
+    let is_counted = is_restarted(node) && !spec.is_external();
+    let is_limited = start_limit(layout, at).is_some();
+    let is_alone = layout.nodes.len() == 2 && plan.tree.root.exhausted != Exhausted::Reboot;
+    let parks = node.limit().is_some_and(|limit| limit.exhausted == Exhausted::Park);
+    let has_after =
+        steps(layout, at).any(|step| layout.nodes[step].child.is_some_and(|it| !it.after.is_empty()));
+
+    vec![
+        ("no-escalation", is_counted && !is_alone && !parks),
+        ("no-limit", is_counted && !is_limited),
+        ("start-limit", is_limited),
+        ("stop-takes-along", !leaders(layout, at).is_empty()),
+        ("no-waiting", has_after && !node.is_job()),
+        ("not-retried", !is_restarted(node) && !node.is_job() && !checks::required(layout, at).is_empty()),
+        ("external-blocks-boot", spec.is_external()),
+        ("backoff-rules", is_counted && gate::backoff(node).is_some()),
+    ]
+}
+
+/// Returns the losses in what a service runs, each with whether it applies.
+fn of_process(
+    layout: &Layout<'_>,
+    at: NodeIndex,
+    worker: &WorkerPlan,
+    options: &Options,
+) -> Vec<(&'static str, bool)> {
+    let has_log_file = !service::files_opened_by_systemd(worker).is_empty();
+    let has_user = options.scope == Scope::System && worker.identity.user.is_some();
+    let mut files = worker.environment_files.iter();
+
+    vec![
+        ("needs-dbus", has_user && !checks::required(layout, at).is_empty()),
+        ("log-file", has_log_file),
+        ("follows-links", has_log_file),
+        ("file-wins", files.any(|file| file.there && !file.plain || !file.overridden.is_empty())),
+        ("no-dev-stdout", matches!(service::with_pipes(worker, options), Cow::Owned(_))),
+        ("socket-starts", !worker.listen.is_empty() && !worker.lazy),
+        ("hook-rules", !worker.after_stop.is_empty() || worker.stop.command.is_some()),
+    ]
 }

@@ -1,54 +1,86 @@
 //! Plain units: the units that an administrator would write by hand, for a host without woodward.
 //!
 //! They are an export, so they have no markers and no other command knows them. The tree is one target, and
-//! supervisors have no units. This file writes the relations and the restarts, `process` writes what a service
-//! runs, and `losses` lists what systemd cannot express.
+//! supervisors have no units. The column [`Plain`] in the table of keys says what becomes of each key.
+//!
+//! ```text
+//! mod          the relations and the restarts
+//! process      what a service runs
+//! checks       the units that must be active before a start
+//! directories  `directories`
+//! losses       what systemd cannot express
+//! text         the layout of a file
+//! ```
+//!
+//! No command has the prefix `+`, which would run it as root with the service's environment. Work that needs
+//! root has a unit of its own.
 
+mod checks;
+mod directories;
 pub(crate) mod losses;
 mod process;
+pub(crate) mod text;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use woodward_engine::spec::{Order, Restart};
+use woodward_engine::spec::{Child, Order, Restart, Worker};
 
-use super::layout::{Layout, NodeIndex, NodeKind};
-use super::{common, external, followers, gate, timer, waits, worker};
-use crate::plan::{Plan, WorkerPlan};
-use crate::tree::TreeKeys;
+use super::layout::{Layout, Node, NodeIndex, NodeKind};
+use super::{external, followers, gate, timer, waits, worker};
+use crate::plan::Plan;
+use crate::tree::keys::Plain;
+use crate::tree::{ExportedKey, TreeKeys};
 use crate::units::{
-    Error, Options, Release, Rendering, Scope, Section, Unit, escape, readiness, refuse, sockets,
+    Error, Options, Release, Rendering, Scope, Section, Unit, escape, readiness, refuse, sockets, template,
 };
 
 /// The most earlier siblings that a unit names in a long list. Each of them is ordered after the others.
 const MAX_PREDECESSORS: usize = 16;
-/// The shortest delay before the restart of a unit that has no start limit.
+/// The shortest delay before the restart of a unit that can be restarted without a limit.
 const UNLIMITED_DELAY: Duration = Duration::from_secs(1);
 
-/// Renders a tree as plain units. `keys` shows which settings the tree leaves to the defaults.
-pub(crate) fn render(plan: &Plan, keys: &TreeKeys, options: &Options) -> Result<Rendering, Error> {
+/// Renders a tree as plain units, and returns what they lose beyond the deviations of the rendering.
+pub(crate) fn render(
+    plan: &Plan,
+    keys: &TreeKeys,
+    options: &Options,
+) -> Result<(Rendering, Vec<losses::Loss>), Error> {
     let layout = Layout::new(plan, options);
-    check_exportable(plan, &layout, options)?;
+    let by_path = keys.by_path();
+    let keys_of = |node: &Node<'_>| by_path.get(&*node.path).map(|keys| keys.exported()).unwrap_or_default();
+    let keys: Vec<Vec<ExportedKey>> = layout.nodes.iter().map(keys_of).collect();
+    check_exportable(plan, &layout, &keys, options)?;
 
     let root = &layout.nodes[0];
     let mut target = Unit::new(format!("{}.target", root.stem), root.path.clone());
     let mut wanted = Vec::new();
     let mut rendering = Rendering::default();
-    let keys_by_path = keys.by_path();
+    let mut awaited = BTreeSet::new();
 
     for (at, node) in layout.nodes.iter().enumerate() {
         let (NodeKind::Worker(spec) | NodeKind::Template(spec), Some(child)) = (node.kind, node.child) else {
             continue;
         };
         let Some(described) = plan.workers.get(spec.key.0 as usize) else { continue };
-        let written = keys_by_path.get(&*node.path).map(|child| keys.written(child)).unwrap_or_default();
 
         let mut service = Unit::new(node.unit.clone(), node.path.clone());
+        let described = process::adapted(node, described, options, &mut rendering.deviations);
+        process::add_lines(&described, child, &keys[at], options, &mut service, &mut rendering.deviations);
         add_relations(&layout, at, &target.name, options, &mut service);
+        add_restarts(&layout, at, (&sockets::restarted(&described, child), spec), options, &mut service);
+
+        let required = checks::required(&layout, at);
+        let conditions = checks::commands(&layout, &required, options);
+        let creator = directories::unit(&mut service, &described, &conditions, &target.name, options);
+        checks::add_lines(&conditions, &mut service);
+        if start_limit(&layout, at).is_some() {
+            checks::spare_start_limit(&layout, &required, &mut service);
+            awaited.extend(required);
+        }
+        template::fill(&mut service);
         let sockets =
-            process::add_lines(node, described, &target.name, options, &mut service, &mut rendering);
-        worker::add_lines(&sockets::restarted(described, child), spec, &mut service);
-        add_restarts(&layout, at, options, &mut service);
-        process::drop_defaults(&mut service, described, &written);
+            process::sockets(&mut service, &described, &target.name, options, &mut rendering.deviations);
 
         let is_manual = steps(&layout, at).any(|step| step != 0 && layout.nodes[step].is_manual());
         if !is_manual && node.lazy {
@@ -58,17 +90,20 @@ pub(crate) fn render(plan: &Plan, keys: &TreeKeys, options: &Options) -> Result<
         }
 
         rendering.units.push(service);
-        rendering.units.extend(sockets);
+        rendering.units.extend(sockets.into_iter().chain(creator));
         if let Some(schedule) = &described.schedule {
             let mut timer =
                 timer::unit(node, schedule, target.name.clone(), options, &mut rendering.deviations);
-            timer.lines.retain(|line| line.key != "SourcePath");
+            let has_calendar = timer.values(Section::Timer, "OnCalendar").next().is_some();
+            timer.lines.retain(|line| line.key != "SourcePath" && (has_calendar || line.key != "Persistent"));
             rendering.units.push(timer);
         }
     }
+    rendering.units.extend(
+        awaited.into_iter().map(|step| checks::wait_unit(&layout.nodes[step], &target.name, options)),
+    );
 
     let is_system = options.scope == Scope::System;
-    wanted.extend(is_system.then(|| "network-online.target".to_owned()));
     set(&mut target, Section::Unit, "Description", escape::text(root.description.unwrap_or(&root.path)));
     set(&mut target, Section::Unit, "Wants", wanted.join(" "));
     set(
@@ -79,23 +114,21 @@ pub(crate) fn render(plan: &Plan, keys: &TreeKeys, options: &Options) -> Result<
     );
 
     rendering.units.insert(0, target);
-    rendering.units.iter_mut().for_each(common::sort_lines);
     refuse(&rendering)?;
-    Ok(rendering)
+
+    let losses = losses::find(plan, &layout, &keys, &rendering, options);
+    Ok((rendering, losses))
 }
 
 /// Fails if the units would be unsafe, or could not run a service at all.
-fn check_exportable(plan: &Plan, layout: &Layout<'_>, options: &Options) -> Result<(), Error> {
+fn check_exportable(
+    plan: &Plan,
+    layout: &Layout<'_>,
+    keys: &[Vec<ExportedKey>],
+    options: &Options,
+) -> Result<(), Error> {
     let impossible =
         |path: &str, text: &str| Err(Error::Impossible { path: path.to_owned(), text: text.to_owned() });
-    let obstacle = |worker: &WorkerPlan| {
-        let has_proxy = worker.container.is_some() || worker.unit.is_some();
-        if has_proxy {
-            Some("only woodward can run a `container` or a `unit`")
-        } else {
-            readiness::needs_daemon(worker)
-        }
-    };
 
     if layout.is_clustered {
         return impossible(
@@ -106,11 +139,22 @@ fn check_exportable(plan: &Plan, layout: &Layout<'_>, options: &Options) -> Resu
     if options.release < Release::OLDEST {
         return impossible(&plan.tree.id, &format!("plain units need systemd {} or later", Release::OLDEST));
     }
-    if let Some((path, text)) = plan.workers.iter().find_map(|worker| Some((&worker.path, obstacle(worker)?)))
+    if let Some((path, text)) =
+        plan.workers.iter().find_map(|worker| Some((&worker.path, readiness::needs_daemon(worker)?)))
     {
         return impossible(path, text);
     }
-    external::refuse_providers(plan)
+    external::refuse_providers(plan)?;
+
+    for (node, keys) in layout.nodes.iter().zip(keys) {
+        if let Some(key) = keys.iter().find(|key| key.plain == Plain::Refused && !key.is_default) {
+            return impossible(
+                &node.path,
+                &format!("it has `{}`, which only woodward can carry out", key.name),
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Adds a line, unless its value is an empty list. It needs no rule, because `units explain` does not read it.
@@ -148,7 +192,6 @@ fn leaders(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
 fn add_relations(layout: &Layout<'_>, at: NodeIndex, target: &str, options: &Options, unit: &mut Unit) {
     let node = &layout.nodes[at];
     let mut earlier = Vec::new();
-    let mut required = Vec::new();
 
     for step in steps(layout, at) {
         let is_listed = layout.supervisor_of(step).is_some_and(|(_, above)| above.order == Order::Listed);
@@ -157,30 +200,15 @@ fn add_relations(layout: &Layout<'_>, at: NodeIndex, target: &str, options: &Opt
 
         for (position, other) in predecessors.into_iter().enumerate() {
             let services = layout.nodes[other].subtree.clone().filter(|&below| is_service(layout, below));
-            let is_step = waits::is_step(layout, other);
-            if is_step || position >= distant {
+            if waits::is_step(layout, other) || position >= distant {
                 earlier.extend(services);
-            }
-
-            let is_named = node
-                .child
-                .zip(layout.nodes[other].child)
-                .is_some_and(|(it, other)| it.after.contains(&other.id));
-            let is_needed_by_job =
-                step == at && is_named && is_service(layout, other) && !layout.nodes[other].lazy;
-            if is_step || node.is_job() && is_needed_by_job {
-                required.push(other);
             }
         }
     }
 
     let network = if options.scope == Scope::System { "network-online.target" } else { "" };
+    set(unit, Section::Unit, "Wants", network);
     set(unit, Section::Unit, "After", format!("{network} {}", layout.unit_names(earlier)).trim());
-    if node.is_job() {
-        required.into_iter().for_each(|other| add_check(&layout.nodes[other].unit, options, unit));
-    } else {
-        set(unit, Section::Unit, "Requires", layout.unit_names(required));
-    }
 
     let group = layout.unit_names(leaders(layout, at));
     if node.is_job() {
@@ -193,13 +221,10 @@ fn add_relations(layout: &Layout<'_>, at: NodeIndex, target: &str, options: &Opt
     }
 }
 
-/// Makes the run of a job fail while `other` is down. `Requisite=` would leave the job inactive.
-fn add_check(other: &str, options: &Options, job: &mut Unit) {
-    let (prefix, scope) = if options.scope == Scope::System { ("+", "") } else { ("", " --user") };
-    // The status of systemctl itself could be in the job's `SuccessExitStatus=`.
-    let script = format!("/bin/systemctl{scope} is-active {} || exit 255", escape::shell(other));
-
-    set(job, Section::Service, "ExecStartPre", escape::command(prefix, &["/bin/sh", "-c", script.as_str()]));
+/// Returns whether systemd restarts a node's unit after a failure.
+fn is_restarted(node: &Node<'_>) -> bool {
+    !node.has_restart_type(Restart::Temporary)
+        && !matches!(node.kind, NodeKind::Worker(worker) if worker.init)
 }
 
 /// Returns the restarts that a unit's start limit allows, and their period in seconds.
@@ -214,21 +239,38 @@ fn start_limit(layout: &Layout<'_>, at: NodeIndex) -> Option<(u32, u32)> {
         None => (supervisor.intensity, supervisor.period, supervisor.retry_after),
     };
 
-    let is_limited = period > 0 && retry_after.is_none() && !node.lazy && leaders(layout, at).is_empty();
+    let is_limited = is_restarted(node)
+        && period > 0
+        && retry_after.is_none()
+        && !node.lazy
+        && leaders(layout, at).is_empty();
     is_limited.then_some((intensity, period))
 }
 
-/// Replaces the restart settings that rely on the admission command.
-fn add_restarts(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+/// Adds the restart type, the exit statuses, the start limit and the delay.
+fn add_restarts(
+    layout: &Layout<'_>,
+    at: NodeIndex,
+    (child, spec): (&Child, &Worker),
+    options: &Options,
+    unit: &mut Unit,
+) {
     let node = &layout.nodes[at];
-    unit.lines.retain(|line| line.key != "RestartSec" && !line.key.starts_with("StartLimit"));
-    if node.is_job() {
-        unit.lines.retain(|line| !line.key.starts_with("Restart") && line.key != "RemainAfterExit");
-        set(unit, Section::Unit, "StartLimitIntervalSec", "0");
+    if spec.oneshot && !node.is_job() {
+        set(unit, Section::Service, "RemainAfterExit", "yes");
     }
-    if node.has_restart_type(Restart::Temporary) {
+    worker::add_exit_statuses(child, spec, unit);
+    if !is_restarted(node) {
+        unit.lines.retain(|line| !line.key.starts_with("Restart"));
+        set(unit, Section::Unit, "StartLimitIntervalSec", "0");
         return;
     }
+    set(
+        unit,
+        Section::Service,
+        "Restart",
+        if child.restart == Restart::Permanent { "always" } else { "on-failure" },
+    );
 
     let backoff = gate::backoff(node);
     let mut delay = backoff.map(|backoff| backoff.first.min(backoff.max));
@@ -237,6 +279,9 @@ fn add_restarts(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
         set(unit, Section::Unit, "StartLimitBurst", intensity.saturating_add(1).to_string());
     } else {
         set(unit, Section::Unit, "StartLimitIntervalSec", "0");
+        delay = delay.max(Some(UNLIMITED_DELAY));
+    }
+    if !checks::required(layout, at).is_empty() {
         delay = delay.max(Some(UNLIMITED_DELAY));
     }
 

@@ -1,0 +1,96 @@
+//! Keeps a service from starting before its one-shots have succeeded, and a job from running while a dependency is down.
+//!
+//! An `ExecStartPre=` fails the start, so that `Restart=` tries again. `Requires=` would stop a running service when
+//! the one-shot runs again, and never start it after a failure. `Requisite=` would leave a job inactive, not failed.
+
+use woodward_engine::spec::Order;
+
+use super::process::shell;
+use super::{is_service, leaders, set, steps};
+use crate::units::native::layout::{Layout, Node, NodeIndex, NodeKind};
+use crate::units::native::waits::is_step;
+use crate::units::{Options, Scope, Section, Unit, escape};
+
+/// Returns the nodes whose units must be active when this node starts.
+pub(super) fn required(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
+    let starts_with_tree =
+        |other| steps(layout, other).all(|step| step == 0 || !layout.nodes[step].is_manual());
+    // A temporary one-shot that its restart group has stopped never becomes active again.
+    let stays_active = |other: NodeIndex| {
+        let is_oneshot =
+            matches!(layout.nodes[other].kind, NodeKind::Worker(worker) if worker.oneshot && !worker.job);
+        is_oneshot && starts_with_tree(other) && (is_step(layout, other) || leaders(layout, other).is_empty())
+    };
+
+    let mut found = Vec::new();
+    for step in steps(layout, at) {
+        let (Some(child), Some((_, supervisor))) = (layout.nodes[step].child, layout.supervisor_of(step))
+        else {
+            continue;
+        };
+
+        for other in layout.predecessors(step) {
+            let node = &layout.nodes[other];
+            let is_named = node.child.is_some_and(|other| child.after.contains(&other.id));
+            let is_needed_by_job = child.is_job() && is_service(layout, other) && !node.lazy;
+
+            if is_step(layout, other) || is_named && (is_needed_by_job || stays_active(other)) {
+                found.push(other);
+            } else if supervisor.order == Order::Dependencies {
+                found.extend(
+                    node.subtree.clone().filter(|&below| is_step(layout, below) && starts_with_tree(below)),
+                );
+            }
+        }
+    }
+    found
+}
+
+/// Returns a shell command for each of the `required` nodes, which succeeds if its unit is active.
+pub(super) fn commands(layout: &Layout<'_>, required: &[NodeIndex], options: &Options) -> Vec<String> {
+    required.iter().map(|&other| is_active(&layout.nodes[other], options)).collect()
+}
+
+fn is_active(node: &Node<'_>, options: &Options) -> String {
+    format!("{} -q is-active {}", systemctl(options), escape::shell(&node.unit))
+}
+
+fn systemctl(options: &Options) -> &'static str {
+    if options.scope == Scope::System { "/bin/systemctl" } else { "/bin/systemctl --user" }
+}
+
+/// Makes the start fail unless all `commands` succeed.
+pub(super) fn add_lines(commands: &[String], service: &mut Unit) {
+    for command in commands.iter().rev() {
+        // The service's own libraries can break systemctl, whose status could also be in `SuccessExitStatus=`.
+        let line = shell(&format!("LD_LIBRARY_PATH= {command} || exit 255"));
+        service.set_first(Section::Service, "ExecStartPre", line, "after", "");
+    }
+}
+
+/// Makes each start of a service pull in the [`wait_unit`] of the `required` one-shots.
+pub(super) fn spare_start_limit(layout: &Layout<'_>, required: &[NodeIndex], service: &mut Unit) {
+    let names: Vec<String> =
+        required.iter().map(|&step| format!("{}.wait@%N.service", layout.nodes[step].stem)).collect();
+
+    set(service, Section::Unit, "Wants", names.join(" "));
+    set(service, Section::Unit, "After", names.join(" "));
+}
+
+/// Returns the template that clears the start count of a service while a one-shot has not succeeded. Without it, the
+/// failed checks would use up the service's start limit within seconds.
+pub(super) fn wait_unit(step: &Node<'_>, target: &str, options: &Options) -> Unit {
+    let mut unit = Unit::new(format!("{}.wait@.service", step.stem), step.path.clone());
+    let description =
+        format!("Resets the start limit of %i until {} has succeeded", escape::text(&step.path));
+    let script = format!("{} || {} reset-failed $0", is_active(step, options), systemctl(options));
+
+    set(&mut unit, Section::Unit, "Description", description);
+    set(&mut unit, Section::Unit, "After", &step.unit);
+    set(&mut unit, Section::Unit, "PartOf", target);
+    set(&mut unit, Section::Unit, "StartLimitIntervalSec", "0");
+    set(&mut unit, Section::Service, "Type", "oneshot");
+    set(&mut unit, Section::Service, "ExecStart", format!("-{} %i.service", shell(&script)));
+    set(&mut unit, Section::Service, "LogLevelMax", "notice");
+    unit
+}

@@ -1,0 +1,141 @@
+//! Creates `directories`. Root's part is done by systemd-tmpfiles, in a unit without the service's settings.
+//!
+//! `StateDirectory=` would change the owner and the mode of existing data, and a file in `tmpfiles.d` would need
+//! another step of installation.
+
+use std::path::{Path, PathBuf};
+
+use super::process::shell;
+use super::set;
+use crate::plan::files::normalize;
+use crate::plan::{Sandbox, WorkerPlan};
+use crate::units::{Options, Scope, Section, Unit, escape, template};
+
+/// The directories that every host with systemd has.
+const PRESENT: [&str; 9] = ["/", "/etc", "/run", "/tmp", "/usr", "/var", "/var/lib", "/var/log", "/var/tmp"];
+
+/// Lets a service create its directories, and returns the unit that does so first if that may need root. That unit
+/// starts in the same order as the service, and only if the shell commands in `conditions` succeed.
+pub(super) fn unit(
+    service: &mut Unit,
+    plan: &WorkerPlan,
+    conditions: &[String],
+    target: &str,
+    options: &Options,
+) -> Option<Unit> {
+    // This line also fails the start, which is then retried, if the other unit has failed.
+    let at = helper_line(service)?;
+    service.lines[at].value = mkdir(plan);
+    if !needs_root(plan, options) {
+        return None;
+    }
+
+    let stem = service.name.strip_suffix(".service")?;
+    let name = match stem.strip_suffix('@') {
+        Some(stem) => format!("{stem}.directories@.service"),
+        None => format!("{stem}.directories.service"),
+    };
+    let mut unit = Unit::new(name, plan.path.clone());
+    set(&mut unit, Section::Unit, "Description", escape::text(&format!("{}: directories", plan.path)));
+    for key in ["Wants", "After", "RequiresMountsFor"] {
+        service.values(Section::Unit, key).for_each(|value| set(&mut unit, Section::Unit, key, value));
+    }
+    set(&mut unit, Section::Unit, "PartOf", target);
+    set(&mut unit, Section::Unit, "StartLimitIntervalSec", "0");
+    for path in outermost(plan) {
+        set(
+            &mut unit,
+            Section::Unit,
+            "ConditionPathExists",
+            format!("|!{}", escape::specifiers(&path.to_string_lossy())),
+        );
+    }
+
+    set(&mut unit, Section::Service, "Type", "oneshot");
+    for condition in conditions {
+        set(&mut unit, Section::Service, "ExecCondition", shell(condition));
+    }
+    for command in root_commands(plan) {
+        set(&mut unit, Section::Service, "ExecStart", command);
+    }
+    template::fill(&mut unit);
+
+    for key in ["Wants", "After"] {
+        set(service, Section::Unit, key, unit.name.replace("@.", "@%i."));
+    }
+    Some(unit)
+}
+
+/// Creates the directories before a socket in them opens. A socket unit has none of the service's settings.
+pub(super) fn add_to_socket(socket: &mut Unit, plan: &WorkerPlan, options: &Options) {
+    let Some(at) = helper_line(socket) else { return };
+    socket.lines.remove(at);
+
+    for command in if needs_root(plan, options) { root_commands(plan) } else { vec![mkdir(plan)] } {
+        set(socket, Section::Socket, "ExecStartPre", command);
+    }
+}
+
+/// Returns the position of the line with which a native unit calls woodward.
+fn helper_line(unit: &Unit) -> Option<usize> {
+    unit.lines.iter().position(|line| (line.key, line.why.key) == ("ExecStartPre", "directories"))
+}
+
+/// Returns whether the service's own `mkdir` could fail, or could close the parent directories to other users.
+fn needs_root(plan: &WorkerPlan, options: &Options) -> bool {
+    let identity = &plan.identity;
+    let has_identity = identity.user.is_some() || identity.group.is_some() || identity.umask.is_some();
+
+    options.scope == Scope::System && (has_identity || plan.sandbox != Sandbox::default())
+}
+
+fn mkdir(plan: &WorkerPlan) -> String {
+    let mut words = vec!["/bin/mkdir".to_owned(), "-p".to_owned()];
+    words.extend(plan.directories.iter().map(|path| path.display().to_string()));
+
+    escape::command("", &words)
+}
+
+/// Returns the directories that are not inside another one. The service can create the others itself.
+fn outermost(plan: &WorkerPlan) -> Vec<PathBuf> {
+    let is_inner =
+        |path: &PathBuf| plan.directories.iter().any(|outer| outer != path && path.starts_with(outer));
+
+    plan.directories
+        .iter()
+        .filter(|path| !is_inner(path))
+        .map(|path| normalize(&Path::new("/").join(path)))
+        .collect()
+}
+
+/// Returns a command for each level of each directory. systemd-tmpfiles 252 refuses another account's link only
+/// after it has created the missing parents behind that link, so it is never left to create a parent.
+fn root_commands(plan: &WorkerPlan) -> Vec<String> {
+    let user = escape::shell(plan.identity.user.as_deref().unwrap_or("root"));
+    let group = plan.identity.group.as_deref().map_or_else(|| format!("$(id -g {user})"), escape::shell);
+
+    let mut commands = Vec::new();
+    for path in outermost(plan) {
+        let levels: Vec<&Path> = path.ancestors().collect();
+        for pair in levels.windows(2).rev() {
+            let [level, parent] = [pair[0], pair[1]].map(Path::to_string_lossy);
+            let owner = if pair[0] == path {
+                format!(":{user} :{group}")
+            } else if PRESENT.contains(&&*level) {
+                continue;
+            } else {
+                // systemd-tmpfiles would refuse to enter a directory of root inside that of another account.
+                format!(":$(stat -Lc %u {})", escape::shell(&parent))
+            };
+
+            let (quoted, entry) = (escape::shell(&level), escape::shell(&escape::word(&level)));
+            let command = shell(&format!(
+                "[ -e {quoted} ] || /bin/echo d {entry} :0755 {owner} | systemd-tmpfiles --create -"
+            ));
+            if !commands.contains(&command) {
+                commands.push(command);
+            }
+        }
+    }
+    commands
+}
