@@ -1,7 +1,7 @@
 //! Inspects a tree file from an earlier import: the ports of its containers, whether it has been edited, and
 //! what a new import would change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use toml::{Table, Value};
 
@@ -57,6 +57,17 @@ pub(super) fn port_offsets(text: &str) -> BTreeMap<String, u32> {
         }
     });
     all
+}
+
+/// Returns the IDs of the children that an existing tree starts.
+pub(super) fn started_children(text: &str) -> BTreeSet<String> {
+    let mut ids = BTreeSet::new();
+    visit_children(&text.parse().unwrap_or_default(), "", &mut |_, child| {
+        if ["autostart", "enabled"].iter().all(|key| child.get(*key) != Some(&Value::Boolean(false))) {
+            ids.extend(child.get("id").and_then(Value::as_str).map(str::to_owned));
+        }
+    });
+    ids
 }
 
 /// Parses the offset in an argument that ends in `${ports}` or `${ports + 4}`.

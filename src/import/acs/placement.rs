@@ -54,6 +54,8 @@ pub(super) struct PlacedContainer {
     pub port_offset: u32,
     /// Whether the manager starts the container on demand, so that the tree must not.
     pub on_demand: bool,
+    /// Whether only an operator starts the container, because the project omits it.
+    pub is_manual: bool,
     /// The ping interval, if it differs from the manager's.
     pub ping: Option<Duration>,
     /// Whether the container needs the interface repository.
@@ -110,6 +112,9 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
     }
 
     for (host, placed) in &mut hosts {
+        if let Some(project) = &deployment.project {
+            mark_omitted(report, project, options, host, placed);
+        }
         check_unique_ids(report, deployment, host, placed);
         assign_ports(report, deployment, host, placed, instance, options.there.get(host).map(String::as_str));
     }
@@ -124,6 +129,42 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
         manager,
         etcd: options.etcd,
         hosts,
+    }
+}
+
+/// Marks the containers of one host that the project omits, because the Command Center does not start them. A
+/// container still starts if `--host` names it, or if the tree of an earlier import starts it.
+fn mark_omitted(
+    report: &mut Report,
+    project: &Project,
+    options: &Options,
+    host: &str,
+    all: &mut [PlacedContainer],
+) {
+    let started = options.there.get(host).map(|text| existing::started_children(text)).unwrap_or_default();
+    let mut named: BTreeSet<&str> =
+        project.containers.iter().map(|container| container.name.as_str()).collect();
+    named.extend(options.hosts.iter().filter_map(|(name, _)| name.as_deref()));
+
+    let mut omitted = Vec::new();
+    for container in all {
+        if !container.on_demand
+            && !named.contains(container.name.as_str())
+            && !started.contains(&container.id)
+        {
+            container.is_manual = true;
+            omitted.push(container.name.clone());
+        }
+    }
+
+    if !omitted.is_empty() {
+        let message = format!(
+            "containers that the project omits do not start with the tree of {host}: {}",
+            omitted.join(", ")
+        );
+        report
+            .without_span(Severity::Warning, message)
+            .hint("to start one, add it to the project, or name it with --host NAME=HOST");
     }
 }
 
@@ -315,6 +356,7 @@ fn build_placed_container(
         lang,
         port_offset: 0,
         on_demand: container.on_demand,
+        is_manual: false,
         ping: container.ping,
         needs_ifr: container.use_ifr && lang == Lang::Cpp,
         program,

@@ -75,6 +75,14 @@ pub(super) fn read_project(report: &mut Report, file: &File) -> Option<Project> 
             element.warn_unknown(report, &[], &CONTAINER_ELEMENTS);
             project.containers.extend(read_container(report, element));
         }
+
+        // In these modes, the Command Center runs everything on its own host, but still saves the remote settings.
+        if matches!(child_text(root, "mode").as_deref(), Some("local" | "java")) {
+            (project.host, project.account) = (None, None);
+            for container in &mut project.containers {
+                (container.host, container.account) = (None, None);
+            }
+        }
         Some(project)
     })
     .flatten()

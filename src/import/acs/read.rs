@@ -65,6 +65,9 @@ pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut
             ("Channels", _) if flat => {
                 read_record(report, &mut loader, file, |report, root| read_channels(report, root, deployment))
             }
+            ("Channels", Some(_)) => {
+                *deployment.left_to_acs.entry("records of channels".to_owned()).or_default() += 1
+            }
             ("Managers" | "Containers" | "Components" | "Channels", _) => strays.push(file),
             _ => *deployment.unknown.entry(kind.to_owned()).or_default() += 1,
         }

@@ -53,8 +53,6 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
         let _ = writeln!(text, "{host}: {services}{}{demand}", pluralize(containers.len(), "container"));
     }
 
-    let own: Vec<String> = deployment.left_to_acs.iter().map(|(what, n)| format!("{what} ({n})")).collect();
-    write_list(&mut text, "settings not imported, because ACS applies them itself: ", &own);
     let unknown: Vec<String> =
         deployment.unknown.iter().map(|(what, n)| format!("MACI/{what} ({n})")).collect();
     write_list(&mut text, "skipped unknown directories: ", &unknown);

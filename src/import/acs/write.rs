@@ -25,12 +25,14 @@ const ROOT_INTENSITY: usize = 10;
 const AUXILIARY_SERVICES: [&str; 3] = ["notify-archive", "notify-alarm", "acs-log"];
 /// The port of the default notification service, as an offset from the manager's port.
 const DEFAULT_CHANNEL_PORT_OFFSET: usize = 2;
+/// The port of the interface repository, as an offset from the manager's port.
+const REPOSITORY_PORT_OFFSET: usize = 4;
 /// The first port of the additional notification services, as an offset from the manager's port.
 const EXTRA_CHANNEL_PORT_OFFSET: usize = 20;
 /// The variable with the port of ACS's container daemon.
 const DAEMON_PORT_VARIABLE: &str = "daemon    = 2970                        # the port of the container daemon, which is the same for all instances\n";
 
-/// A service of the manager's host with which the containers restart.
+/// A service of the manager's host that containers need.
 struct Provider {
     /// Its ID in the tree of the manager's host.
     id: String,
@@ -217,9 +219,26 @@ fn container_groups(placement: &Placement, containers: &[PlacedContainer], main:
             placement.manager
         );
         text += &supervisor_table(placement, "containers", &[]);
-        text += &external_tables(placement, &providers);
+        for (provider, id) in self::providers(placement).iter().zip(&providers) {
+            text += &external_table(placement, provider, id);
+        }
+
+        let mut with_repository = providers.clone();
+        if all.iter().any(|container| container.needs_ifr) {
+            let repository = Provider {
+                id: "interface-repository".to_owned(),
+                object: format!("${{base + {REPOSITORY_PORT_OFFSET}}}/InterfaceRepository"),
+            };
+            let id = unused_id(&repository.id, &all);
+            text += &external_table(placement, &repository, &id);
+            with_repository.push(id);
+        }
+
         text += &on_demand_tables(&all, &providers);
-        text.extend(all.iter().map(|container| container_table(placement, container, &providers)));
+        for container in all {
+            let after = if container.needs_ifr { &with_repository } else { &providers };
+            text += &container_table(placement, container, after);
+        }
         return text;
     }
 
@@ -323,23 +342,16 @@ fn unused_id(wanted: &str, containers: &[&PlacedContainer]) -> String {
     id
 }
 
-/// Returns the external children with these IDs, which stand for the providers on a host that runs only
-/// containers.
-fn external_tables(placement: &Placement, ids: &[String]) -> String {
-    let table = |(provider, id): (Provider, &String)| {
-        let probe = if placement.etcd {
-            let note = "needs the `etcd` setting on this host and on the manager's";
-            format!("ready  = {{ service = \"${{tree}}/{}\" }}    # {note}", provider.id)
-        } else {
-            let url = format!("corbaloc::{}:{}", placement.manager, provider.object);
-            format!(
-                "ready  = {{ corbaloc = \"{url}\" }}\n  health = {{ every = \"{}\" }}",
-                show(placement.ping)
-            )
-        };
-        format!("  [[child.child]]\n  id     = \"{id}\"\n  kind   = \"external\"\n  {probe}\n\n")
+/// Returns the external child that stands for a provider on a host that runs only containers.
+fn external_table(placement: &Placement, provider: &Provider, id: &str) -> String {
+    let probe = if placement.etcd {
+        let note = "needs the `etcd` setting on this host and on the manager's";
+        format!("ready  = {{ service = \"${{tree}}/{}\" }}    # {note}", provider.id)
+    } else {
+        let url = format!("corbaloc::{}:{}", placement.manager, provider.object);
+        format!("ready  = {{ corbaloc = \"{url}\" }}\n  health = {{ every = \"{}\" }}", show(placement.ping))
     };
-    providers(placement).into_iter().zip(ids).map(table).collect()
+    format!("  [[child.child]]\n  id     = \"{id}\"\n  kind   = \"external\"\n  {probe}\n\n")
 }
 
 /// Returns these texts as a TOML array.
@@ -352,7 +364,7 @@ fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-/// Returns the `[[child.child]]` table of one container, which restarts with the `external` siblings.
+/// Returns the `[[child.child]]` table of one container, which starts after the `external` siblings.
 fn container_table(placement: &Placement, container: &PlacedContainer, external: &[String]) -> String {
     let port = match container.port_offset {
         0 => "${ports}".to_owned(),
@@ -383,6 +395,9 @@ fn container_table(placement: &Placement, container: &PlacedContainer, external:
         container.account.as_ref().filter(|account| Some(*account) != placement.account.as_ref())
     {
         lines.push(("user", quoted(&account.replace("${", "$${")), "remoteAccount of the project"));
+    }
+    if container.is_manual {
+        lines.push(("autostart", "false".to_owned(), "the project omits it"));
     }
     if container.on_demand {
         let why = "StartOnDemand: the container daemon starts it when the manager requests a component";
