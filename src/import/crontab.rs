@@ -3,10 +3,13 @@
 //! * A variable applies to the lines below it, and its value is not expanded.
 //! * A command is run by `SHELL` in the user's home directory.
 //! * An unescaped `%` begins the command's standard input, in which further ones are newlines.
+//! * A job also gets the variables of cron's PAM session.
 
+mod format;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod names;
+mod session;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +18,10 @@ use super::size::Totals;
 use super::{Asked, Imported, Remark};
 use crate::plan::schedule::{Calendar, Expression, Zone};
 use crate::tree::syntax::write::{Node, id, list, string, table};
+use session::Session;
 
+/// The `PATH` of a job, unless the crontab sets one.
+const DEFAULT_PATH: &str = "/usr/bin:/bin";
 /// The script that feeds `$2` to the command `$1`, which the shell `$0` runs.
 const WITH_INPUT: &str = "printf %s \"$2\" | \"$0\" -c \"$1\"";
 /// The script that has the shell `$0` run the command `$1`.
@@ -48,10 +54,15 @@ enum Line<'t> {
 
 /// Converts a crontab into a tree, or returns all errors.
 pub(crate) fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String>> {
-    import_text(asked, owner, &super::text::read(&asked.file).map_err(|why| vec![why])?)
+    import_text(
+        asked,
+        owner,
+        Session::of_this_host(),
+        &super::text::read(&asked.file).map_err(|why| vec![why])?,
+    )
 }
 
-fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<String>> {
+fn import_text(asked: &Asked, owner: Owner, session: Session, text: &str) -> Result<Imported, Vec<String>> {
     let shown = asked.file.display().to_string();
     let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
     let numbered = text.lines().map(str::trim_start).enumerate();
@@ -62,7 +73,9 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
 
     let mut out = Imported::default();
     let mut wrong = Vec::new();
-    let owner = if let Owner::Unknown = owner { guess_owner(asked, &lines, &mut out) } else { owner };
+    let (owner, assumption) =
+        if let Owner::Unknown = owner { format::detect(asked, &lines) } else { (owner, None) };
+    out.notes.extend(assumption);
 
     let name = asked.id.clone().or_else(|| Some(asked.file.file_stem()?.to_string_lossy().into_owned()));
     let mut root = Node { id: id(&name.unwrap_or_else(|| "cron".to_owned())), ..Node::default() };
@@ -72,8 +85,10 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
         if let Owner::Unknown = owner { list(["HOME", "LOGNAME", "USER"]) } else { "false".into() };
     root.set("defaults.pass_environment", own_variables);
     root.set("defaults.stop", "{ kill = \"group\" }");
+    root.set("defaults.umask", string("0022"));
+    session.apply_to(&mut root, &mut out);
 
-    let mut variables = BTreeMap::from([("PATH", "/usr/bin:/bin"), ("SHELL", "/bin/sh")]);
+    let mut variables = BTreeMap::from([("PATH", DEFAULT_PATH), ("SHELL", "/bin/sh")]);
     let mut commands = Vec::new();
     // The assignments that no job has used yet, by name.
     let mut unused = BTreeMap::new();
@@ -84,6 +99,10 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
 
     for line in &lines {
         match line {
+            Line::Variable { name: "LOGNAME", value, .. } => {
+                root.comments
+                    .push(format!("note: LOGNAME={}: cron ignores this line", super::abbreviate(value)));
+            }
             Line::Variable { place, name, value } => {
                 if matches!(*name, "MAILTO" | "MAILFROM") && !value.is_empty() {
                     let why = "output goes to the log; to be alerted of failed runs, set `mail_to` in /etc/woodward/woodward.toml";
@@ -116,11 +135,19 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
     }
 
     root.children.iter_mut().zip(names::of_jobs(&commands)).for_each(|(job, name)| job.id = name);
-    for why in [
-        "cron starts a job even while its previous run is going; the tree skips that run (see `overlap`)",
-        "cron lets the background processes of a job run on; the tree kills them when the job exits, so scripts must wait for them",
-        "cron mails the output of a job; the tree logs it, and a failed run causes an alert",
-    ] {
+    let mut differences = Vec::new();
+    if lines.iter().any(|line| matches!(line, Line::Job(entry) if entry.times != "@reboot")) {
+        differences.extend([
+            "cron starts a job even while its previous run is going; the tree skips that run (see `overlap`)",
+            "the tree kills the background processes of a scheduled job when the job exits; to let them run on, as \
+             cron does, set `stop.kill = \"process\"`",
+        ]);
+    }
+    if !variables.contains_key("MAILTO") {
+        differences
+            .push("cron mails the output of a job; the tree logs it, and a failed run causes an alert");
+    }
+    for why in differences {
         out.notes.push(Remark { place: shown.clone(), what: String::new(), why: why.to_owned() });
     }
 
@@ -172,38 +199,6 @@ fn unquote(text: &str) -> &str {
     ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote)).unwrap_or(text)
 }
 
-/// Derives the owner from where cron keeps such a file, or from a line whose command would be `root`.
-fn guess_owner(asked: &Asked, lines: &[Line<'_>], out: &mut Imported) -> Owner {
-    let directory = asked.directory();
-    let name = asked.file.file_name().unwrap_or_default().to_string_lossy();
-    let mut first_words = lines.iter().filter_map(|line| match line {
-        Line::Job(entry) => Some((entry, first_word(entry.rest))),
-        Line::Variable { .. } => None,
-    });
-    let mut note = |place: &str, why: String| {
-        out.notes.push(Remark { place: place.to_owned(), what: String::new(), why });
-    };
-
-    if directory.ends_with("cron.d") || (directory.ends_with("etc") && name == "crontab") {
-        Owner::System
-    } else if directory.starts_with("/var/spool/cron") {
-        Owner::User(name.into_owned())
-    } else if let Some((entry, _)) = first_words.clone().find(|(_, (word, _))| *word == "root") {
-        note(&entry.place, "this line names a user, so the file was read in the system format".to_owned());
-        Owner::System
-    } else {
-        if let Some((entry, (word, _))) =
-            first_words.find(|(_, (word, rest))| !rest.is_empty() && home_of(word).is_some())
-        {
-            note(
-                &entry.place,
-                format!("\"{word}\" was read as the command; if it is the user, import with --system"),
-            );
-        }
-        Owner::Unknown
-    }
-}
-
 fn home_of(user: &str) -> Option<String> {
     Some(nix::unistd::User::from_name(user).ok()??.dir.to_string_lossy().into_owned())
 }
@@ -242,9 +237,11 @@ fn convert(
     node.set("kind", string("oneshot"));
     if entry.times == "@reboot" {
         node.set("restart", string("temporary"));
+        // cron leaves the daemon of a start script running.
+        node.set("stop.kill", string("process"));
         note(
             "@reboot became a one-shot that runs whenever the tree starts, and the tree is starting until it exits; \
-             a daemon must become a service: remove its `kind` and `restart`",
+             to supervise a daemon, run it in the foreground and remove `kind`, `restart` and `stop.kill`",
         );
     } else {
         let times = standard_times(&entry.times, &command)?;
@@ -295,7 +292,7 @@ fn convert(
     node.set("working_directory", string(home.as_deref().unwrap_or("/")));
     node.set("environment", table(variables.iter().map(|(name, value)| (name, string(value)))));
 
-    if starts_background_process(&command) {
+    if entry.times != "@reboot" && starts_background_process(&command) {
         let why = "the job was imported, but its background processes are killed when it exits; \
                    a daemon must become a service that runs in the foreground";
         let what = super::abbreviate(&command);

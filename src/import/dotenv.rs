@@ -162,7 +162,7 @@ fn has_known_escapes(text: &str) -> bool {
 }
 
 /// Returns the offset of the closing quote.
-fn find_closing_quote(text: &str, quote: char) -> Option<usize> {
+pub fn find_closing_quote(text: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     text.char_indices().find_map(|(at, c)| {
         let ends = c == quote && !escaped;

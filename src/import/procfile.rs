@@ -7,7 +7,7 @@
 //! One behaviour differs: when a process exits, foreman stops all the others, but the tree restarts it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::size::Totals;
 use super::{Asked, Imported, Remark, dotenv};
@@ -201,6 +201,7 @@ fn import_env_files(
         match super::text::read_with_bytes(file) {
             Ok((text, bytes)) => {
                 plain &= dotenv::is_same_for_foreman(&text, &bytes);
+                out.notes.extend(differences_from_honcho(file, &text));
                 for (number, line) in text.lines().enumerate() {
                     let pairs = dotenv::read_for_foreman(line);
                     if pairs.is_empty() && !line.trim().is_empty() && !line.trim_start().starts_with('#') {
@@ -212,16 +213,6 @@ fn import_env_files(
                         let why = "this line is not of the form NAME=VALUE, so foreman ignores it too".into();
                         let place = format!("{}:{}", file.display(), number + 1);
                         out.notes.push(Remark { place, what: String::new(), why });
-                    }
-
-                    if pairs.iter().any(|(_, value)| value.is_empty()) && line.trim_end().ends_with('=') {
-                        let why =
-                            "this variable is set to an empty value, as in foreman; honcho leaves it unset"
-                                .into();
-                        let place = format!("{}:{}", file.display(), number + 1);
-                        if CHILDREN.check(out.notes.len()).is_ok() {
-                            out.notes.push(Remark { place, what: super::abbreviate(line), why });
-                        }
                     }
                     all.extend(pairs);
                 }
@@ -245,6 +236,48 @@ fn import_env_files(
     }
 
     all
+}
+
+/// Returns one note for each way in which honcho reads an environment file differently from foreman. The notes
+/// show no values, which may be secret.
+fn differences_from_honcho(file: &Path, text: &str) -> Vec<Remark> {
+    const EMPTY: &str = "an empty value is set, as in foreman; honcho leaves the variable unset";
+    const LITERAL: &str = "the quotes and the text from `#` are part of the value, as in foreman; honcho removes them, \
+                           so move any comment to a line of its own and import again";
+
+    let mut notes: Vec<Remark> = Vec::new();
+    for (number, line) in text.lines().enumerate() {
+        let Some((name, _)) = dotenv::read_for_foreman(line).pop() else { continue };
+        let written = line.split_once('=').map_or("", |(_, value)| value);
+        let is_quoted = ['"', '\''].into_iter().any(|quote| {
+            written.strip_prefix(quote).is_some_and(|rest| {
+                dotenv::find_closing_quote(rest, quote).is_some_and(|at| at + 1 == rest.len())
+            })
+        });
+        let why = if written.is_empty() {
+            EMPTY
+        } else if !is_quoted && written.contains(['#', '"', '\'']) {
+            LITERAL
+        } else {
+            continue;
+        };
+
+        let what = format!("{}=", super::abbreviate(&name));
+        match notes.iter_mut().find(|note| note.why == why) {
+            Some(note) => note.what += &format!(", {what}"),
+            None => notes.push(Remark {
+                place: format!("{}:{}", file.display(), number + 1),
+                what,
+                why: why.into(),
+            }),
+        }
+    }
+    notes
+}
+
+/// Returns whether `word` is a keyword or a built-in command of shells.
+pub(super) fn is_shell_word(word: &str) -> bool {
+    SHELL_WORDS.split(' ').any(|known| known == word)
 }
 
 /// Parses a formation and returns the number of processes of each type.
@@ -272,7 +305,7 @@ fn parse_formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<Stri
 fn command_arguments(command: &str) -> Vec<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || " _./:@,+=-".contains(c);
     let first = command.split_whitespace().next().unwrap_or_default();
-    let begins_with_program = !first.contains('=') && !SHELL_WORDS.split(' ').any(|word| word == first);
+    let begins_with_program = !first.contains('=') && !is_shell_word(first);
     if command.chars().all(plain) && begins_with_program {
         return command.split_whitespace().map(str::to_owned).collect();
     }

@@ -173,7 +173,7 @@ fn import_crontab_reads_the_system_format_and_drops_nothing_silently() {
     }
     bed.write(
         "jobs",
-        "@reboot a &\n@daily /usr/bin/screen -dm a\n@daily sh -c 'a &'\n@daily a 2>&1 && b 'c&d'\n@daily a & b & wait\n",
+        "@daily a &\n@daily /usr/bin/screen -dm a\n@daily sh -c 'a &'\n@daily a 2>&1 && b 'c&d'\n@daily a & b & wait\n",
     );
     let (code, _, all) = run(&bed, &["import", "crontab", "jobs"]);
     let reported = [1, 2, 3, 4, 5].map(|line| all.contains(&format!("left: jobs:{line}: ")));

@@ -224,7 +224,7 @@ impl<'a> Project<'a> {
 
         if let Some(reservations) = resources.get("reservations") {
             let path = format!("{}.deploy.resources.reservations", service.path);
-            self.report.ignore(reservations, &path, "cpus", SWARM_ONLY);
+            self.report.ignore_unused(reservations, &path, "cpus", SWARM_ONLY);
         }
     }
 

@@ -79,7 +79,7 @@ impl<'a> Project<'a> {
         let detail = |key: &str| details?.text_of(key);
         let is_set = |key: &str| details.and_then(|details| details.boolean_of(key)) == Some(true);
         let is_read_only = volume.boolean_of("read_only") == Some(true);
-        self.report.ignore(volume, path, "consistency", "this key has no effect on Linux");
+        self.report.ignore_unused(volume, path, "consistency", "this key has no effect on Linux");
 
         let mut modes: Vec<String> = is_read_only.then(|| "ro".to_owned()).into_iter().collect();
         let short = |start: String, modes: &[String]| match modes {

@@ -94,7 +94,7 @@ impl<'a> Project<'a> {
         for (key, flag) in [("internal", "--internal"), ("enable_ipv6", "--ipv6")] {
             options.extend((definition.boolean_of(key) == Some(true)).then(|| flag.to_owned()));
         }
-        self.report.ignore(definition, &format!("networks.{name}"), "attachable", SWARM_ONLY);
+        self.report.ignore_unused(definition, &format!("networks.{name}"), "attachable", SWARM_ONLY);
         let Some(ipam) = definition.get("ipam") else { return options };
         add_flag(
             &mut options,
@@ -123,7 +123,7 @@ impl<'a> Project<'a> {
         let mut seen = BTreeSet::new();
         for (index, entry) in yaml.get("ports").into_iter().flat_map(Yaml::items).enumerate() {
             let path = format!("{path}.ports[{index}]");
-            self.report.ignore(entry, &path, "mode", SWARM_ONLY);
+            self.report.ignore_unused(entry, &path, "mode", SWARM_ONLY);
             for key in ["name", "app_protocol"] {
                 self.report.ignore(
                     entry,

@@ -52,6 +52,15 @@ impl Report {
         }
     }
 
+    /// Like [`Report::ignore`], for a key that has no effect in Compose either. Only the tree file mentions it.
+    pub fn ignore_unused(&mut self, mapping: &Yaml, path: &str, key: &str, why: &str) {
+        let Some(value) = mapping.get(key) else { return };
+        value.consume();
+        if let Some(remark) = self.remark(value.place, &format!("{path}.{key}"), why) {
+            self.comments.push(format!("note: {}: {why}", remark.what));
+        }
+    }
+
     /// Records an item that is not imported.
     pub fn leave(&mut self, place: Place, what: &str, why: &str) {
         if let Some(remark) = self.remark(place, what, why) {

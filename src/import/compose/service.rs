@@ -147,9 +147,9 @@ impl<'a> Project<'a> {
         self.convert_health(service, node);
 
         if let Some(deploy) = yaml.get("deploy") {
-            SWARM_KEYS
-                .iter()
-                .for_each(|key| self.report.ignore(deploy, &format!("{path}.deploy"), key, SWARM_ONLY));
+            SWARM_KEYS.iter().for_each(|key| {
+                self.report.ignore_unused(deploy, &format!("{path}.deploy"), key, SWARM_ONLY)
+            });
         }
         let collected = "this key is ignored because woodward collects the output; configure logging with `output` in the tree";
         self.report.ignore(yaml, path, "logging", collected);
@@ -261,7 +261,9 @@ impl<'a> Project<'a> {
                     "`deploy.restart_policy` takes precedence, as in Compose",
                 );
                 let path = format!("{path}.deploy.restart_policy");
-                ["delay", "window"].iter().for_each(|key| self.report.ignore(policy, &path, key, SWARM_ONLY));
+                ["delay", "window"]
+                    .iter()
+                    .for_each(|key| self.report.ignore_unused(policy, &path, key, SWARM_ONLY));
                 let condition = policy.text_of("condition").unwrap_or("any");
                 (condition, (condition == "on-failure").then(|| policy.text_of("max_attempts")).flatten())
             }

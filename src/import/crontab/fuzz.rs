@@ -33,7 +33,7 @@ pub(crate) fn crontab(data: &[u8]) {
         Asked { file: "/c".into(), id: None, tree: None, environment: BTreeMap::new(), host: "h".to_owned() };
     for is_system in [false, true] {
         let owner = if is_system { Owner::System } else { Owner::User("u".to_owned()) };
-        let tree: toml::Table = match import_text(&asked, owner, &text) {
+        let tree: toml::Table = match import_text(&asked, owner, super::Session::default(), &text) {
             Ok(imported) => {
                 imported.text.parse().unwrap_or_else(|error| panic!("{error}\n{}", imported.text))
             }

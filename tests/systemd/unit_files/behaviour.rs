@@ -1,5 +1,6 @@
 //! Tests that imported units behave in a tree as they do under systemd.
 
+use std::process::Command;
 use std::{env, fs};
 
 use crate::support::bed::repository;
@@ -27,4 +28,38 @@ fn a_typical_service_imports_completely_and_keeps_its_protection() {
     bed.sh("systemd-run woodward run /run/t.toml");
     bed.wait("woodward status | grep -q parked");
     assert_eq!(bed.sh("cat /run/runs; find /etc /usr -maxdepth 1 -name written"), "run");
+}
+
+/// Runs one comparison of `implicit.py`. `files` are further files of the repository, each with its new name.
+fn compare_process_environments(manager: &str, files: &[(&str, &str)]) {
+    let own = [
+        ("tests/systemd/unit_files/implicit.py", "implicit.py"),
+        ("tests/support/process-probe", "process-probe"),
+    ];
+    let bed = Systemd::with("", |tree, _| {
+        for (file, name) in own.iter().chain(files) {
+            fs::copy(repository(file), tree.with_file_name(name)).expect(file);
+        }
+    });
+    bed.sh(&format!("python3 /etc/woodward/trees/implicit.py {manager}"));
+}
+
+#[test]
+fn imported_services_get_the_process_environment_of_systemd() {
+    compare_process_environments("system", &[]);
+}
+
+#[test]
+fn imported_user_services_get_the_process_environment_of_their_manager() {
+    compare_process_environments("user", &[]);
+}
+
+#[test]
+fn imported_jobs_get_the_process_environment_of_cron() {
+    let installed = Command::new(repository("tests/imports/install")).status();
+    assert!(installed.expect("the script can be started").success(), "cannot unpack cron");
+
+    let files =
+        [("target/imports/cron/usr/sbin/cron", "cron"), ("target/imports/cron/etc/pam.d/cron", "cron.pam")];
+    compare_process_environments("cron", &files);
 }

@@ -157,7 +157,7 @@ class Comparison:
     def reported(self) -> set[str]:
         """Returns the services for which the import reports a difference, and the services that this can affect."""
         differences = r"left: |note: the tree (?:starts|leaves) |note: .*hook is retried"
-        lines = re.findall(rf"^\S+: (?:{differences})|^\w+ \(approximately\).*", self.report, re.MULTILINE)
+        lines = re.findall(rf"^(?:\S+, )*\S+: (?:{differences})|^\w+ \(approximately\).*", self.report, re.MULTILINE)
         names = set(re.findall(rf"{self.name}-(\w+)", "\n".join(lines)))
         for unit in self.units:
             if any(other in names and how == "Requires" for other, how in unit.on.items()):

@@ -151,10 +151,9 @@ fn import_changed(at: usize, change: impl Fn(&str) -> String) -> Imported {
     import_files(files.map(|(name, text)| (name.to_owned(), text.to_owned())))
 }
 
-/// Returns the tree and the report without the lint findings, which do not say what was carried over.
+/// Returns the tree and the report.
 fn outcome(imported: &Imported) -> String {
-    let tree: Vec<&str> = imported.text.lines().filter(|line| !line.contains("# pitfall:")).collect();
-    format!("{tree:?} {:?} {:?}", imported.left, imported.remarks)
+    format!("{} {:?} {:?}", imported.text, imported.left, imported.remarks)
 }
 
 #[test]

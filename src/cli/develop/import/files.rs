@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use super::super::check::summary;
+use super::Obstacles;
 use crate::import::{self, Asked, Imported, crontab, procfile};
 use crate::tree::{self, Files};
 use crate::util::atomic_file::{self, Access, Staged};
@@ -171,7 +172,7 @@ fn write_and_report(
         let message = format!("cannot import {}:\n  {}", file.display(), wrong.join("\n  "));
         Failure::new(Code::Config, message)
     })?;
-    check(file, common.output.as_deref(), &imported)?;
+    let obstacles = check(file, common.output.as_deref(), &imported)?;
     match &common.output {
         Some(output) => write(output, &imported.text, common.force)?,
         None => report::print(&imported.text),
@@ -182,16 +183,16 @@ fn write_and_report(
     for left in &imported.left {
         report::print_stderr(format_args!("left: {left}"));
     }
-    report::print_stderr(match imported.left.len() {
+    let summary = match imported.left.len() {
         0 => "everything was imported".to_owned(),
         1 => "1 item was not imported".to_owned(),
         n => format!("{n} items were not imported"),
-    });
-    Ok(if imported.left.is_empty() { Code::Done } else { Code::Failed })
+    };
+    Ok(obstacles.finish_report(&summary, imported.left.is_empty()))
 }
 
 /// Checks the converted tree, so that an invalid one is never written.
-fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<(), Failure> {
+fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<Obstacles, Failure> {
     let place = output.unwrap_or(Path::new("tree.toml"));
     let disk = Files::default();
     for file in &imported.reads {
@@ -203,7 +204,15 @@ fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<(), 
     let mut options = tree::Options { files: Files::as_seen(seen), ..tree::Options::of_this_process() };
     // The report names these variables. The stand-in is valid as a switch, a number, a user and a path.
     options.environment.extend(imported.unset.iter().map(|name| (name.clone(), "1".to_owned())));
-    let Err(mut diagnostics) = tree::load(place, &options) else { return Ok(()) };
+    let mut diagnostics = match tree::load(place, &options) {
+        Ok((plan, diagnostics)) if imported.unset.is_empty() => {
+            return Ok(Obstacles::find(&plan, &diagnostics));
+        }
+        // This host would seem to lack the paths that contain a stand-in.
+        Ok((plan, _)) => return Ok(Obstacles::find(&plan, &[])),
+        Err(diagnostics) => diagnostics,
+    };
+
     diagnostics.retain(|diagnostic| diagnostic.severity == Severity::Error);
     let lines: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
     report::print(&lines);

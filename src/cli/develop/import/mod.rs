@@ -2,6 +2,7 @@
 
 mod acs_cdb;
 mod files;
+mod obstacles;
 
 use std::process::ExitCode;
 
@@ -10,6 +11,7 @@ use clap::Subcommand;
 use crate::util::report::{self, Code, Failure};
 
 pub(in crate::cli) use files::write_atomically;
+pub(in crate::cli) use obstacles::Obstacles;
 
 /// Convert supervisord, Procfile, Compose, cron or ACS files
 ///

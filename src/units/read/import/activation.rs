@@ -52,8 +52,10 @@ pub struct Activation<'g> {
     jobs: Units,
     /// The units that start at boot.
     at_boot: Units,
-    /// The units that start at boot or through a timer, a socket or a path unit.
+    /// The units that start at boot or through a trigger, except for the `untriggered` ones.
     started: Units,
+    /// The services that only a trigger starts, and whose triggers a tree cannot express.
+    untriggered: Units,
 }
 
 /// Returns the units that a relation leads to from `from`, in one or more steps.
@@ -127,7 +129,13 @@ impl<'g> Activation<'g> {
         }
         let started = &reachable(&starts, roots.iter().copied()) | &roots;
         let jobs = members.iter().copied().filter(|at| timer::is_job(graph, *at)).collect();
-        Activation { graph, members, pulls, needs, jobs, at_boot, started }
+
+        let mut untriggered: Units =
+            triggers.values().copied().filter(|at| timer::has_only_lost_triggers(graph, *at)).collect();
+        let wanted = &reachable(&pulls, &started - &untriggered) | &at_boot;
+        untriggered.retain(|at| !wanted.contains(at));
+        let started = &started - &untriggered;
+        Activation { graph, members, pulls, needs, jobs, at_boot, started, untriggered }
     }
 
     /// Removes the ordering after services that nothing starts. systemd ignores it, but a tree would wait
@@ -167,8 +175,12 @@ impl<'g> Activation<'g> {
                 self.report_waits(service, &(&reachable(&waits, [*at]) - &optional));
             } else if !has_key(service, "autostart") {
                 service.lines.push(("autostart".to_owned(), "false".to_owned()));
-                let text = "no unit starts this service, so it has `autostart = false`; `woodward start` starts \
-                            it, but not the services that it wants or requires";
+                let text = if self.untriggered.contains(at) {
+                    timer::STARTS_MANUALLY
+                } else {
+                    "no unit starts this service, so it has `autostart = false`; `woodward start` starts \
+                            it, but not the services that it wants or requires"
+                };
                 service.ledger.notes.push(text.to_owned());
             }
         }
@@ -195,6 +207,7 @@ impl<'g> Activation<'g> {
         let others =
             ["before_start", "after_ready", "runtime_max", "autostart", "listen", "success_exit_status"];
         self.is_oneshot(service.at)
+            && !self.untriggered.contains(&service.at)
             && !self.repeats(service)
             && !service.command.is_empty()
             && !others.iter().any(|key| has_key(service, key))
@@ -348,8 +361,10 @@ fn has_key(service: &ServiceImporter<'_>, key: &str) -> bool {
 
 /// Returns the keys of a service that can affect its hooks.
 fn hook_context<'s>(service: &'s ServiceImporter<'_>) -> BTreeSet<&'s (String, String)> {
-    let matters =
-        |key: &str| key != "ready.notify" && !NOT_FOR_HOOKS.contains(&key.split('.').next().unwrap_or(key));
+    let matters = |key: &str| {
+        !matches!(key, "ready.notify" | "stop.kill")
+            && !NOT_FOR_HOOKS.contains(&key.split('.').next().unwrap_or(key))
+    };
     service.lines.iter().filter(|(key, _)| matters(key)).collect()
 }
 

@@ -4,10 +4,13 @@
 //! `woodward units exec`, which expands them at each start.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use super::super::Loaded;
 use super::super::host::Host;
 use super::super::quoting::{self, Command};
+use super::manager::SEARCH_PATH;
+use crate::plan::programs;
 use crate::util::values::shell_quote;
 
 /// A unit's command line, converted for a tree.
@@ -36,6 +39,8 @@ pub struct Variables {
     pub forced: Vec<(String, String)>,
     /// The variables to remove, wherever they come from.
     pub unset: Vec<String>,
+    /// Whether `PATH` differs from the directories in which systemd looks for a program.
+    pub has_own_path: bool,
 }
 
 /// The variables that are set only when a service or hook starts.
@@ -120,7 +125,14 @@ pub fn import(
     line: &Command,
     variables: &Variables,
 ) -> Result<ImportedCommand, String> {
-    let program = host.fill(loaded, &line.program)?;
+    let mut program = host.fill(loaded, &line.program)?;
+    if variables.has_own_path
+        && !program.contains('/')
+        && let Ok(file) = programs::search(&program, SEARCH_PATH, Path::new("/"), None)
+    {
+        program = file.display().to_string();
+    }
+
     let mut words = line.argv.iter();
     let called = words.next().filter(|_| line.prefix.contains('@'));
     let called = called.map(|word| host.fill(loaded, &word.text)).transpose()?;

@@ -173,9 +173,11 @@ impl Tree<'_> {
     }
 
     fn worker(&self, path: &str, at: usize, imported: &mut Imported) -> Node {
-        let reader = ServiceImporter::new(self.graph, at, self.members, true, false);
+        let manager = super::Manager::default();
+        let reader = ServiceImporter::new(self.graph, &manager, at, self.members, true, false);
         let mut node = Node { id: ChildPath::new(path).id().to_owned(), ..Node::default() };
         node.comments = reader.ledger.left.iter().map(super::Left::comment).collect();
+        node.comments.extend(reader.ledger.comments.iter().map(|text| format!("note: {text}")));
         node.lines = reader.lines;
         node.set("backoff", self.backoff(at).unwrap_or_else(|| "false".to_owned()));
         if let Some(limit) = self.limit(at) {

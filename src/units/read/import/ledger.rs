@@ -1,7 +1,7 @@
 //! Tracks which lines of a unit the import has consumed, and reports all the others.
 //!
 //! A converter can mark a key as consumed only by reading it or by giving a reason that appears in the
-//! report. [`KeyLedger::close`] then reports every effective line that is left, so a converter cannot lose
+//! report or in the tree file. [`KeyLedger::close`] then reports every effective line that is left, so a converter cannot lose
 //! one by forgetting it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,13 +19,21 @@ pub struct KeyLedger<'u> {
     consumed: BTreeSet<(String, String)>,
     /// The lines that were not carried over.
     pub left: Vec<Left>,
-    /// Notes on lines that were carried over with a small difference, or that a tree does not need.
+    /// Notes on lines that were carried over with a difference that the user may have to act on.
     pub notes: Vec<String>,
+    /// Remarks that need no action. They appear only in the tree file.
+    pub comments: Vec<String>,
 }
 
 impl<'u> KeyLedger<'u> {
     pub fn new(unit: &'u Loaded) -> KeyLedger<'u> {
-        KeyLedger { unit, consumed: BTreeSet::new(), left: Vec::new(), notes: Vec::new() }
+        KeyLedger {
+            unit,
+            consumed: BTreeSet::new(),
+            left: Vec::new(),
+            notes: Vec::new(),
+            comments: Vec::new(),
+        }
     }
 
     /// Consumes a key, and returns its effective lines.
@@ -52,7 +60,19 @@ impl<'u> KeyLedger<'u> {
         parsed
     }
 
-    /// Consumes a key that a tree does not need, and adds a note with the reason.
+    /// Consumes a key that a tree does not need, and adds a comment with the reason.
+    pub fn ignore(&mut self, section: &str, key: &str, why: &str) {
+        for line in self.take_all(section, key) {
+            self.comment_line(line, why);
+        }
+    }
+
+    /// Adds a comment about a line.
+    pub fn comment_line(&mut self, line: &Assignment, text: &str) {
+        self.comments.push(format!("{}={}: {text}", line.key, line.value));
+    }
+
+    /// Consumes a key whose effect differs in a tree, and adds a note with the difference.
     pub fn note(&mut self, section: &str, key: &str, why: &str) {
         for line in self.take_all(section, key) {
             self.note_line(line, why);
@@ -60,9 +80,9 @@ impl<'u> KeyLedger<'u> {
     }
 
     /// Consumes the keys that only describe a unit.
-    pub fn note_descriptions(&mut self) {
+    pub fn ignore_descriptions(&mut self) {
         for key in ["Description", "Documentation"] {
-            self.note("Unit", key, "the tree has no place for this text");
+            self.ignore("Unit", key, "the tree has no place for this text");
         }
     }
 

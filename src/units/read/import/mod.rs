@@ -9,9 +9,11 @@
 mod accepted;
 mod activation;
 mod command;
+mod environment_file;
 mod generated;
 pub mod group;
 mod ledger;
+mod manager;
 mod relations;
 mod socket;
 #[cfg(test)]
@@ -26,11 +28,12 @@ use super::lint::{self, Finding};
 use super::text::Assignment;
 use crate::util::diagnostic::Place;
 
-use crate::tree::syntax::write::{self, Node, string, table};
+use crate::tree::syntax::write::{self, Node, string};
 use crate::util::sort::CollectMap;
 use activation::Activation;
 use group::{Group, Strategy};
 use ledger::KeyLedger;
+pub(crate) use manager::Manager;
 use worker::ServiceImporter;
 
 /// The placeholder for a command that cannot be imported. The tree is rejected until the operator replaces
@@ -50,6 +53,8 @@ pub struct Imported {
     pub found: Vec<Found>,
     /// The lint findings for the units.
     pub pitfalls: Vec<Finding>,
+    /// Whether the text has values from environment files, which may be secret.
+    pub has_copied_values: bool,
 }
 
 /// A restart strategy that a set of units implements.
@@ -130,21 +135,27 @@ fn abbreviate(text: &str) -> String {
 /// Converts the requested units, and everything that requested targets want, to a tree. Returns `None` if
 /// they include no service.
 pub fn import(graph: &UnitGraph, id: Option<&str>) -> Option<Imported> {
+    let imported = import_from(graph, &Manager::default(), id)?;
+    Some(Imported { pitfalls: lint::lint(graph), ..imported })
+}
+
+/// Like [`import`], but with the settings and files of a particular manager, and without lint findings.
+pub(crate) fn import_from(graph: &UnitGraph, manager: &Manager, id: Option<&str>) -> Option<Imported> {
     let (templates, members): (Vec<usize>, Vec<usize>) =
         services_to_import(graph).into_iter().partition(|at| graph.units[*at].loaded.name.is_template());
     if members.is_empty() {
         return None;
     }
-    let mut imported = Imported { pitfalls: lint::lint(graph), ..Imported::default() };
-    imported.left = templates.iter().map(|at| without_instance(graph, *at)).collect();
+    let left = templates.iter().map(|at| without_instance(graph, *at)).collect();
+    let mut imported = Imported { left, ..Imported::default() };
     imported.left.extend(timer::without_service(graph, &members));
     let mut comments: Vec<String> = imported.left.iter().map(Left::comment).collect();
     let own = members.iter().all(|at| generated::path(graph, *at).is_some());
     let root = own.then(|| generated::import(graph, &members, &mut imported)).flatten();
-    let (mut root, converted) =
-        root.unwrap_or_else(|| (import_foreign_units(graph, &members, &mut imported), members.clone()));
+    let (mut root, converted) = root
+        .unwrap_or_else(|| (import_foreign_units(graph, manager, &members, &mut imported), members.clone()));
     let of_services = imported.left.len();
-    relations::account_for_other_units(graph, &members, &converted, &mut imported);
+    comments.extend(relations::account_for_other_units(graph, &members, &converted, &mut imported));
     comments.extend(imported.left[of_services..].iter().map(Left::comment));
     if let Some(id) = id {
         root.id = write::id(id);
@@ -216,7 +227,12 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
 
 /// Imports units that woodward did not generate: one root ordered by dependencies, with a supervisor for each
 /// restart group.
-fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node {
+fn import_foreign_units(
+    graph: &UnitGraph,
+    manager: &Manager,
+    members: &[usize],
+    imported: &mut Imported,
+) -> Node {
     let activation = Activation::new(graph, members);
     let mut after = group::after(graph, members);
     activation.drop_idle_waits(&mut after);
@@ -228,16 +244,8 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
         "Converted from systemd units by `woodward units import`. Lines that begin with \"left:\" were not carried over.".into(),
     ];
     root.set("order", "\"dependencies\"");
-
-    let path = ("PATH".to_owned(), "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned());
-    let given = std::iter::once(&path).chain(&graph.host.locale);
-    root.set("environment", table(given.map(|(name, value)| (name.clone(), string(value)))));
-    root.set("defaults.pass_environment", "false");
-    root.set("defaults.working_directory", "\"/\"");
-    root.set("defaults.umask", "\"0022\"");
-    root.set("defaults.shutdown", "\"90s\"");
-    root.set("defaults.ready.within", "\"90s\"");
-    root.set("defaults.stop.kill", "\"group\"");
+    let notes = manager.set_defaults(graph, &mut root);
+    imported.remarks.extend(notes.into_iter().map(|text| ("systemd".to_owned(), text)));
 
     let alone: Vec<String> =
         groups.iter().filter(|g| g.members.len() == 1).map(|g| graph.name(g.members[0]).to_owned()).collect();
@@ -263,7 +271,8 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
         .iter()
         .flat_map(|at| group::crash(graph, *at).restarted.into_iter().filter(move |other| other != at))
         .collect();
-    let convert = |at: &usize| (*at, ServiceImporter::new(graph, *at, members, false, follows.contains(at)));
+    let convert =
+        |at: &usize| (*at, ServiceImporter::new(graph, manager, *at, members, false, follows.contains(at)));
     let mut services: BTreeMap<usize, ServiceImporter<'_>> = members.iter().map(convert).collect_map();
     let hooks = activation.apply(&mut services, &after, &groups);
 
@@ -273,10 +282,9 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
             let mut node = Node { id: names[&at].clone(), lines: reader.lines, ..Node::default() };
             node.comments = vec![graph.name(at).to_owned()];
             node.comments.extend(reader.ledger.left.iter().map(Left::comment));
-            node.comments.extend(reader.ledger.notes.iter().map(|text| format!("note: {text}")));
-            let pitfalls = imported.pitfalls.iter().filter(|finding| finding.unit == graph.name(at));
-            node.comments
-                .extend(pitfalls.map(|f| format!("pitfall: {}: {}", f.pitfall.name, f.said.message)));
+            let notes = reader.ledger.notes.iter().chain(&reader.ledger.comments);
+            node.comments.extend(notes.map(|text| format!("note: {text}")));
+            imported.has_copied_values |= reader.has_copied_values;
             imported.add(graph.name(at), reader.ledger);
             node
         };

@@ -37,6 +37,16 @@ const BOOT_TARGETS: &[&str] = &[
     "time-sync.target",
 ];
 
+/// The stages of the boot that are over when `woodward.service` starts.
+const EARLY_TARGETS: &[&str] = &[
+    "basic.target",
+    "local-fs.target",
+    "network.target",
+    "remote-fs.target",
+    "sysinit.target",
+    "syslog.target",
+];
+
 /// Returns whether a unit is part of the tree: a member, a socket or trigger of one, or a requested target.
 fn is_inside(graph: &UnitGraph, at: usize, members: &[usize]) -> bool {
     match &*graph.units[at].loaded.name.kind {
@@ -70,6 +80,12 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Key
                 ledger.notes.push(format!("{}={}: {text}", edge.key, edge.name));
                 continue;
             }
+            "After" | "Wants" | "Requires" if EARLY_TARGETS.contains(&&*edge.name) => {
+                ledger
+                    .comments
+                    .push(format!("{}={}: woodward.service starts after this stage", edge.key, edge.name));
+                continue;
+            }
             "After" | "Before" | "Wants" | "Requires" if BOOT_TARGETS.contains(&&*edge.name) => {
                 let text = "this applies to the whole tree; add the line to the unit that runs woodward, or to a drop-in of the tree's generated unit";
                 ledger.notes.push(format!("{}={}: {text}", edge.key, edge.name));
@@ -77,7 +93,7 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Key
             }
             "After" | "Before" if edge.to.is_none() && !is_generated => {
                 let text = "that unit was not found on this host, so the line has no effect";
-                ledger.notes.push(format!("{}={}: {text}", edge.key, edge.name));
+                ledger.comments.push(format!("{}={}: {text}", edge.key, edge.name));
                 continue;
             }
             _ => "that unit is not part of this tree",
@@ -92,9 +108,9 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Key
     if is_generated && loaded.name.kind == "socket" {
         ledger.take_derived("Unit", "DefaultDependencies");
     } else {
-        ledger.note("Unit", "DefaultDependencies", "a tree has no implicit dependencies");
+        ledger.ignore("Unit", "DefaultDependencies", "a tree has no implicit dependencies");
     }
-    ledger.note("Install", "Alias", "the tree uses only the unit's own name");
+    ledger.ignore("Install", "Alias", "the tree uses only the unit's own name");
     for key in ["WantedBy", "RequiredBy", "UpheldBy", "Also"] {
         for line in ledger.take_all("Install", key) {
             let is_covered = |name: &str| {
@@ -104,7 +120,9 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Key
                     || loaded.name.kind != "service" && TRIGGER_TARGETS.contains(&name)
             };
             let is_at_boot = line.value.split_whitespace().all(|name| BOOT_TARGETS.contains(&name));
-            if loaded.name.kind == "target" || key == "WantedBy" && is_at_boot {
+            if loaded.name.kind == "target" && line.value.split_whitespace().all(is_covered) {
+                ledger.comment_line(line, "that unit is part of this tree");
+            } else if loaded.name.kind == "target" || key == "WantedBy" && is_at_boot {
                 ledger.note_line(line, "enable woodward's own unit to start the tree at boot");
             } else if !line.value.split_whitespace().all(is_covered) {
                 ledger.leave(line, no_equivalent(line));
@@ -114,13 +132,14 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Key
 }
 
 /// Accounts for the requested units that no converter reads: targets, the units that only support generated
-/// ones, and units that a tree cannot represent at all.
+/// ones, and units that a tree cannot represent at all. Returns their comments for the tree file.
 pub fn account_for_other_units(
     graph: &UnitGraph,
     members: &[usize],
     converted: &[usize],
     imported: &mut Imported,
-) {
+) -> Vec<String> {
+    let mut comments = Vec::new();
     for (at, unit) in graph.units.iter().enumerate() {
         let name = graph.name(at);
         let kind = &*unit.loaded.name.kind;
@@ -149,7 +168,7 @@ pub fn account_for_other_units(
             unit.loaded.assignments.iter().for_each(|line| ledger.take_derived(&line.section, &line.key));
         } else if kind == "target" {
             account(graph, at, members, &mut ledger);
-            ledger.note_descriptions();
+            ledger.ignore_descriptions();
         } else {
             let why = match kind {
                 "socket" => "the service that it starts was not found; name that service too",
@@ -159,6 +178,8 @@ pub fn account_for_other_units(
         }
 
         ledger.close(no_equivalent);
+        comments.extend(ledger.comments.iter().map(|text| format!("note: {name}: {text}")));
         imported.add(name, ledger);
     }
+    comments
 }

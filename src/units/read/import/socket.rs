@@ -45,6 +45,7 @@ pub fn listen(
         ledger.close(no_equivalent);
         report.left.extend(ledger.left);
         report.notes.extend(ledger.notes);
+        report.comments.extend(ledger.comments);
     }
     make_names_unique(&mut listen);
     (listen, sockets)
@@ -97,7 +98,7 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut KeyLedger<
             ledger.take_derived("Socket", "RemoveOnStop");
             ledger.take_derived("Socket", "TriggerLimitBurst");
         }
-        None => ledger.note_descriptions(),
+        None => ledger.ignore_descriptions(),
     }
 
     // `descriptor_name`, `service_of` and the loop below read these keys.
@@ -153,7 +154,7 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut KeyLedger<
 
     if !listen.iter().flatten().any(|(key, _)| *key == "unix") {
         for (key, _) in FILE_KEYS {
-            ledger.note("Socket", key, "the unit has no Unix socket that the tree supports");
+            ledger.ignore("Socket", key, "the unit has no Unix socket that the tree supports");
         }
     }
     listen

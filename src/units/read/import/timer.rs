@@ -29,6 +29,12 @@ const NOT_FOR_JOBS: &[&str] = &[
 const TRIGGER_KEYS: &[&str] =
     &["OnCalendar", "OnUnitActiveSec", "OnUnitInactiveSec", "OnActiveSec", "OnBootSec", "OnStartupSec"];
 
+/// The note for a service that has lost its only triggers, and must not run at an unintended time.
+pub const STARTS_MANUALLY: &str = "this service starts only with `woodward start`, because its timer or path trigger could not be converted";
+
+/// A first run that can move by more than this time counts as lost, and not only as a difference.
+const TOLERATED_SHIFT: Duration = Duration::from_secs(3600);
+
 /// The result of converting the timers of one service.
 #[derive(Default)]
 pub struct Timers {
@@ -38,6 +44,7 @@ pub struct Timers {
     has_lost_trigger: bool,
     pub left: Vec<Left>,
     pub notes: Vec<String>,
+    pub comments: Vec<String>,
 }
 
 /// Returns the service that a timer or path unit starts.
@@ -55,6 +62,12 @@ pub fn started_by(graph: &UnitGraph, trigger: usize) -> Option<usize> {
 /// Returns whether the service at `at` becomes a scheduled job.
 pub fn is_job(graph: &UnitGraph, at: usize) -> bool {
     Timers::of(graph, at, &[]).schedule.is_some()
+}
+
+/// Returns whether the service at `at` has timers or path units, none of which can be converted.
+pub fn has_only_lost_triggers(graph: &UnitGraph, at: usize) -> bool {
+    let timers = Timers::of(graph, at, &[]);
+    timers.schedule.is_none() && timers.has_lost_trigger
 }
 
 /// Reports the requested timer and path units whose service is not imported.
@@ -126,7 +139,7 @@ impl Timers {
                 let span = ledger.parse("Timer", key, tree_duration);
                 pairs.extend(span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))));
                 if span.is_some() && !is_generated {
-                    ledger.notes.push(format!(
+                    ledger.comments.push(format!(
                         "{key}= was converted to `spread`, a delay that is fixed for each host"
                     ));
                 }
@@ -142,13 +155,13 @@ impl Timers {
                 if is_generated {
                     ledger.take_derived("Timer", key)
                 } else {
-                    ledger.note("Timer", key, "a `schedule` does not need this setting")
+                    ledger.ignore("Timer", key, "a `schedule` does not need this setting")
                 }
             }
             if is_generated {
                 ["Description", "SourcePath"].iter().for_each(|key| ledger.take_derived("Unit", key));
             } else {
-                ledger.note_descriptions();
+                ledger.ignore_descriptions();
             }
 
             // `started_by` has read the name of the service.
@@ -163,6 +176,12 @@ impl Timers {
             });
             timers.left.append(&mut ledger.left);
             timers.notes.append(&mut ledger.notes);
+            timers.comments.append(&mut ledger.comments);
+        }
+
+        // systemd runs such a job after every boot, so a host that is off at each due time must not miss every run.
+        if calendars.is_empty() && !delays.is_empty() && super::generated::path(graph, at).is_none() {
+            pairs.push(("late", string("infinity")));
         }
 
         let times = timers.choose_times(&calendars, intervals, delays);
@@ -186,10 +205,12 @@ impl Timers {
             several => ("at", list(several)),
         });
 
+        let mut interval = None;
         for (name, a, span) in intervals {
             match span.filter(|span| times.is_none() && span.as_secs() > 0 && span.subsec_nanos() == 0) {
                 Some(span) => {
                     times = Some(("every", string(&show(span))));
+                    interval = Some(span);
                     self.notes.push(format!(
                         "{}= was converted to `every`, which runs the job at fixed multiples of the interval",
                         a.key
@@ -207,12 +228,21 @@ impl Timers {
         }
 
         for (name, a) in delays {
-            match times {
-                Some(("every", _)) => self.notes.push(format!(
-                    "{}={} is not needed: a schedule with `every` triggers the first run by itself",
-                    a.key, a.value
-                )),
-                _ => self.left.push(Left::new(
+            match interval {
+                Some(interval) => {
+                    let why = format!(
+                        "the first run is at the next multiple of {0} since 1970, up to {0} after the tree starts; to \
+                         run the job at each start too, add a copy of it without `schedule`",
+                        show(interval)
+                    );
+                    let delay = values::span(&a.value).unwrap_or_default();
+                    if interval.saturating_sub(delay) > TOLERATED_SHIFT {
+                        self.left.push(Left::new(name, a, why));
+                    } else {
+                        self.notes.push(format!("{}={}: {why}", a.key, a.value));
+                    }
+                }
+                None => self.left.push(Left::new(
                     name,
                     a,
                     "a `schedule` cannot be relative to the boot or to the start of systemd or the timer",
@@ -222,14 +252,13 @@ impl Timers {
         times
     }
 
-    /// Turns the tree keys of a service into those of a job. A service that has lost its only triggers is
-    /// left to an operator, because it must not run at an unintended time.
+    /// Turns the tree keys of a service into those of a job, if it has a schedule.
     pub fn apply_to(&mut self, lines: &mut Vec<(String, String)>, graph: &UnitGraph, at: usize) {
         let Some(schedule) = self.schedule.take() else {
-            if self.has_lost_trigger {
+            // For other units, `Activation` decides whether anything else starts the service.
+            if self.has_lost_trigger && super::generated::path(graph, at).is_some() {
                 lines.push(("autostart".to_owned(), "false".to_owned()));
-                self.notes
-                    .push("this service starts only with `woodward start`, because its timer or path trigger could not be converted".to_owned());
+                self.notes.push(STARTS_MANUALLY.to_owned());
             }
             return;
         };

@@ -1,11 +1,13 @@
-//! Reads the values of systemd's `%` specifiers on this host.
+//! Reads the values of systemd's `%` specifiers, and the settings of its manager, on this host.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use crate::safe_path;
 use crate::units::Scope;
 use crate::units::read::Host;
+use crate::units::read::import::Manager;
 use crate::util::sort::CollectMap;
 
 /// Returns the specifier values and the locale of this host, for the system manager or the caller's user
@@ -52,6 +54,40 @@ pub fn read(scope: Scope) -> Host {
         host.specifiers.extend(user_specifiers());
     }
     host
+}
+
+/// Returns the system manager or the caller's user manager, as systemd-system.conf(5) configures it.
+pub fn manager(scope: Scope, host: &Host) -> Manager {
+    let is_user = scope == Scope::User;
+    let name = if is_user { "user" } else { "system" };
+    let mut roots = vec!["/usr/lib", "/usr/local/lib", "/run", "/etc"];
+    if is_user {
+        roots.extend(host.specifiers.get(&'E').map(String::as_str));
+    }
+
+    // A file replaces those with the same name in earlier directories.
+    let mut main = String::new();
+    let mut drop_ins = BTreeMap::new();
+    for root in roots {
+        main = fs::read_to_string(format!("{root}/systemd/{name}.conf")).unwrap_or(main);
+        for entry in fs::read_dir(format!("{root}/systemd/{name}.conf.d")).into_iter().flatten().flatten() {
+            if entry.path().extension().is_some_and(|it| it == "conf") {
+                drop_ins.insert(entry.file_name(), fs::read_to_string(entry.path()).unwrap_or_default());
+            }
+        }
+    }
+
+    let mut defaults = Vec::new();
+    for text in [main].into_iter().chain(drop_ins.into_values()) {
+        for line in text.replace("\\\n", " ").lines().map(str::trim) {
+            if let Some((key, value)) = line.split_once('=')
+                && key.starts_with("Default")
+            {
+                defaults.push((key.trim().to_owned(), value.trim().to_owned()));
+            }
+        }
+    }
+    Manager { is_user, defaults, read_file: Some(|path| safe_path::read(Path::new(path))) }
 }
 
 /// Returns the specifiers that differ for a user manager: the user, the group and their directories.

@@ -1,6 +1,7 @@
 //! Converts one service to a worker. Each key of the unit either becomes a tree key or is reported with a
 //! reason.
 
+mod environment_files;
 mod process;
 mod run;
 mod sandbox;
@@ -18,10 +19,11 @@ use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::command::Variables;
 use super::ledger::{INVALID, KeyLedger, no_equivalent};
-use super::{accepted, relations};
+use super::{Manager, accepted, relations};
 use crate::tree::syntax::write::{string, table};
 use crate::util::values::durations::show;
 use crate::util::values::quantities::signal_name;
+pub use process::rlimit;
 
 /// The signals that systemd treats as a clean exit.
 pub const CLEAN_SIGNALS: [i32; 4] = [1, 2, 13, 15];
@@ -40,6 +42,9 @@ pub struct ServiceImporter<'s> {
     pub command: Vec<String>,
     /// The consumed keys, and what is reported about the service.
     pub ledger: KeyLedger<'s>,
+    /// Whether `lines` has values from environment files.
+    pub has_copied_values: bool,
+    manager: &'s Manager,
     /// The services that are imported together with this one.
     members: &'s [usize],
     /// Whether another unit's crash restarts this service.
@@ -51,6 +56,7 @@ impl<'s> ServiceImporter<'s> {
     /// Converts the service at index `at`. `follows` is true if another unit's crash restarts it.
     pub fn new(
         graph: &'s UnitGraph,
+        manager: &'s Manager,
         at: usize,
         members: &'s [usize],
         generated: bool,
@@ -63,6 +69,8 @@ impl<'s> ServiceImporter<'s> {
             lines: Vec::new(),
             command: Vec::new(),
             ledger: KeyLedger::new(&graph.units[at].loaded),
+            has_copied_values: false,
+            manager,
             members,
             restarted_by_others,
             variables: Variables::default(),
@@ -75,7 +83,8 @@ impl<'s> ServiceImporter<'s> {
         reader.import_commands(service);
         reader.import_restart(service);
         reader.import_readiness(service);
-        reader.import_stop();
+        reader.import_stop(service);
+        reader.import_kill_mode(service);
         reader.import_identity();
         reader.import_credentials();
         reader.import_streams();
@@ -85,7 +94,7 @@ impl<'s> ServiceImporter<'s> {
             reader.import_generated_lines();
         }
 
-        reader.note_disabled_features();
+        reader.ignore_disabled_features();
         relations::account(graph, at, members, &mut reader.ledger);
         reader.ledger.close(no_equivalent);
 
@@ -94,6 +103,7 @@ impl<'s> ServiceImporter<'s> {
         accepted::remove_rejected(&mut reader.lines, &graph.units[at].loaded, &mut reader.ledger);
         reader.ledger.left.append(&mut timers.left);
         reader.ledger.notes.append(&mut timers.notes);
+        reader.ledger.comments.append(&mut timers.comments);
         reader
     }
 
@@ -123,13 +133,13 @@ impl<'s> ServiceImporter<'s> {
         self.ledger.parse("Service", key, parse)
     }
 
-    /// Consumes a `[Service]` key that the tree does not need. The reason is noted unless woodward wrote the
-    /// line.
-    fn note(&mut self, key: &str, why: &str) {
+    /// Consumes a `[Service]` key that the tree does not need. The reason becomes a comment unless woodward
+    /// wrote the line.
+    fn ignore(&mut self, key: &str, why: &str) {
         if self.generated {
             self.ledger.take_derived("Service", key)
         } else {
-            self.ledger.note("Service", key, why)
+            self.ledger.ignore("Service", key, why)
         }
     }
 
@@ -190,7 +200,7 @@ impl<'s> ServiceImporter<'s> {
         if self.generated {
             self.ledger.take_derived("Unit", "Documentation");
         } else {
-            self.ledger.note("Unit", "Documentation", "the tree has no place for this text");
+            self.ledger.ignore("Unit", "Documentation", "the tree has no place for this text");
         }
         if let Some(description) = self.ledger.take("Unit", "Description") {
             let text =
@@ -234,11 +244,11 @@ impl<'s> ServiceImporter<'s> {
             (Some(true), false) => {
                 self.skip_line(
                     line,
-                    "only a service with `kind = \"oneshot\"` counts as done after it exits",
+                    "only a service with `kind = \"oneshot\"` counts as done after it exits; to keep its background processes, also set `stop.kill = \"process\"`",
                 );
             }
             (Some(false), true) => {
-                self.ledger.note_line(line, "in a tree, a finished one-shot counts as done")
+                self.ledger.comment_line(line, "in a tree, a finished one-shot counts as done")
             }
             _ => {}
         }
@@ -285,17 +295,17 @@ impl<'s> ServiceImporter<'s> {
             self.ledger.notes.push(text.to_owned());
         }
 
-        self.note("RestartMode", "this line affects only which services restart together");
+        self.ignore("RestartMode", "this line affects only which services restart together");
         if self.generated || service.restart == "no" {
             let why = "the service is not restarted by its own exit";
             for key in ["RestartSec", "RestartSteps", "RestartMaxDelaySec"] {
-                self.note(key, why);
+                self.ignore(key, why);
             }
             for (section, key) in START_LIMIT_KEYS {
                 if self.generated {
                     self.ledger.take_derived(section, key)
                 } else {
-                    self.ledger.note(section, key, why)
+                    self.ledger.ignore(section, key, why)
                 }
             }
             return;
@@ -332,7 +342,7 @@ impl<'s> ServiceImporter<'s> {
             }
             _ => {
                 for key in ["RestartSteps", "RestartMaxDelaySec"] {
-                    self.note(key, "the delay does not grow under this systemd either");
+                    self.ignore(key, "the delay does not grow under this systemd either");
                 }
                 (1.0, service.delay)
             }
@@ -392,11 +402,7 @@ impl<'s> ServiceImporter<'s> {
                 }
             });
             if !statuses.is_empty() {
-                let shown = statuses.iter().map(|status| match status {
-                    Status::Code(code) => code.to_string(),
-                    Status::Signal(number) => string(&signal_name(*number)),
-                });
-                self.set(key, format!("[{}]", shown.collect::<Vec<_>>().join(", ")));
+                self.set(key, format_statuses(&statuses));
             }
         }
     }
@@ -407,9 +413,9 @@ impl<'s> ServiceImporter<'s> {
         match kind {
             Some(line) if !is_known(line) => self.skip_line(line, INVALID),
             Some(line) if line.value != service.kind => {
-                self.ledger.note_line(line, "this systemd does not know the type, and ignores the line");
+                self.ledger.comment_line(line, "this systemd does not know the type, and ignores the line");
             }
-            Some(line) if line.value == "idle" => self.ledger.note_line(line, "the start is not delayed"),
+            Some(line) if line.value == "idle" => self.ledger.comment_line(line, "the start is not delayed"),
             _ => {}
         }
 
@@ -429,10 +435,10 @@ impl<'s> ServiceImporter<'s> {
                     None => self.ledger.notes.push(why.to_owned()),
                 }
                 for key in ["BusName", "PIDFile", "GuessMainPID"] {
-                    self.note(key, "woodward supervises the process that it starts");
+                    self.ignore(key, "woodward supervises the process that it starts");
                 }
             }
-            _ => self.note("PIDFile", "woodward neither reads nor removes this file"),
+            _ => self.ignore("PIDFile", "woodward neither reads nor removes this file"),
         }
 
         if service.kind == "oneshot" {
@@ -458,17 +464,18 @@ impl<'s> ServiceImporter<'s> {
             self.set("health.watchdog", string(&show(time)));
         }
         if self.take("NotifyAccess").is_some_and(|line| line.value != "all") {
-            self.note("NotifyAccess", "in a tree, every process of a service may send notifications");
+            self.ignore("NotifyAccess", "in a tree, every process of a service may send notifications");
         }
     }
 
-    fn import_stop(&mut self) {
+    fn import_stop(&mut self, service: &Service) {
         let whole = self.take("TimeoutSec").and_then(|line| values::span(&line.value));
         let signal = self.take_parsed("KillSignal", values::signal);
         let time = self.take_duration("TimeoutStopSec").or(whole);
         let never_killed = self.take_parsed("SendSIGKILL", values::boolean) == Some(false);
-        if never_killed {
-            self.note(
+        if never_killed && !self.generated {
+            self.ledger.note(
+                "Service",
                 "SendSIGKILL",
                 "a stop waits until the service exits; systemd stops waiting after its timeout",
             );
@@ -477,6 +484,11 @@ impl<'s> ServiceImporter<'s> {
             // The services of a tree start with the default action for every signal.
             let _ =
                 self.take_parsed("IgnoreSIGPIPE", |text| values::boolean(text).filter(|ignores| !ignores));
+            if service.kind != "oneshot" && self.take("IgnoreSIGPIPE").is_none() {
+                let text = "systemd ignores SIGPIPE, and a tree does not; if a program dies when its peer disconnects, \
+                            put `env --ignore-signal=PIPE` before its command";
+                self.ledger.notes.push(text.to_owned());
+            }
         }
 
         match time {
@@ -489,23 +501,45 @@ impl<'s> ServiceImporter<'s> {
         if let Some(signal) = signal.filter(|signal| !matches!(signal, 9 | 15)) {
             self.set("stop.signal", string(&signal_name(signal)));
         }
+    }
+
+    /// Returns whether the unit is a one-shot that systemd stops only on request, and whose processes run until then.
+    fn remains_active(&self, service: &Service) -> bool {
+        !self.generated && service.kind == "oneshot" && service.remains
+    }
+
+    fn import_kill_mode(&mut self, service: &Service) {
+        if self.remains_active(service) {
+            self.set("stop.kill", "\"process\"");
+            self.ignore("KillMode", "a one-shot that has finished is not stopped");
+            let text = "if this one-shot starts a daemon, the daemon runs unsupervised until woodward exits, and a stop \
+                        or restart does not reach it; run such a daemon in the foreground, as a service";
+            self.ledger.notes.push(text.to_owned());
+            return;
+        }
 
         let Some(mode) = self.take("KillMode") else { return };
         match &*mode.value {
             "mixed" | "process" => self.set("stop.kill", string(&mode.value)),
             "control-group" if self.generated => self.set("stop.kill", "\"group\""),
             "control-group" => {}
-            "none" => self.skip_line(mode, "woodward kills all processes that a service leaves behind"),
+            "none" => {
+                self.set("stop.kill", "\"process\"");
+                self.skip_line(
+                    mode,
+                    "a stop kills the main process, and woodward kills the others when it exits",
+                );
+            }
             _ => self.skip_line(mode, INVALID),
         }
     }
 
     /// Consumes the lines that turn off something that a tree does not do either.
-    fn note_disabled_features(&mut self) {
+    fn ignore_disabled_features(&mut self) {
         for key in OFF_BY_DEFAULT {
             let line = self.unit().loaded.last("Service", key);
             if line.is_some_and(|line| values::boolean(&line.value) == Some(false)) {
-                self.note(key, "this is off in a tree too");
+                self.ignore(key, "this is off in a tree too");
             }
         }
     }
@@ -558,6 +592,24 @@ fn restart_limit(service: &Service) -> (u32, u64) {
             (restarts, period.as_secs().saturating_sub(1).max(1))
         }
     }
+}
+
+/// Formats exit statuses as a TOML array, with a range for each long run of codes.
+fn format_statuses(statuses: &[Status]) -> String {
+    let mut items = Vec::new();
+    for run in statuses
+        .chunk_by(|a, b| matches!((a, b), (Status::Code(a), Status::Code(b)) if a.checked_add(1) == Some(*b)))
+    {
+        if let [Status::Code(first), _, _, .., Status::Code(last)] = run {
+            items.push(format!("\"{first}-{last}\""));
+        } else {
+            items.extend(run.iter().map(|status| match status {
+                Status::Code(code) => code.to_string(),
+                Status::Signal(number) => string(&signal_name(*number)),
+            }));
+        }
+    }
+    format!("[{}]", items.join(", "))
 }
 
 /// Formats a delay as a TOML string of at least one millisecond.

@@ -65,11 +65,12 @@ impl ServiceImporter<'_> {
 
         let hooks = ["ExecStartPre", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"];
         if hooks.iter().all(|key| self.unit().loaded.many("Service", key).is_empty()) {
-            self.note("PermissionsStartOnly", "the service has no other command that this would apply to");
+            self.ignore("PermissionsStartOnly", "the service has no other command that this would apply to");
         }
 
         let mut directories = Vec::new();
         for (key, root, _) in DIRECTORIES {
+            let root = self.expand_specifiers(root).unwrap_or_default();
             for line in self.unit().loaded.many("Service", key).into_iter().filter(|a| a.value.contains(':'))
             {
                 self.skip_line(line, "the directory is created, but not the symbolic link to it");
@@ -110,7 +111,7 @@ impl ServiceImporter<'_> {
             self.set("cpu_scheduling_policy", string(cpu.policy_name()));
         }
         if !cpu.is_some_and(CpuScheduling::is_real_time) {
-            self.note("CPUSchedulingPriority", "only the policies fifo and rr have priorities");
+            self.ignore("CPUSchedulingPriority", "only the policies fifo and rr have priorities");
         } else if let Some(priority) = self.take_parsed("CPUSchedulingPriority", number(99)) {
             self.set("cpu_scheduling_priority", priority.max(1).to_string());
         }
@@ -129,40 +130,34 @@ impl ServiceImporter<'_> {
             self.set("io_scheduling_class", string(io.class_name()));
         }
         if io.is_some_and(|io| io.priority.is_none()) {
-            self.note("IOSchedulingPriority", "the class idle has no priorities");
+            self.ignore("IOSchedulingPriority", "the class idle has no priorities");
         } else if let Some(priority) = self.take_parsed("IOSchedulingPriority", number(7)) {
             self.set("io_scheduling_priority", priority.to_string());
         }
     }
 
     pub(super) fn import_rlimit(&mut self, name: &str) -> Option<(String, String)> {
-        let one = |text: &str| match (name, values::size(text)) {
-            (_, Some(u64::MAX)) => Some("infinity".to_owned()),
-            _ if text.parse::<u64>().is_ok() => Some(text.to_owned()),
-            ("cpu", _) => values::span(text).map(|time| time.as_secs().to_string()),
-            ("rttime", _) => values::span(text).map(|time| time.as_micros().to_string()),
-            (_, size) => size.map(|number| number.to_string()),
-        };
-        let both = |text: &str| text.split(':').map(one).collect::<Option<Vec<String>>>();
         let key = format!("Limit{}", name.to_uppercase());
-        let value = string(&self.take_parsed(&key, both)?.join(":"));
+        let value = string(&self.take_parsed(&key, |text| rlimit(name, text))?);
         let line = self.take(&key)?;
         self.ledger.accepts(line, &format!("limits.{name}"), &value).then(|| (name.to_owned(), value))
     }
 
     pub(super) fn import_streams(&mut self) {
-        self.note("SyslogIdentifier", "the identifier in the journal is the service's path in the tree");
+        self.ignore("SyslogIdentifier", "the identifier in the journal is the service's path in the tree");
 
         let output = self.take("StandardOutput");
         if let Some(line) = output.filter(|a| a.value == "inherit") {
-            self.ledger.note_line(line, "the tree keeps the output in its log");
+            self.ledger.comment_line(line, "the tree keeps the output in its log");
         }
         let output = output.filter(|a| a.value != "inherit");
-        if let Some(output) = output.filter(|a| a.value != "journal") {
+        if let Some(output) = output.filter(|a| destination(a) != "journal") {
             self.import_destination("output", output);
         }
-        let same = output.map_or("journal", |a| &a.value);
-        if let Some(errors) = self.take("StandardError").filter(|a| a.value != "inherit" && a.value != same) {
+        let same = output.map_or("journal", destination);
+        if let Some(errors) =
+            self.take("StandardError").filter(|a| a.value != "inherit" && destination(a) != same)
+        {
             self.import_destination("stderr", errors);
         }
         if let Some(input) = self.take("StandardInput").filter(|a| a.value != "null") {
@@ -175,7 +170,7 @@ impl ServiceImporter<'_> {
 
     /// Converts `StandardOutput=` or `StandardError=` to the tree key `key`.
     fn import_destination(&mut self, key: &str, assignment: &Assignment) {
-        match assignment.value.split_once(':').unwrap_or((&assignment.value, "")) {
+        match assignment.value.split_once(':').unwrap_or((destination(assignment), "")) {
             (name @ ("journal" | "null"), "") => self.set(key, string(name)),
             (how @ ("file" | "append" | "truncate"), path) if !path.is_empty() => {
                 if how != "append" {
@@ -281,6 +276,11 @@ impl ServiceImporter<'_> {
             if self.take_parsed(key, values::boolean) == Some(true) {
                 self.set(ours, "true");
             }
+        }
+        let hooks = ["before_start", "after_ready", "after_stop"];
+        if !self.generated && self.has_key("private_tmp") && hooks.iter().any(|key| self.has_key(key)) {
+            let text = "each hook gets an empty /tmp of its own; use another directory to share files with the service";
+            self.ledger.note("Service", "PrivateTmp", text);
         }
         self.import_read_only_paths();
         self.import_capabilities();
@@ -414,6 +414,23 @@ impl ServiceImporter<'_> {
             self.set("listen", format!("[{}]", all.join(", ")));
         }
     }
+}
+
+/// Converts the value of the resource limit `name`, such as `nofile`.
+pub fn rlimit(name: &str, value: &str) -> Option<String> {
+    let one = |text: &str| match (name, values::size(text)) {
+        (_, Some(u64::MAX)) => Some("infinity".to_owned()),
+        _ if text.parse::<u64>().is_ok() => Some(text.to_owned()),
+        ("cpu", _) => values::span(text).map(|time| time.as_secs().to_string()),
+        ("rttime", _) => values::span(text).map(|time| time.as_micros().to_string()),
+        (_, size) => size.map(|number| number.to_string()),
+    };
+    Some(value.split(':').map(one).collect::<Option<Vec<String>>>()?.join(":"))
+}
+
+/// Returns the destination of an output stream. systemd reads the obsolete `syslog` as `journal`.
+fn destination(line: &Assignment) -> &str {
+    if line.value == "syslog" { "journal" } else { &line.value }
 }
 
 /// The resource limits that a tree supports.

@@ -18,21 +18,23 @@ use crate::util::values::quantities::signal_name;
 /// environment file set them, so they cannot be imported as defaults.
 const PRESET_VARIABLES: &[&str] = &["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TERM"];
 
-/// The directories that systemd creates: the key, the parent directory, and the variable that holds their
+/// The directories that systemd creates: the key, the specifier of the parent, and the variable that holds their
 /// paths.
 pub const DIRECTORIES: &[(&str, &str, &str)] = &[
-    ("RuntimeDirectory", "/run", "RUNTIME_DIRECTORY"),
-    ("StateDirectory", "/var/lib", "STATE_DIRECTORY"),
-    ("CacheDirectory", "/var/cache", "CACHE_DIRECTORY"),
-    ("LogsDirectory", "/var/log", "LOGS_DIRECTORY"),
-    ("ConfigurationDirectory", "/etc", "CONFIGURATION_DIRECTORY"),
+    ("RuntimeDirectory", "%t", "RUNTIME_DIRECTORY"),
+    ("StateDirectory", "%S", "STATE_DIRECTORY"),
+    ("CacheDirectory", "%C", "CACHE_DIRECTORY"),
+    ("LogsDirectory", "%L", "LOGS_DIRECTORY"),
+    ("ConfigurationDirectory", "%E", "CONFIGURATION_DIRECTORY"),
 ];
 
 impl<'s> ServiceImporter<'s> {
     /// Imports the environment. In systemd an environment file overrides `Environment=`, but in a tree it is
     /// the reverse. So if there are files, the `Environment=` values are passed to each command as defaults.
     pub(super) fn import_environment(&mut self) {
-        let files = self.environment_files();
+        let from_files = self.take_environment_files();
+        let files = &from_files.entries;
+        let copied = from_files.differing();
         let passed = self.take_words("PassEnvironment");
         let mut unset = self.take_words("UnsetEnvironment");
 
@@ -47,41 +49,55 @@ impl<'s> ServiceImporter<'s> {
             pairs.retain(|(name, value)| !unset.iter().any(|u| u == name || *u == format!("{name}={value}")));
         }
 
-        let more = !files.is_empty() || !passed.is_empty();
+        let more = !files.is_empty() || !copied.is_empty() || !passed.is_empty();
+        let mut inherited = if self.generated { Vec::new() } else { self.manager.environment(self.graph) };
+        let is_inherited = |name: &String| inherited.iter().any(|(other, _)| other == name);
         // A variable that the unit does not assign may still be set at the start, as `NOTIFY_SOCKET` is.
-        let is_set_elsewhere =
-            |name: &String| more || PRESET_VARIABLES.contains(&&**name) || !assigned.contains(name);
+        let is_set_elsewhere = |name: &String| {
+            more || is_inherited(name) || PRESET_VARIABLES.contains(&&**name) || !assigned.contains(name)
+        };
         unset.retain(|name| !self.generated && is_set_elsewhere(name));
 
         let loses = |(name, _): &(String, String)| {
             !files.is_empty()
                 && !self.generated
                 && !PRESET_VARIABLES.contains(&&**name)
+                && !is_inherited(name)
                 && !name.ends_with("_DIRECTORY")
         };
-        let (defaults, fixed): (Vec<_>, Vec<_>) = pairs.into_iter().partition(loses);
-        let shared = fixed
-            .iter()
-            .find(|(name, _)| PRESET_VARIABLES.contains(&&**name) && !files.is_empty() && !self.generated);
-        if let Some((name, _)) = shared {
-            self.ledger.notes
+        let (defaults, mut fixed): (Vec<_>, Vec<_>) = pairs.into_iter().partition(loses);
+        fixed.retain(|(name, _)| !from_files.under_systemd.contains_key(name));
+        if !files.is_empty()
+            && !self.generated
+            && let Some((name, _)) = fixed.iter().find(|(name, _)| PRESET_VARIABLES.contains(&&**name))
+        {
+            self.ledger.comments
                 .push(format!("in the tree, {name} from `Environment=` overrides the environment files; under systemd the files override it"));
         }
 
         if !files.is_empty() {
-            self.set("environment_file", list(&files));
+            self.set("environment_file", list(files));
         }
-        if !fixed.is_empty() {
-            let written = fixed.iter().map(|(name, value)| (name.clone(), string(value)));
+        if !fixed.is_empty() || !copied.is_empty() {
+            let written = fixed.iter().chain(&copied).map(|(name, value)| (name.clone(), string(value)));
             self.set("environment", table(written));
         }
         if !passed.is_empty() {
             self.set("pass_environment", list(&passed));
         }
 
+        let sets_path =
+            assigned.iter().chain(&passed).chain(from_files.under_systemd.keys()).any(|name| name == "PATH");
+        let has_own_path = !self.generated
+            && self.unit().loaded.last("Service", "ExecSearchPath").is_none()
+            && (sets_path || self.manager.default_environment().contains_key("PATH"));
+        // A command line can use the manager's variables. Their values are known unless something may change them.
+        inherited.retain(|(name, _)| !more && !PRESET_VARIABLES.contains(&&**name));
+
         let given = self.duplicate_socket_names().map(|names| ("LISTEN_FDNAMES".to_owned(), names));
         self.variables = Variables {
-            known: fixed.into_iter().collect(),
+            known: inherited.into_iter().chain(fixed).collect(),
+            has_own_path,
             may_have_others: more,
             defaults,
             forced: given.into_iter().collect(),
@@ -97,32 +113,6 @@ impl<'s> ServiceImporter<'s> {
             .filter(|assignment| !self.generated && !assignment.value.is_empty())?;
         let file = self.graph.host.fill(loaded, &assignment.value).ok()?;
         Some(if file.starts_with('/') { file } else { format!("/run/{file}") })
-    }
-
-    fn environment_files(&mut self) -> Vec<String> {
-        let mut files = Vec::new();
-        for assignment in self.ledger.take_all("Service", "EnvironmentFile") {
-            let (path, may_miss) = match assignment.value.strip_prefix('-') {
-                Some(path) => (path, true),
-                None => (&*assignment.value, false),
-            };
-            match self.expand_specifiers(path) {
-                Ok(path) if path.contains(['*', '?', '[']) => {
-                    self.skip_line(assignment, "wildcards are not supported; list each file");
-                }
-                Ok(path) => {
-                    if !may_miss {
-                        let note = format!(
-                            "the tree starts the service even if {path} is missing; under systemd the start fails"
-                        );
-                        self.ledger.notes.push(note);
-                    }
-                    files.push(format!("-{path}"));
-                }
-                Err(why) => self.skip_line(assignment, why),
-            }
-        }
-        files
     }
 
     /// Returns the variables that `Environment=` assigns, in order.
@@ -141,6 +131,7 @@ impl<'s> ServiceImporter<'s> {
     /// Returns the variables in which systemd passes the paths of the directories that it creates.
     fn directory_variables(&self) -> Vec<(String, String)> {
         let one = |(key, root, variable): &(&str, &str, &str)| {
+            let root = self.expand_specifiers(root).ok()?;
             let words = self.unit().loaded.words("Service", key);
             let paths = words.iter().filter_map(|(_, word)| self.expand_specifiers(&word.text).ok());
             let paths: Vec<String> =
@@ -174,12 +165,29 @@ impl<'s> ServiceImporter<'s> {
                     if let Some(why) = &command.privileges {
                         self.skip_line(assignment, why.clone());
                     }
+                    self.report_implicit_lookups(assignment, &command);
                     found.push(command);
                 }
                 Err(why) => self.skip_line(assignment, why),
             }
         }
         found
+    }
+
+    /// Reports a program that a tree would look for elsewhere, and variables that only systemd sets.
+    fn report_implicit_lookups(&mut self, line: &Assignment, command: &ImportedCommand) {
+        let is_bare = command.line.first().is_some_and(|program| !program.contains('/'));
+        if self.variables.has_own_path && is_bare && command::kill_signal(&command.line).is_none() {
+            let text = "the program is not in systemd's search path on this host, and the tree looks for it in the \
+                        service's own PATH; write its absolute path";
+            self.ledger.note_line(line, text);
+        }
+
+        for name in ["INVOCATION_ID", "JOURNAL_STREAM", "SYSTEMD_EXEC_PID"] {
+            if !self.generated && line.value.replace("${", "$").contains(&format!("${name}")) {
+                self.skip_line(line, format!("a tree does not set ${name}"));
+            }
+        }
     }
 
     pub(super) fn import_commands(&mut self, service: &Service) {
@@ -275,7 +283,13 @@ impl<'s> ServiceImporter<'s> {
             // Every generated `after_stop` hook has the prefix `-`, because its failure is only reported.
             ends.iter_mut().for_each(|command| command.may_fail = false);
         }
-        self.set_hooks("after_stop", ends);
+        if self.remains_active(service) {
+            for line in self.unit().loaded.many("Service", "ExecStopPost") {
+                self.skip_line(line, "an `after_stop` hook would run as soon as the one-shot has finished, so the command was left out");
+            }
+        } else {
+            self.set_hooks("after_stop", ends);
+        }
 
         if let Some(stop) = ImportedCommand::sequence(&self.take_commands("ExecStop")) {
             match split_stop_wait(&stop.argv) {
@@ -307,8 +321,8 @@ impl<'s> ServiceImporter<'s> {
             let Some(mode) = self.take_parsed(&key, parse) else { continue };
 
             match variables.iter().find(|(name, _)| name == variable) {
-                None => self.note(&key, "the unit has no such directory"),
-                Some(_) if mode == 0o755 => self.note(&key, "this is the default"),
+                None => self.ignore(&key, "the unit has no such directory"),
+                Some(_) if mode == 0o755 => self.ignore(&key, "this is the default"),
                 Some((_, paths)) => {
                     let mut argv = vec!["/bin/chmod".to_owned(), format!("{mode:04o}")];
                     argv.extend(paths.split(':').map(str::to_owned));

@@ -65,7 +65,7 @@ impl ServiceImporter<'_> {
                 if exception {
                     self.skip_line(line, "`read_only_paths` cannot have exceptions")
                 } else {
-                    self.ledger.note_line(line, "these paths are writable in the tree")
+                    self.ledger.comment_line(line, "these paths are writable in the tree")
                 }
             }
 
@@ -104,7 +104,9 @@ impl ServiceImporter<'_> {
         }
         match lost {
             Some(why) => self.skip_line(line, why),
-            None => self.ledger.note_line(line, "`read_only_paths` lists the paths that exist on this host"),
+            None => {
+                self.ledger.comment_line(line, "`read_only_paths` lists the paths that exist on this host")
+            }
         }
         paths.into_iter().map(str::to_owned).collect()
     }

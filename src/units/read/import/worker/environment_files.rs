@@ -1,0 +1,133 @@
+//! Imports `EnvironmentFile=`. systemd reads such a file before each command and with its own syntax, whereas a
+//! tree reads it together with the tree file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::super::environment_file;
+use super::{Assignment, ServiceImporter};
+use crate::tree::describe_io_error;
+use crate::tree::service::environment_file::values_of;
+
+/// The directories that are empty after a boot.
+const VOLATILE: [&str; 4] = ["/run", "/var/run", "/tmp", "/dev/shm"];
+
+/// The environment files of one service.
+#[derive(Default)]
+pub struct EnvironmentFiles {
+    /// The entries of `environment_file`.
+    pub entries: Vec<String>,
+    /// The variables that systemd reads from the files now.
+    pub under_systemd: BTreeMap<String, String>,
+    /// The variables that a tree reads from the `entries` now.
+    in_tree: BTreeMap<String, String>,
+}
+
+impl EnvironmentFiles {
+    /// Returns systemd's value of each variable that a tree would miss or read differently.
+    pub fn differing(&self) -> Vec<(String, String)> {
+        let all = self.under_systemd.clone().into_iter();
+        all.filter(|(name, value)| self.in_tree.get(name) != Some(value)).collect()
+    }
+}
+
+impl ServiceImporter<'_> {
+    pub(super) fn take_environment_files(&mut self) -> EnvironmentFiles {
+        let mut files = EnvironmentFiles::default();
+        for line in self.ledger.take_all("Service", "EnvironmentFile") {
+            match self.expand_specifiers(line.value.strip_prefix('-').unwrap_or(&line.value)) {
+                Ok(path) if path.contains(['*', '?', '[']) => {
+                    self.skip_line(line, "wildcards are not supported; list each file");
+                }
+                Ok(path) if self.generated => files.entries.push(format!("-{path}")),
+                Ok(path) => self.add_environment_file(line, &path, &mut files),
+                Err(why) => self.skip_line(line, why),
+            }
+        }
+
+        let copied: Vec<String> = files.differing().into_iter().map(|(name, _)| name).collect();
+        if !copied.is_empty() {
+            self.has_copied_values = true;
+            self.ledger.notes.push(format!(
+                "woodward would not read {} from the environment files as systemd does, so the values were copied \
+                 to `environment`; change them there, and keep the tree file private if they are secret",
+                copied.join(", ")
+            ));
+        }
+        files
+    }
+
+    fn add_environment_file(&mut self, line: &Assignment, path: &str, files: &mut EnvironmentFiles) {
+        let is_required = !line.value.starts_with('-');
+        let mut is_missing = false;
+        match self.manager.read_file.map(|read| read(path)) {
+            Some(Ok(bytes)) => {
+                if !self.compare_parsers(line, &bytes, files) {
+                    return self.report_writers(line, path, false);
+                }
+            }
+            Some(Err(error)) if error.kind() == ErrorKind::NotFound => is_missing = true,
+            Some(Err(error)) => {
+                let why = describe_io_error(&error);
+                self.ledger
+                    .note_line(line, &format!("cannot check whether woodward accepts the file: {why}"));
+            }
+            None => {}
+        }
+
+        files.entries.push(format!("-{path}"));
+        self.report_writers(line, path, is_required && is_missing);
+        if is_required {
+            let text = format!(
+                "the tree starts the service even if {path} is missing; under systemd the start fails"
+            );
+            if is_missing { self.ledger.notes.push(text) } else { self.ledger.comments.push(text) }
+        }
+        let text = "after you edit an environment file, run `woodward apply`; a restart does not read the file again";
+        self.ledger.notes.push(text.to_owned());
+    }
+
+    /// Adds the variables of a file. Returns false if the tree cannot use the file, because it would refuse it
+    /// or set variables that systemd ignores.
+    fn compare_parsers(&mut self, line: &Assignment, bytes: &[u8], files: &mut EnvironmentFiles) -> bool {
+        let under_systemd = environment_file::parse(&String::from_utf8_lossy(bytes), self.graph.release);
+        let names: BTreeSet<String> = under_systemd.keys().cloned().collect();
+        files.under_systemd.extend(under_systemd);
+
+        match values_of(bytes) {
+            Some(in_tree) if in_tree.keys().all(|name| names.contains(name)) => {
+                files.in_tree.extend(in_tree);
+                true
+            }
+            _ => {
+                let text = "the tree does not read this file, because it has lines that systemd ignores, such as shell \
+                            commands or `export`; to keep using the file, remove them and import again";
+                self.ledger.note_line(line, text);
+                false
+            }
+        }
+    }
+
+    /// Reports that the service does not get what its own earlier commands write to a file. No unit declares
+    /// that they do, so the signs of it only choose between a note and a lost line.
+    fn report_writers(&mut self, line: &Assignment, path: &str, must_be_created: bool) {
+        let loaded = &self.unit().loaded;
+        let mut earlier =
+            [loaded.many("Service", "ExecStartPre"), loaded.many("Service", "ExecStart")].concat();
+        earlier.pop();
+        if earlier.is_empty() {
+            return;
+        }
+
+        let text = "systemd reads this file again before each command, and a tree does not; if an earlier command \
+                    such as ExecStartPre= writes it, move that command to a one-shot and name the one-shot in `after`";
+        let is_named =
+            earlier.iter().any(|it| self.expand_specifiers(&it.value).is_ok_and(|it| it.contains(path)));
+        if must_be_created || is_named || VOLATILE.iter().any(|it| Path::new(path).starts_with(it)) {
+            self.skip_line(line, text);
+        } else {
+            self.ledger.note_line(line, text);
+        }
+    }
+}

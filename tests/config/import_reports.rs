@@ -1,0 +1,198 @@
+//! Tests that an import keeps or reports what the old tool did implicitly, and reports nothing else.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use crate::support::bed::Bed;
+
+const ENABLED: &str = "[Install]\nWantedBy=multi-user.target\n";
+const ONE_SHOT: &str = "[Service]\nType=oneshot\nExecStart=/bin/true\n";
+
+/// Returns the exit code, the standard output and the standard error of a command.
+fn run(bed: &Bed, command: &str) -> (i32, String, String) {
+    let output = bed.command().args(command.split(' ')).output().expect("the program can be started");
+    let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    (output.status.code().expect("it exits"), out, err)
+}
+
+fn write(bed: &Bed, name: &str, text: &str) {
+    fs::create_dir_all(bed.path().join(name).parent().expect("a directory")).expect("it can be made");
+    bed.write(name, text);
+}
+
+/// Imports units to `t.toml`, and returns the exit code, the tree and the report.
+fn import_units(bed: &Bed, units: &[(&str, &str)]) -> (i32, String, String) {
+    let mut command = "units import -o t.toml".to_owned();
+    for (name, text) in units {
+        bed.write(name, text);
+        command += &format!(" ./{name}");
+    }
+    let (code, _, report) = run(bed, &command);
+    (code, bed.read("t.toml"), report)
+}
+
+/// Debian's NUT units have this shape.
+#[test]
+fn a_lost_trigger_keeps_no_enabled_service_from_starting() {
+    for install in [ENABLED, ""] {
+        let mut bed = Bed::new();
+        let (_, tree, report) = import_units(
+            &bed,
+            &[
+                ("scan.service", &format!("{ONE_SHOT}{install}")),
+                ("scan.path", &format!("[Path]\nPathModified=/etc/ups.conf\n{ENABLED}")),
+                (
+                    "server.service",
+                    &format!("[Unit]\nAfter=scan.service\n[Service]\nExecStart=/bin/sleep 1000\n{ENABLED}"),
+                ),
+            ],
+        );
+        assert_eq!(tree.contains("\nautostart = false"), install.is_empty(), "{tree}");
+        assert!(!report.contains("problem"), "{report}");
+
+        bed.run(&["t.toml"]);
+        bed.wait_until_up();
+        bed.stop();
+    }
+}
+
+#[test]
+fn an_import_names_the_services_that_would_never_start() {
+    let (code, _, report) = import_units(
+        &Bed::new(),
+        &[
+            ("a.service", "[Service]\nExecStart=/bin/true\n"),
+            ("b.service", &format!("[Unit]\nRequisite=a.service\nAfter=a.service\n{ONE_SHOT}{ENABLED}")),
+            ("c.service", &format!("[Unit]\nRequires=b.service\nAfter=b.service\n{ONE_SHOT}{ENABLED}")),
+        ],
+    );
+    assert_eq!(
+        (code, report.matches("would never start, because it waits for a,").count()),
+        (1, 2),
+        "{report}"
+    );
+}
+
+#[test]
+fn an_import_names_what_this_host_lacks() {
+    let bed = Bed::new();
+    let (code, _, report) =
+        import_units(&bed, &[("a.service", "[Service]\nUser=no-such\nExecStart=/no/such $HOME\n")]);
+    assert!(
+        code == 0
+            && report.contains("problem: program /no/such ")
+            && report.contains("problem: user no-such "),
+        "{report}"
+    );
+
+    bed.write("Procfile", "web: no-such-program\n");
+    let (code, _, report) = run(&bed, "import procfile");
+    assert!(code == 0 && report.contains("fix 1 problem before"), "{report}");
+}
+
+#[test]
+fn lines_that_change_nothing_are_not_reported() {
+    let unit = "[Unit]\nDocumentation=man:a(8)\nAfter=network.target\n[Service]\nExecStart=/bin/true\nIgnoreSIGPIPE=no\n\
+                StandardOutput=syslog\nStandardError=syslog\nSyslogIdentifier=a\nKillMode=process\n\
+                Restart=on-abnormal\nSuccessExitStatus=3\n";
+    let (code, tree, report) = import_units(&Bed::new(), &[("a.service", unit)]);
+
+    assert!(code == 0 && !report.contains("a.service"), "{report}");
+    assert!(tree.contains("restart_prevent_exit_status = [1, 2, \"4-255\"]"), "{tree}");
+}
+
+#[test]
+fn a_first_run_that_moves_by_days_is_reported() {
+    let timer = "[Timer]\nOnBootSec=15min\nOnUnitActiveSec=1w\n";
+    let (code, tree, report) = import_units(&Bed::new(), &[("a.service", ONE_SHOT), ("a.timer", timer)]);
+
+    assert!(code == 1 && report.contains("left: OnBootSec=15min: the first run"), "{report}");
+    assert!(tree.contains("late = \"infinity\""), "{tree}");
+}
+
+#[test]
+fn a_one_shot_that_remains_is_not_undone_when_it_has_finished() {
+    let unit = format!("{ONE_SHOT}RemainAfterExit=yes\nExecStopPost=/bin/undo\n");
+    let (_, tree, report) = import_units(&Bed::new(), &[("a.service", &unit)]);
+    assert!(report.contains("left: ExecStopPost=") && !tree.contains("\nafter_stop"), "{report}{tree}");
+}
+
+#[test]
+fn an_environment_file_that_a_hook_may_write_is_reported() {
+    for (file, mark) in [("-/run/no-such.env", "left"), ("/no/such.env", "left"), ("-/no/such.env", "note")] {
+        let unit = format!("{ONE_SHOT}ExecStartPre=/bin/true\nEnvironmentFile={file}\n");
+        let (_, _, report) = import_units(&Bed::new(), &[("a.service", &unit)]);
+        assert!(report.contains(&format!("{mark}: EnvironmentFile={file}: systemd reads")), "{report}");
+    }
+}
+
+#[test]
+fn values_that_are_copied_from_an_environment_file_stay_private() {
+    let bed = Bed::new();
+    let file = bed.write("a.env", "ulimit -n 100\nKEY=hidden\n");
+    let unit = format!("[Service]\nExecStart=/bin/true $KEY\nEnvironmentFile={}\n", file.display());
+    let (_, tree, report) = import_units(&bed, &[("a.service", &unit)]);
+
+    assert!(report.contains("KEY") && !report.contains("hidden"), "{report}");
+    assert_eq!(tree.matches("hidden").count(), 1, "{tree}");
+    let mode = fs::metadata(bed.path().join("t.toml")).expect("it was written").permissions().mode();
+    assert_eq!((mode & 0o777, run(&bed, "check t.toml").0), (0o600, 0));
+}
+
+#[test]
+fn the_format_of_a_crontab_follows_from_its_lines_or_is_named() {
+    let bed = Bed::new();
+    for (file, job, has_user, is_assumed) in [
+        ("etc/crontab", "cd /srv && ./poll", false, false),
+        ("etc/crontab", "nice /srv/nightly", false, true),
+        ("etc/crontab", "root /srv/nightly", true, false),
+        ("etc/crontab", "no-such /srv/nightly", true, true),
+        ("cron.d/app", "no-such /srv/nightly", true, true),
+        ("cron.d/app", "/srv/nightly now", false, false),
+        ("jobs", "no-such /srv/nightly", false, true),
+        ("jobs", "nice /srv/nightly", false, false),
+    ] {
+        write(&bed, file, &format!("@daily {job}\n"));
+        let (code, tree, report) = run(&bed, &format!("import crontab {file}"));
+        let found = (code, tree.contains("\nuser = "), report.contains("was assumed"));
+        assert_eq!(found, (0, has_user, is_assumed), "{file}: {job}: {report}");
+    }
+}
+
+#[test]
+fn each_difference_from_honcho_is_one_note_without_values() {
+    let bed = Bed::new();
+    bed.write("Procfile", "web: sleep 1\n");
+    bed.write(".env", "A=\"hidden\" # why\nB=\nC=\nD=\"a # b\"\nE=x # why\n");
+    let (_, _, report) = run(&bed, "import procfile");
+
+    assert!(report.contains(".env:1: A=, E=: ") && report.contains(".env:2: B=, C=: "), "{report}");
+    assert!(!report.contains("hidden"), "{report}");
+}
+
+#[test]
+fn a_local_acs_project_starts_only_its_own_containers_on_the_managers_host() {
+    let bed = Bed::new();
+    for name in ["A", "B"] {
+        write(&bed, &format!("CDB/MACI/Containers/{name}/{name}.xml"), "<Container ImplLang='py'/>");
+    }
+    write(&bed, "CDB/MACI/Channels/weather/weather.xml", "<EventChannel/>");
+    bed.write(
+        "p.xml",
+        "<AcsCommandCenterProject><mode>local</mode><remoteHost>unused</remoteHost>\
+         <containers><container><name>A</name></container></containers></AcsCommandCenterProject>",
+    );
+
+    // Once a tree starts the omitted container, a later import does not take that back.
+    for (flag, manual) in [("", 1), ("", 1), (" --host B=main", 0), ("", 0)] {
+        let (code, out, err) =
+            run(&bed, &format!("import acs-cdb . --project p.xml --manager-host main -o trees{flag}"));
+        let report = out + &err;
+        assert!(code == 0 && !report.contains("unused") && !report.contains("weather"), "{report}");
+        assert_eq!(
+            bed.read("trees/main/acs.toml").matches("= false    # the project omits it").count(),
+            manual
+        );
+        assert_eq!(report.matches("the project omits").count(), manual, "{report}");
+    }
+}
