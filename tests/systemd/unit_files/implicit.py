@@ -29,6 +29,7 @@ SERVICES = {
     "path": "Environment=PATH=/opt/none SITE=own",
     "shell": "Environment=INSIDE=1 KEPT=1 SITE=own\nEnvironmentFile=/etc/default/shell",
     "quoted": "Environment=PATH=/opt/unit\nEnvironmentFile=-/etc/default/shell\nEnvironmentFile=/etc/default/quoted",
+    "post": f"ExecStart=\nExecStart=true\nExecStartPost=sh -c 'exec process-probe {OUT}/post'",
     # The probe runs only after the start script has exited.
     "daemon": f"RemainAfterExit=yes\nExecStart=\nExecStart=sh -c '(sleep 2; exec process-probe {OUT}/daemon) &'",
 }

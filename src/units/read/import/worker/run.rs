@@ -2,7 +2,7 @@
 
 use super::super::UNWRITTEN;
 use super::super::command::{self, ImportedCommand, Variables};
-use super::super::socket;
+use super::super::{socket, timer};
 use super::{Assignment, ServiceImporter};
 use crate::tree::syntax::write::{list, string, table};
 use crate::units::escape;
@@ -193,9 +193,11 @@ impl<'s> ServiceImporter<'s> {
     pub(super) fn import_commands(&mut self, service: &Service) {
         let lines = self.take_commands("ExecStart");
         let written = self.unit().loaded.commands("Service", "ExecStart").len();
+        let mut posts = self.take_commands("ExecStartPost");
+        let final_steps = self.take_final_steps(service, &mut posts);
         // systemd rejects a second command unless the type is `oneshot`.
         let start = if service.kind == "oneshot" {
-            ImportedCommand::sequence(&lines)
+            ImportedCommand::sequence(&[lines.clone(), final_steps].concat())
         } else {
             lines.first().cloned()
         };
@@ -249,7 +251,6 @@ impl<'s> ServiceImporter<'s> {
         }
         self.set_hooks("before_start", before);
 
-        let mut posts = self.take_commands("ExecStartPost");
         for command in &posts {
             let found = command::ready_keys(&command.argv).unwrap_or_default();
             found.iter().for_each(|(key, value)| self.set(key, value.clone()));
@@ -307,6 +308,36 @@ impl<'s> ServiceImporter<'s> {
         }
 
         self.import_reload(service);
+    }
+
+    /// Removes and returns the `ExecStartPost=` commands of a one-shot, which runs no `after_ready` hook in a tree.
+    fn take_final_steps(
+        &mut self,
+        service: &Service,
+        posts: &mut Vec<ImportedCommand>,
+    ) -> Vec<ImportedCommand> {
+        if self.generated || posts.is_empty() {
+            return Vec::new();
+        }
+
+        let loaded = &self.unit().loaded;
+        if service.kind == "oneshot" {
+            if loaded.last("Service", "SuccessExitStatus").is_some() {
+                self.ledger.note(
+                    "Service",
+                    "ExecStartPost",
+                    "in the tree, this runs only after the exit status 0",
+                );
+            }
+            return std::mem::take(posts);
+        }
+        if timer::is_job(self.graph, self.at) {
+            posts.clear();
+            for line in loaded.many("Service", "ExecStartPost") {
+                self.skip_line(line, "a scheduled job runs no `after_ready` hook; add this to its command");
+            }
+        }
+        Vec::new()
     }
 
     /// Converts the `*DirectoryMode=` keys to commands. The directories belong to the service's user, so a
