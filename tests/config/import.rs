@@ -344,7 +344,7 @@ fn containers_on_other_hosts_wait_for_the_manager_with_or_without_etcd() {
     let hosts = ["--host", "a=dv01", "--host", "manager=dv02"];
     site.import(&hosts, 0, &[]);
     assert!(site.text("dv01").contains("{ corbaloc = \"corbaloc::gas01:${base}/Manager\" }"));
-    assert!(site.text("dv01").contains("after        = [\"manager\", \"notify\"]"));
+    assert!(site.text("dv01").contains("after        = [\"manager\", \"notify\", \"interface-repository\"]"));
     assert!(
         site.text("dv02").contains("restart_with = [\"acs-manager\", \"notify\"]"),
         "a container has the usual ID"

@@ -193,6 +193,6 @@ fn a_local_acs_project_starts_only_its_own_containers_on_the_managers_host() {
             bed.read("trees/main/acs.toml").matches("= false    # the project omits it").count(),
             manual
         );
-        assert_eq!(report.matches("the project omits").count(), manual, "{report}");
+        assert_eq!(report.matches("omits do not start").count(), manual, "{report}");
     }
 }

@@ -104,7 +104,7 @@ def user() -> None:
 
     run("systemctl", "start", "user@0.service")
     run("systemctl", "--user", "start", "probe.service")
-    run("woodward", "units", "import", "--user", "probe.service", "-o", TREE)
+    run("woodward", "units", "import", "--user-scope", "probe.service", "-o", TREE)
     compare_with_tree(collect(["own"]), (*ONLY_UNDER_SYSTEMD, "env.MANAGERPID=", "env.DBUS_SESSION_BUS_ADDRESS=", "limit."))
 
 
@@ -126,6 +126,8 @@ def cron() -> None:
         run("systemctl", "stop", "real-cron")
 
         run("woodward", "import", "crontab", "/etc/crontab", "--force", "-o", TREE)
+        # cron may pass on the C library's two internal signals as ignored, depending on what has started the test.
+        expected = {name: {line.replace("SigIgn=000000018", "SigIgn=000000000") for line in lines} for name, lines in expected.items()}
         compare_with_tree(expected, ("env.USER=", "limit."))
 
 
