@@ -204,7 +204,8 @@ impl Engine {
 
         let result = change(self);
         self.run_supervisors();
-        while self.retry_waiting_dependents() || self.advance_followers() || self.begin_second_tries() {
+        // Followers come first, so that no dependent starts against a run that is about to be replaced.
+        while self.advance_followers() || self.retry_waiting_dependents() || self.begin_second_tries() {
             self.run_supervisors();
         }
         self.retry_returning_followers();

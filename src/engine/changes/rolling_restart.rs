@@ -264,6 +264,7 @@ impl Engine {
         let mut needed =
             self.relies_on(self.child[child_index].path).into_iter().filter_map(|id| self.paths[id].child);
         is_down(child_index)
+            || self.child[child_index].is_held_back() && self.stays_down_without(child_index, None)
             || self.child[child_index].state == ChildStatus::Waiting
                 && needed.any(|other| self.child[other].node == node && is_down(other))
     }

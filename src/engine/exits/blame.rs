@@ -17,6 +17,7 @@
 //! or another [`INDEPENDENCE`] for which the dependency is down.
 
 use crate::interface::spec::Strategy;
+use crate::ordering::declared::Wait;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::NodeIndex;
 use crate::records::timers::Alarm;
@@ -60,6 +61,8 @@ pub(crate) struct Suspicions {
     suspected: HashSet<ChildIndex>,
     /// The children that wait for each dependency. Some may have stopped waiting.
     pub(super) waiting: BTreeMap<PathId, BTreeSet<ChildIndex>>,
+    /// The starts that each declared dependency holds back. Some may have gone ahead.
+    pub held_back: BTreeMap<Wait, BTreeSet<ChildIndex>>,
     /// An apply may have changed what the waiting children depend on.
     pub is_plan_changed: bool,
 }
@@ -156,6 +159,7 @@ impl Engine {
 
         let extensions = self.child[child_index].extensions();
         extensions.checking_since = None;
+        extensions.last_checked = generation;
         let was_failing = extensions.failing_since.is_some();
         extensions.failing_since = if has_passed { None } else { extensions.failing_since.or(Some(now)) };
 
@@ -288,9 +292,7 @@ impl Engine {
             return;
         }
 
-        if self.is_direct_dependency(child_index, dependency)
-            && self.child[dependency].failing_since().is_none()
-        {
+        if self.declared_cause(child_index).is_some_and(|wait| !wait.outage.awaits_check()) {
             self.restart_group(self.child[child_index].node, child_index, false);
         } else {
             self.child[child_index].extensions().awaited_dependency = Some(self.child[dependency].path);

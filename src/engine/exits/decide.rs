@@ -585,6 +585,7 @@ impl Engine {
         // The followers of a child that is down keep running until it is back, as after its crash.
         let stops_followers = self.child[child_index].state.is_ready_or_done();
 
+        self.tolerate_outages_with(child_index, &group);
         self.put_group_on_trial(child_index, &group);
         followers.into_iter().for_each(|(follower, _)| self.put_group_on_trial(follower, &[]));
         self.child[child_index].incident = self.current_incident;

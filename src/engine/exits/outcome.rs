@@ -25,6 +25,12 @@ impl Engine {
     /// Begins a start attempt with a new generation.
     pub(crate) fn begin_start(&mut self, child_index: ChildIndex) {
         self.cancel_timer(child_index);
+        if let Some(extensions) = &mut self.child[child_index].extensions {
+            extensions.tolerated.clear();
+        }
+        if self.child[child_index].is_supervisor() {
+            self.tolerate_outages(child_index);
+        }
         if self.child[child_index].summary.job {
             return self.begin_job_start(child_index);
         }

@@ -1,11 +1,13 @@
 //! Finds the dependencies that can be the cause of a child's failure.
 //!
 //! These are the children that a chain of `after` leads to, from the child itself or from a supervisor above
-//! it. A supervisor in that chain stands for its services too.
+//! it. A supervisor in that chain stands for its services too. Those that are not
+//! [declared](crate::ordering::declared) are *inferred*.
 
 use crate::Engine;
 use crate::interface::event::PathId;
 use crate::interface::spec::Strategy;
+use crate::ordering::declared::Wait;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::plan::ChildSpec;
 use std::cmp::Reverse;
@@ -83,11 +85,6 @@ impl Engine {
         suspects
     }
 
-    /// Returns whether `child_index` itself names `dependency` in `after`.
-    pub(super) fn is_direct_dependency(&self, child_index: ChildIndex, dependency: ChildIndex) -> bool {
-        self.child[child_index].edges.as_ref().is_some_and(|edges| edges.after.contains(&dependency))
-    }
-
     /// Returns whether the children that name `dependency` in `after` can use it.
     pub(crate) fn is_available(&self, dependency: ChildIndex) -> bool {
         let child = &self.child[dependency];
@@ -103,7 +100,7 @@ impl Engine {
 
     /// Returns whether an indirect dependency is worth waiting for. It is not if it has exited for good, or
     /// if another instance of its pool does its work.
-    pub(super) fn is_missing(&self, dependency: ChildIndex) -> bool {
+    pub(crate) fn is_missing(&self, dependency: ChildIndex) -> bool {
         let child = &self.child[dependency];
         let has_finished = child.state == ChildStatus::Down
             && child.desired == DesiredState::Down
@@ -116,30 +113,42 @@ impl Engine {
             || is_in_pool && self.children(child.node).any(stands_in))
     }
 
-    /// Returns a dependency of `child_index` that is down: one that it names in `after`, or else the one that
-    /// went down last. The child may have been working without the others.
+    /// Returns a dependency of `child_index` that is down: a declared one, or else the one that went down last.
+    /// The child may have been working without the others.
     pub(super) fn missing_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
-        let mut inferred = Vec::new();
-        for dependency in self.suspects(child_index).filter(|&it| !self.is_working(it)) {
-            if !self.is_direct_dependency(child_index, dependency) {
-                inferred.push(dependency);
-            } else if self.holds_back(dependency) {
-                return Some(dependency);
-            }
+        if let Some(wait) = self.declared_cause(child_index) {
+            return Some(wait.cause);
         }
 
+        let mut inferred: Vec<ChildIndex> =
+            self.suspects(child_index).filter(|&it| !self.is_working(it)).collect();
         inferred.sort_by_key(|&it| Reverse(self.child[it].last_worked(self.now)));
         inferred.into_iter().find(|&it| self.is_missing(it))
     }
 
-    /// Returns whether a dependency that does not work keeps the children down that name it in `after`.
-    fn holds_back(&self, dependency: ChildIndex) -> bool {
-        if self.is_available(dependency) {
+    /// Returns the declared dependency to which a failure of the child is charged now.
+    pub(super) fn declared_cause(&self, child_index: ChildIndex) -> Option<Wait> {
+        if !self.node_of(child_index).sup.contains_failures || self.is_external(child_index) {
+            return None;
+        }
+
+        self.declared_outages(child_index)
+            .filter(|&wait| self.excuses_failure(child_index, wait))
+            .min_by_key(|wait| wait.outage.awaits_check())
+    }
+
+    fn excuses_failure(&self, child_index: ChildIndex, wait: Wait) -> bool {
+        let dependency = wait.dependency;
+        if self.child[dependency].summary.job {
+            return false;
+        }
+        if wait.outage.awaits_check() {
             return self.is_missing(dependency);
         }
 
         // The child's restart group would start a finished dependency again, and nothing would count that loop.
-        let is_revived = self.node_of(dependency).sup.strategy == Strategy::OneForAll
+        let is_revived = !self.is_inherited(child_index, wait)
+            && self.node_of(dependency).sup.strategy == Strategy::OneForAll
             && self.child[dependency].state == ChildStatus::Down
             && !self.is_held(dependency);
         !is_revived

@@ -4,12 +4,14 @@
 //!
 //! | The dependency | The child starts |
 //! |---|---|
-//! | is named in the child's `after` | when it works again |
+//! | is [declared](crate::ordering::declared) | when it works again |
 //! | is *inferred*, as every other [suspect](super::suspects) is | then too, and is tried after each [`INDEPENDENCE`] |
 //!
-//! The start order makes a child wait for a named dependency that is not running. In all other cases the
-//! child's retry stays pending, unless it has already run for [`INDEPENDENCE`] without the dependency. A new
-//! engine repeats pending retries, so these waits need not be saved.
+//! A declared dependency that is not up holds back the start itself. In all other cases the child's retry stays
+//! pending. A new engine repeats pending retries, so these waits need not be saved.
+//!
+//! A child that has run for [`INDEPENDENCE`] without an inferred dependency does not wait for it. Neither does a
+//! hung child that has passed its checks for that long beside an unhealthy declared dependency.
 
 use super::blame::INDEPENDENCE;
 use crate::interface::spec::Strategy;
@@ -33,22 +35,21 @@ impl Engine {
         let is_independent =
             child.extensions.as_ref().is_some_and(|it| it.independent == Some(child.generation));
 
-        match self.missing_dependency(child_index) {
-            None => {}
-            Some(_) if is_independent => {}
-            Some(dependency) if self.is_direct_dependency(child_index, dependency) => {
-                // A dependency that is not running holds the start back by itself.
-                let is_unhealthy = self.child[dependency].failing_since().is_some();
-                if is_unhealthy {
-                    return self.wait_for_dependency(child_index, dependency, None);
-                }
+        match self.declared_cause(child_index) {
+            Some(wait) if !wait.outage.awaits_check() => {}
+            Some(_) if is_independent && child.is_sick() => {
+                self.tolerate_outages_with(child_index, &self.restart_group_of(node_index, child_index));
             }
-            Some(dependency) => {
-                let due = self.next_attempt(child_index, dependency);
-                if self.now < due {
-                    return self.wait_for_dependency(child_index, dependency, Some(due));
+            Some(wait) => return self.wait_for_dependency(child_index, wait.cause, None),
+            None if is_independent => {}
+            None => {
+                if let Some(dependency) = self.missing_dependency(child_index) {
+                    let due = self.next_attempt(child_index, dependency);
+                    if self.now < due {
+                        return self.wait_for_dependency(child_index, dependency, Some(due));
+                    }
+                    self.end_first_start(child_index);
                 }
-                self.end_first_start(child_index);
             }
         }
         self.restart_group(node_index, child_index, false);
@@ -134,6 +135,8 @@ impl Engine {
     /// Queues the retries of the children whose dependency is back or gone. Returns whether there are any.
     pub(crate) fn retry_waiting_dependents(&mut self) -> bool {
         let is_plan_changed = std::mem::take(&mut self.suspicions.is_plan_changed);
+        self.review_held_back_starts(is_plan_changed);
+
         let is_over = |&path: &PathId| is_plan_changed || !self.is_missing_at(path);
         let over: Vec<PathId> = self.suspicions.waiting.keys().copied().filter(is_over).collect();
 
@@ -156,13 +159,18 @@ impl Engine {
         self.paths[path].child.is_some_and(|dependency| self.is_missing(dependency))
     }
 
-    /// Returns the children whose health check must pass before a failed dependent starts again.
+    /// Returns the children whose health check must pass before a dependent starts again.
     #[doc(hidden)]
     pub fn awaited_checks(&self) -> Vec<PathId> {
         let awaited = self.suspicions.waiting.iter().filter(|&(&path, dependents)| {
             self.failing_since(path).is_some() && dependents.iter().any(|&it| self.awaits(it, path))
         });
-        awaited.map(|(&path, _)| path).collect()
+        let holding = self.suspicions.held_back.iter().filter(|(wait, dependents)| {
+            wait.outage.awaits_check() && dependents.iter().any(|&it| self.child[it].is_held_back())
+        });
+
+        let holding = holding.map(|(wait, _)| self.child[wait.cause].path);
+        awaited.map(|(&path, _)| path).chain(holding).collect()
     }
 
     /// Returns whether a failure of the child at this path would be charged to an inferred dependency, so that
@@ -175,7 +183,7 @@ impl Engine {
             return false;
         }
 
-        self.missing_dependency(child_index).is_some_and(|it| !self.is_direct_dependency(child_index, it))
+        self.declared_cause(child_index).is_none() && self.missing_dependency(child_index).is_some()
     }
 
     /// Returns since when the child at this path has been down for its dependents. Failed retries do not reset

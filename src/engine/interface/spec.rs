@@ -44,7 +44,7 @@ pub struct Supervisor {
     pub manual: bool,
     /// *Beyond OTP.* A child that fails because a direct or indirect dependency is down is not counted. A
     /// worker that crashes right after an operator has started it is parked. A child that hangs in its start or
-    /// stop does not delay its independent siblings.
+    /// stop does not delay its independent siblings. The children also wait for the `after` of this supervisor.
     pub contains_failures: bool,
     /// *Beyond OTP*, with [`Order::Dependencies`]. When the supervisor stops, its children stop one at a time, in
     /// reverse list order as far as `after` allows.

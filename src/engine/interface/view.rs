@@ -4,6 +4,7 @@ use crate::Engine;
 use crate::interface::event::{Exit, Gen, Key, PathId, Reason};
 use crate::interface::spec::Strategy;
 use crate::interface::time::Time;
+use crate::ordering::declared::Outage;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::dropped::is_failure;
 use crate::records::node::{FOREST_NODE, Phase};
@@ -240,26 +241,14 @@ impl Engine {
                 _ => 0,
             };
 
-        let waits_for = child
-            .edges
-            .as_ref()
-            .filter(|_| child.state == ChildStatus::Waiting)
-            .and_then(|edges| {
-                let unmet = edges.after.iter().filter(|&&dependency| {
-                    !self.child[dependency].state.is_ready_or_done()
-                        && self.blocks_start(child_index, dependency)
-                });
-                // The dependency that is least likely to come up by itself is the one an operator has to know
-                // about.
-                unmet.min_by_key(|&&dependency| match self.child[dependency].state {
-                    ChildStatus::Down | ChildStatus::Parked => 0,
-                    ChildStatus::Waiting => 1,
-                    _ => 2,
-                })
-            })
-            .copied()
-            .or_else(|| self.step_before(child_index).filter(|_| child.state == ChildStatus::Waiting))
-            .map(|dependency| self.child[dependency].path);
+        let waits_for = if child.state == ChildStatus::Waiting {
+            // A dependency that is about to stop still looks up, so naming it would explain nothing.
+            let wait = self.wait_of(child_index).filter(|wait| wait.outage != Outage::Leaving);
+            let blocker = wait.map(|wait| wait.cause).or_else(|| self.step_before(child_index));
+            blocker.map(|blocker| self.child[blocker].path)
+        } else {
+            None
+        };
 
         let awaited =
             child.awaited_dependency().filter(|&path| child.state.is_pending() && self.paths.contains(path));

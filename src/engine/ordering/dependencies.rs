@@ -6,7 +6,7 @@
 //!
 //! * A marked child may stop when none of its dependents is both running and marked. The check looks through
 //!   dependents that are down or removed to the ones that depend on them.
-//! * A waiting child may start when all of its dependencies are ready or done and unmarked, **and** no
+//! * A waiting child may start when no [declared dependency](super::declared) holds it back, **and** no
 //!   transitive dependent (under `one_for_all`, no sibling) is marked and still running. A child thus never
 //!   starts while a dependent still has to stop.
 //!
@@ -78,15 +78,18 @@ impl Engine {
             ChildStatus::Waiting if !self.may_start(child_index) => {
                 self.set_state(child_index, ChildStatus::Down)
             }
-            ChildStatus::Waiting if self.dependencies_are_ready(node_index, child_index) => {
-                if self.is_blocked_by_sibling(node_index, child_index) {
+            ChildStatus::Waiting => {
+                let is_open =
+                    !self.nodes[node_index].is_ending() && !self.waits_for_swap(node_index, child_index);
+                if !is_open || self.hold_back(child_index) {
+                    self.note_returning(child_index);
+                } else if self.is_blocked_by_sibling(node_index, child_index) {
                     self.nodes[node_index].barred.push(child_index);
                 } else {
-                    self.current_incident = child.incident;
+                    self.current_incident = self.child[child_index].incident;
                     self.begin_start(child_index);
                 }
             }
-            ChildStatus::Waiting => self.note_returning(child_index),
             _ => {}
         }
     }
@@ -136,15 +139,6 @@ impl Engine {
         }
         found.sort_by_key(|&other| std::cmp::Reverse(self.child[other].seq));
         found
-    }
-
-    fn dependencies_are_ready(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
-        let is_ready = |&dependency: &ChildIndex| !self.blocks_start(child_index, dependency);
-        // A job that is not asked to run only becomes idle. Its dependencies are checked when a run is due.
-        let becomes_idle = self.child[child_index].summary.job && !self.has_start_request(child_index);
-        !self.nodes[node_index].is_ending()
-            && !self.waits_for_swap(node_index, child_index)
-            && (becomes_idle || self.edges(child_index, |edges| &edges.after).iter().all(is_ready))
     }
 
     /// Returns whether `child_index` could not start again after a restart, because it waits for a child that

@@ -36,7 +36,7 @@ impl Engine {
         self.edges(dependency, |edges| &edges.followers)
     }
 
-    fn followed_by(&self, follower: ChildIndex) -> &[ChildIndex] {
+    pub(super) fn followed_by(&self, follower: ChildIndex) -> &[ChildIndex] {
         self.edges(follower, |edges| &edges.followed)
     }
 
@@ -222,14 +222,10 @@ impl Engine {
         }
     }
 
-    /// Returns whether `dependency`, which `child_index` names in `after`, keeps it from starting.
-    pub(crate) fn blocks_start(&self, child_index: ChildIndex, dependency: ChildIndex) -> bool {
-        let is_passed_over = || {
-            self.child[child_index].history.is_outdated
-                && !self.followed_by(child_index).contains(&dependency)
-                && (self.awaits_provider(dependency) || self.stays_down_without(dependency, None))
-        };
-        !self.is_available(dependency) && !is_passed_over()
+    /// Returns whether an outdated follower starts although this sibling in its `after` is down.
+    pub(super) fn returns_without(&self, follower: ChildIndex, dependency: ChildIndex) -> bool {
+        !self.followed_by(follower).contains(&dependency)
+            && (self.awaits_provider(dependency) || self.stays_down_without(dependency, None))
     }
 
     /// Notes a waiting child that may be able to start although none of its neighbours changes.
@@ -270,6 +266,9 @@ impl Engine {
             let child = &self.child[at];
             match child.state {
                 ChildStatus::Waiting if child.history.is_outdated => open.extend(self.followed_by(at)),
+                ChildStatus::Waiting if child.is_held_back() => {
+                    open.extend(self.declared_outages(at).map(|wait| wait.cause))
+                }
                 ChildStatus::Waiting => open.extend(self.edges(at, |edges| &edges.after)),
                 ChildStatus::Pending { .. } => {
                     open.extend(child.awaited_dependency().and_then(|path| self.paths[path].child))

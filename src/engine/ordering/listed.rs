@@ -272,10 +272,13 @@ impl Engine {
 
         match self.child[child_index].state {
             ChildStatus::Starting | ChildStatus::Stopping { .. } => return false,
-            ChildStatus::Waiting if self.may_start(child_index) => match self.step_before(child_index) {
-                Some(_) => self.pop_start(node_index, at),
-                None => self.begin_start(child_index),
-            },
+            ChildStatus::Waiting if self.may_start(child_index) => {
+                if self.hold_back(child_index) || self.step_before(child_index).is_some() {
+                    self.pop_start(node_index, at);
+                } else {
+                    self.begin_start(child_index);
+                }
+            }
             ChildStatus::Waiting => {
                 self.pop_start(node_index, at);
                 self.set_state(child_index, ChildStatus::Down);

@@ -1,5 +1,6 @@
 //! Starts and stops the children of a supervisor in the right order.
 
+pub(super) mod declared;
 pub(super) mod dependencies;
 pub(super) mod followers;
 pub(super) mod listed;

@@ -143,7 +143,7 @@ impl Engine {
                 can_restart(Some(*child))
             }
             Msg::Retry(path) => can_restart(self.paths[*path].child),
-            Msg::Release => {
+            Msg::Release | Msg::DependencyChanged => {
                 self.is_restarted_alone(node_index) && op.swap.is_none() || self.awaits_readiness(op)
             }
             Msg::Request(request) => !self.conflicts_with_request(node_index, op, request),

@@ -203,6 +203,10 @@ pub(crate) struct Extensions {
     pub charges: Vec<Time>,
     /// The indirect or unhealthy dependency that has caused the child's failure, and that its retry waits for.
     pub awaited_dependency: Option<PathId>,
+    /// The child waits for a declared dependency whose return its supervisor would not notice.
+    pub is_held_back: bool,
+    /// The dependencies that the next start does not wait for, each with the time at which its outage began.
+    pub tolerated: Vec<(PathId, Time)>,
     /// The generation that had long run without the dependency to which its failure is charged.
     pub independent: Option<Gen>,
     /// A failure since the last start has been charged to a dependency.
@@ -211,6 +215,8 @@ pub(crate) struct Extensions {
     pub attempt: Option<Attempt>,
     /// Since when the child's health checks have failed. It outlasts a restart of the child.
     pub failing_since: Option<Time>,
+    /// The generation to which the latest result of a health check belongs.
+    pub last_checked: Gen,
     /// Since when the result of a health check is awaited, because a dependent has failed.
     pub checking_since: Option<Time>,
     /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
@@ -311,6 +317,11 @@ impl Child {
     /// See [`Extensions::awaited_dependency`].
     pub fn awaited_dependency(&self) -> Option<PathId> {
         self.extensions.as_ref()?.awaited_dependency
+    }
+
+    /// See [`Extensions::is_held_back`].
+    pub fn is_held_back(&self) -> bool {
+        self.extensions.as_ref().is_some_and(|extensions| extensions.is_held_back)
     }
 
     /// See [`Extensions::gave_up`].
@@ -416,6 +427,12 @@ impl Engine {
             )
         {
             extensions.awaited_dependency = None;
+        }
+        if let Some(extensions) = &mut child.extensions {
+            extensions.is_held_back = false;
+            if matches!(state, ChildStatus::Down | ChildStatus::Parked) {
+                extensions.tolerated.clear();
+            }
         }
         if let ChildStatus::Up { ready: true } = state {
             child.was_ready = true;

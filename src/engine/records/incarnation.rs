@@ -42,6 +42,7 @@ impl Engine {
                 }
             }
         }
+        self.hand_down_tolerance(node_index, &first_start);
         if self.nodes[node_index].by_dependencies() {
             self.link_all_edges(node_index);
             self.report_started(node_index);
@@ -142,8 +143,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether an apply or a restart delays a child that has never been ready. If no sibling is
-    /// starting or stopping, a waiting child needs one that stays down, and its supervisor is ready without it.
+    /// Returns whether an apply, a restart or a dependency of the supervisor delays a child that has never been
+    /// ready. Any other waiting child needs a sibling that stays down, and its supervisor is ready without it.
     fn has_interrupted_start(&self, node_index: NodeIndex) -> bool {
         let children = || self.children(node_index).map(|child_index| &self.child[child_index]);
         let is_due = |child: &Child| {
@@ -155,7 +156,9 @@ impl Engine {
             is_retried || child.state.is_live() && !child.state.is_ready_or_done()
         };
 
-        self.nodes[node_index].swap.is_some() || children().any(is_due) && children().any(is_changing)
+        self.nodes[node_index].swap.is_some()
+            || children().any(|child| is_due(child) && child.is_held_back())
+            || children().any(is_due) && children().any(is_changing)
     }
 
     /// Stops all children in reverse order, after which the supervisor exits with `reason`. Interrupts the

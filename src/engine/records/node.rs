@@ -66,6 +66,8 @@ pub(crate) enum Msg {
     DelayElapsed(ChildIndex, Gen),
     /// A hold was released.
     Release,
+    /// A dependency has changed that holds back the start of a child.
+    DependencyChanged,
     /// A new plan is to be applied.
     Apply(Box<ApplyPart>),
     Request(Box<Request>),
@@ -78,7 +80,7 @@ impl Msg {
             Msg::Exited(..) | Msg::Unhealthy(..) | Msg::Retry(_) | Msg::DelayElapsed(..) => true,
             // The child may never become ready, and the new plan may be the fix.
             Msg::Apply(_) => true,
-            Msg::Release => false,
+            Msg::Release | Msg::DependencyChanged => false,
             Msg::Request(request) => {
                 matches!(request.verb, Verb::StopSelf(_) | Verb::TerminateChild(_) | Verb::Stop { .. })
             }
@@ -411,6 +413,7 @@ impl Engine {
                 self.current_incident = self.new_incident();
                 self.resume_after_release(node_index);
             }
+            Msg::DependencyChanged => self.resume_held_back_starts(node_index),
             Msg::Apply(part) => self.apply_part(node_index, *part),
             Msg::Request(request) => {
                 self.current_incident = request.incident;

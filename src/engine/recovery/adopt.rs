@@ -254,7 +254,8 @@ impl Engine {
             sick: child.is_sick(),
             key: node.sup.is_pool().then_some(child.wanted_key),
             stops: child.mark || node.ops.iter().any(|op| op.stop.contains(child_index, seq)),
-            starts: node.ops.iter().any(|op| op.start.contains(child_index, seq))
+            starts: child.is_held_back()
+                || node.ops.iter().any(|op| op.start.contains(child_index, seq))
                 || self.starts_after_swap(child_index),
             supervisor: child.sub.and_then(|node_index| {
                 let node = &self.nodes[node_index];

@@ -27,7 +27,7 @@ pub enum JobStatus {
     Stopped,
     /// The job or a supervisor above it is held.
     Held,
-    /// This sibling has to be ready first.
+    /// This dependency has to be ready first.
     WaitsFor(PathId),
     /// The job's supervisor is down, is stopping, or has not reached the job in its start order.
     Unsupervised,
@@ -48,7 +48,9 @@ impl Engine {
             JobStatus::Running
         } else if self.is_held(child_index) {
             JobStatus::Held
-        } else if let Some(sibling) = self.unready_dependency(child_index) {
+        } else if let Some(dependency) = self.waits_for(id) {
+            JobStatus::WaitsFor(dependency)
+        } else if let Some(sibling) = self.unready_predecessor(child_index) {
             JobStatus::WaitsFor(self.child[sibling].path)
         } else if node.is_ending() || is_swapping || self.child[child_index].state == ChildStatus::Waiting {
             JobStatus::Unsupervised
@@ -63,8 +65,9 @@ impl Engine {
         std::iter::successors(Some(id), above).any(|at| self.paths[at].parked().is_some())
     }
 
-    /// Returns a sibling that `child_index` depends on, and that is not ready or fails its health check.
-    fn unready_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
+    /// In listed order, returns an earlier member of the job's restart group that is not ready or fails its
+    /// health check.
+    fn unready_predecessor(&self, child_index: ChildIndex) -> Option<ChildIndex> {
         let is_unready = |&other: &ChildIndex| {
             let child = &self.child[other];
             let is_ready = matches!(child.state, ChildStatus::Up { ready: true } | ChildStatus::Done);
@@ -72,9 +75,8 @@ impl Engine {
         };
         let node_index = self.child[child_index].node;
         let node = self.node_of(child_index);
-        if node.by_dependencies() {
-            self.child[child_index].edges.as_ref()?.after.iter().copied().find(is_unready)
-        } else if matches!(node.sup.strategy, Strategy::RestForOne | Strategy::OneForAll) {
+        if !node.by_dependencies() && matches!(node.sup.strategy, Strategy::RestForOne | Strategy::OneForAll)
+        {
             // A listed start passes over a sibling that is down on purpose.
             let earlier = self.children(node_index).take_while(|&other| other != child_index);
             earlier.filter(|&other| self.child[other].state != ChildStatus::Down).find(is_unready)

@@ -389,6 +389,9 @@ impl Engine {
                 }
                 if !self.child[child_index].state.is_live() {
                     self.child[child_index].incident = self.current_incident;
+                    if !self.shared_replies.contains_key(&id) {
+                        self.tolerate_outages_with(child_index, &[]);
+                    }
                 }
                 self.record_fact(child_index, What::StartedByHand);
                 self.start_by_operator(node_index, id, child_index)

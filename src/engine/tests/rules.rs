@@ -6,6 +6,8 @@ mod added;
 mod chain;
 #[path = "rules/contain.rs"]
 mod contain;
+#[path = "rules/declared.rs"]
+mod declared;
 #[path = "rules/early_starts.rs"]
 mod early_starts;
 #[path = "rules/essential.rs"]

@@ -26,7 +26,11 @@ fn shapes() -> Vec<Shape> {
         shape("db", "w", &migration("transient")),
         shape("db", "w", &migration("temporary")),
         shape("db", "w", "worker t/db probe; worker t/api after=db; worker t/w after=api"),
-        shape("db", "s/w", "worker t/db probe; supervisor t/s after=db RULES; worker t/s/w"),
+        shape(
+            "db",
+            "s/w",
+            "worker t/db probe; worker t/api after=db; supervisor t/s after=api RULES; worker t/s/w",
+        ),
         shape("d/db", "w", "supervisor t/d RULES; worker t/d/db probe; worker t/w after=d"),
         shape(
             "d/db",
@@ -71,7 +75,7 @@ fn row(stage: &ScriptRunner, name: &str) -> Row {
 
 #[test]
 fn a_worker_waits_for_a_stopped_indirect_dependency_even_across_daemons() {
-    for shape in shapes() {
+    for shape in all_shapes() {
         for daemon_dies in [false, true] {
             let mut stage = shape.after("DB: stop, DB exit 0");
             shape.check(&mut stage, "WORKER exit 1, at 59000", "WORKER blames DB");
@@ -142,11 +146,18 @@ fn children_that_stop_in_turn_still_stop_before_their_dependencies() {
     }
 }
 
-/// Returns the shapes, and one with a direct dependency.
+/// Returns the shapes in which the worker or its supervisor names the dependency.
+fn declared_shapes() -> [Shape; 2] {
+    let group = "supervisor t/s after=db intensity=1 period=600 contains_failures\nworker t/s/w";
+    [("w", "worker t/w after=db"), ("s/w", group)].map(|(worker, rest)| Shape {
+        tree: format!("{ROOT}\nworker t/db probe\n{rest}"),
+        db: "db",
+        worker,
+    })
+}
+
 fn all_shapes() -> Vec<Shape> {
-    let direct =
-        Shape { tree: format!("{ROOT}\nworker t/db probe\nworker t/w after=db"), db: "db", worker: "w" };
-    shapes().into_iter().chain([direct]).collect()
+    shapes().into_iter().chain(declared_shapes()).collect()
 }
 
 #[test]
@@ -197,7 +208,7 @@ fn a_sigkill_soon_after_the_restart_of_a_dependency_is_counted() {
 
 #[test]
 fn an_unhealthy_worker_is_stopped_and_waits() {
-    for shape in shapes() {
+    for shape in all_shapes() {
         let mut stage = shape.after("DB: stop, DB exit 0");
         shape.check(&mut stage, "WORKER sick, WORKER exit 0", "WORKER blames DB, ask WORKER 5000");
         shape.check(&mut stage, "DB: start, DB ready", "start DB, reply ok, start WORKER");
@@ -206,7 +217,7 @@ fn an_unhealthy_worker_is_stopped_and_waits() {
 
 #[test]
 fn failures_just_before_the_crash_of_an_indirect_dependency_are_taken_back() {
-    for shape in shapes() {
+    for shape in all_shapes() {
         let mut stage = shape.after("WORKER exit 1, WORKER exit 1, at 500");
         shape.check(&mut stage, "DB exit 1, at 5000", "WORKER blames DB, restart DB 1, start DB");
         shape.check(&mut stage, "DB ready", "start WORKER");
@@ -268,11 +279,12 @@ fn a_worker_is_tried_each_minute_without_an_inferred_dependency_even_across_daem
 
 #[test]
 fn a_named_dependency_holds_a_worker_back_without_a_limit() {
-    let shape = all_shapes().pop().expect("the shape with a direct dependency");
-    for (outage, checks) in [("DB: stop, DB exit 0", 0), ("DB check fails", 1)] {
-        let mut stage = shape.after(outage);
-        shape.check(&mut stage, "WORKER exit 1, at 900000", "WORKER blames DB");
-        assert_eq!(stage.engine.awaited_checks().len(), checks);
+    for shape in declared_shapes() {
+        for (outage, checks) in [("DB: stop, DB exit 0", 0), ("DB check fails", 1)] {
+            let mut stage = shape.after(outage);
+            shape.check(&mut stage, "WORKER exit 1, at 900000", "WORKER blames DB");
+            assert_eq!(stage.engine.awaited_checks().len(), checks);
+        }
     }
 }
 
@@ -315,7 +327,8 @@ fn a_service_that_waits_for_an_inferred_dependency_delays_its_supervisor_only_fo
         let mut stage = ScriptRunner::new(&format!(
             "{ROOT}
              worker t/db
-             supervisor t/s after=db order=dependencies initial_start=retry contains_failures
+             worker t/api after=db
+             supervisor t/s after=api order=dependencies initial_start=retry contains_failures
              worker t/s/w {keys}
              worker t/s/next after=w
              worker t/gui after=s"
@@ -329,7 +342,7 @@ fn a_service_that_waits_for_an_inferred_dependency_delays_its_supervisor_only_fo
 
 #[test]
 fn an_apply_that_removes_the_dependency_ends_the_wait() {
-    for shape in shapes() {
+    for shape in all_shapes() {
         let mut stage = shape.after("DB: stop, DB exit 0, WORKER exit 1");
         stage.add_plan("new", &shape.tree.replace("after=db", "").replace("after=d", ""));
         shape.check(&mut stage, "apply of new", "start WORKER, reply ok");

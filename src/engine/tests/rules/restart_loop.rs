@@ -1,8 +1,9 @@
-//! The control for all waits: the engine leaves no service down that a plain restart loop would bring back.
+//! The control for all waits, in both directions. The engine starts nothing while a declared dependency is down,
+//! and otherwise leaves no service down that a plain restart loop would bring back.
 //!
-//! Each service of a random tree really needs a random part of what it declares. A loop would have it working
+//! Each service of a random tree really needs a random part of what `after` leads to. A loop would have it working
 //! as soon as it is sound and its real needs work. The engine may take [`BOUND`] longer, and may wait for the
-//! siblings that the service names in `after`. `WOODWARD_WORLDS` and `WOODWARD_SEED` choose the worlds.
+//! declared dependencies. `WOODWARD_WORLDS` and `WOODWARD_SEED` choose the worlds.
 
 use crate::play::ScriptRunner;
 use crate::random::Random;
@@ -10,7 +11,9 @@ use woodward_engine::view::{Row, State};
 
 /// A minute, and the time for a doomed start and a good one, in seconds.
 const BOUND: u64 = 70;
-const RULES: &str = "order=dependencies initial_start=retry contains_failures";
+const RULES: &str = "initial_start=retry contains_failures";
+/// The second by which every tree has started.
+const BOOTED: u64 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
@@ -21,11 +24,31 @@ enum Fault {
     Stopped,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Kind {
+    #[default]
+    Plain,
+    Probed,
+    /// It runs again with the services and one-shots in its own `after`.
+    OneShot,
+    Job,
+}
+
 #[derive(Default)]
 struct Service {
     name: String,
+    kind: Kind,
     /// The services that it names in `after`. A supervisor in that list excuses nothing.
     named: Vec<usize>,
+    /// The services that the supervisors above it name.
+    inherited: Vec<usize>,
+    /// The earlier members of its restart group.
+    predecessors: Vec<usize>,
+    /// Whether it is ready or has done its work, as the world has seen it.
+    is_up: bool,
+    has_failed_check: bool,
+    /// Whether an operator has asked for its next start, or for that of a service that it restarts with.
+    is_requested: bool,
     needs: Vec<usize>,
     fault: Option<Fault>,
     works: bool,
@@ -42,44 +65,78 @@ struct World {
     log: String,
 }
 
+fn list_key<'a>(key: &str, ids: impl Iterator<Item = &'a str>) -> String {
+    let ids: Vec<&str> = ids.collect();
+    if ids.is_empty() { String::new() } else { format!("{key}={}", ids.join(",")) }
+}
+
 impl World {
     fn new(seed: u64) -> World {
-        let tree = format!("supervisor t {RULES}\n");
+        let tree = format!("supervisor t order=dependencies {RULES}\n");
         let mut world = World { random: Random::new(seed), tree, services: Vec::new(), log: String::new() };
-        world.add_children("", &[]);
+        world.add_children("", "order=dependencies", &[], &[]);
         world
     }
 
-    /// Adds the children of a supervisor that depends on the services in `inherited`.
-    fn add_children(&mut self, prefix: &str, inherited: &[usize]) {
-        // Each sibling has its index if it is a service, and all services that it stands for or depends on.
-        let mut siblings: Vec<(Option<usize>, Vec<usize>)> = Vec::new();
+    /// Adds the children of a supervisor that has these `rules`. It declares the services in `inherited`, and
+    /// `after` leads from it to those in `reached`.
+    fn add_children(&mut self, prefix: &str, rules: &str, inherited: &[usize], reached: &[usize]) {
+        // Each sibling has its id, its index if it is a service, and all services that it stands for or depends on.
+        let mut siblings: Vec<(String, Option<usize>, Vec<usize>)> = Vec::new();
+        let has_after = rules.contains("dependencies");
+        let is_restart_group = rules.contains("rest_for_one");
 
         for nth in 0..2 + self.random.below(if prefix.is_empty() { 4 } else { 2 }) {
             let name = format!("{prefix}c{nth}");
-            let after: Vec<usize> = (0..nth).filter(|_| self.random.chance(50)).collect();
-            let ids: Vec<String> = after.iter().map(|at| format!("c{at}")).collect();
-            let keys = if ids.is_empty() { String::new() } else { format!("after={}", ids.join(",")) };
-            let mut declared: Vec<usize> =
-                after.iter().flat_map(|&at| &siblings[at].1).chain(inherited).copied().collect();
-            declared.sort_unstable();
-            declared.dedup();
+            let after: Vec<_> = siblings.iter().filter(|_| has_after && self.random.chance(50)).collect();
+            let keys = list_key("after", after.iter().map(|it| &*it.0));
+            let named: Vec<usize> = after.iter().filter_map(|it| it.1).collect();
+            let mut reached: Vec<usize> = after.iter().flat_map(|it| &it.2).chain(reached).copied().collect();
+            reached.sort_unstable();
+            reached.dedup();
 
             let first = self.services.len();
-            let is_supervisor = prefix.is_empty() && self.random.chance(40);
+            let is_supervisor = has_after && !is_restart_group && prefix.len() < 6 && self.random.chance(35);
             if is_supervisor {
-                self.tree += &format!("supervisor t/{name} {RULES} {keys}\n");
-                self.add_children(&format!("{name}/"), &declared);
+                let order = self.random.pick(&["order=dependencies", "order=dependencies", ""]);
+                let rules = format!("{order} {}", self.random.pick(&["", "", "strategy=rest_for_one"]));
+                self.tree += &format!("supervisor t/{name} {RULES} {rules} {keys}\n");
+                self.add_children(&format!("{name}/"), &rules, &[inherited, &named].concat(), &reached);
             } else {
-                let probe = self.random.pick(&["probe", ""]);
-                self.tree += &format!("worker t/{name} {probe} limit=2,600,park,60000 {keys}\n");
-                let named = after.iter().filter_map(|&at| siblings[at].0).collect();
-                let needs = declared.iter().copied().filter(|_| self.random.chance(35)).collect();
-                self.services.push(Service { name, named, needs, ..Service::default() });
+                let kind =
+                    self.random.pick(&[Kind::Plain, Kind::Probed, Kind::Probed, Kind::OneShot, Kind::Job]);
+                let followed = after.iter().filter(|it| it.1.is_some()).map(|it| &*it.0);
+                let kind_keys = match kind {
+                    Kind::Plain => String::new(),
+                    Kind::Probed => "probe".to_owned(),
+                    Kind::OneShot => {
+                        format!("oneshot restart=transient {}", list_key("restart_with", followed))
+                    }
+                    Kind::Job => "oneshot job restart=transient".to_owned(),
+                };
+                self.tree += &format!("worker t/{name} {kind_keys} limit=2,600,park,60000 {keys}\n");
+
+                self.services.push(Service {
+                    name,
+                    kind,
+                    named,
+                    inherited: inherited.to_vec(),
+                    predecessors: siblings
+                        .iter()
+                        .filter(|_| is_restart_group)
+                        .filter_map(|it| it.1)
+                        .collect(),
+                    needs: reached.iter().copied().filter(|_| self.random.chance(35)).collect(),
+                    ..Service::default()
+                });
+                if kind == Kind::Job {
+                    continue;
+                }
             }
 
-            declared.extend(first..self.services.len());
-            siblings.push(((!is_supervisor).then_some(first), declared));
+            let is_service = |at: &usize| matches!(self.services[*at].kind, Kind::Plain | Kind::Probed);
+            reached.extend((first..self.services.len()).filter(is_service));
+            siblings.push((format!("c{nth}"), (!is_supervisor).then_some(first), reached));
         }
     }
 
@@ -91,15 +148,84 @@ impl World {
     fn play(&mut self, stage: &mut ScriptRunner, at: usize, what: &str) {
         let line = format!("{}{what}", self.services[at].name);
         stage.input(&line);
+        self.observe(stage, &line);
+    }
+
+    /// Follows the starts and stops that an input has caused.
+    fn observe(&mut self, stage: &mut ScriptRunner, input: &str) {
         let output = stage.take_output();
-        self.log += &format!("{}: {line} => {output}\n", stage.now.0);
+        if !output.is_empty() || !input.is_empty() {
+            self.log += &format!("{}: {input} => {output}\n", stage.now.0);
+        }
+
+        for effect in output.split(", ") {
+            let mut words = effect.split(' ');
+            let (Some(verb @ ("start" | "ask")), Some(name)) = (words.next(), words.next()) else { continue };
+            let at = self.services.iter().position(|it| it.name == name).expect("a service");
+
+            self.lose(at);
+            if verb == "start" {
+                self.check_start(at);
+                let service = &mut self.services[at];
+                (service.is_up, service.is_requested) = (service.kind == Kind::Plain, false);
+            }
+        }
+    }
+
+    fn check_start(&self, at: usize) {
+        let service = &self.services[at];
+        let inherited = if service.is_requested { &[] } else { &service.inherited[..] };
+
+        for other in service.named.iter().chain(inherited) {
+            let dependency = &self.services[*other];
+            let is_followed = service.kind == Kind::OneShot && service.named.contains(other);
+            assert!(
+                dependency.is_up && (!dependency.has_failed_check || service.is_requested || is_followed),
+                "{} has started while {} is down\n{}{}",
+                service.name,
+                dependency.name,
+                self.tree,
+                self.log
+            );
+        }
+    }
+
+    /// Ends the run of a service, which makes the one-shots that follow it due again.
+    fn lose(&mut self, at: usize) {
+        (self.services[at].is_up, self.services[at].has_failed_check) = (false, false);
+        for other in at + 1..self.services.len() {
+            if self.services[other].kind == Kind::OneShot && self.services[other].named.contains(&at) {
+                self.lose(other);
+            }
+        }
+    }
+
+    fn request(&mut self, at: usize) {
+        self.services[at].is_requested = true;
+        for other in at + 1..self.services.len() {
+            if self.services[other].kind == Kind::OneShot && self.services[other].named.contains(&at) {
+                self.request(other);
+            }
+        }
+    }
+
+    fn exit(&mut self, stage: &mut ScriptRunner, at: usize, code: u8) {
+        self.lose(at);
+        self.play(stage, at, &format!(" exit {code}"));
     }
 
     /// Repairs a service, gives it a fault, or crashes it once.
     fn disturb(&mut self, stage: &mut ScriptRunner) {
         let at = self.random.below(self.services.len());
         match self.services[at].fault.take() {
-            Some(Fault::Stopped) => return self.play(stage, at, ": start"),
+            Some(Fault::Stopped) => {
+                self.request(at);
+                return self.play(stage, at, ": start");
+            }
+            None if self.services[at].kind == Kind::OneShot => {
+                self.services[at].fault = Some(Fault::Broken);
+                return;
+            }
             None if self.row(stage, at).state == State::Up => {}
             _ => return,
         }
@@ -108,7 +234,7 @@ impl World {
             self.random.pick(&[None, None, Some(Fault::Broken), Some(Fault::Stalled), Some(Fault::Stopped)]);
         self.services[at].fault = fault;
         match fault {
-            None => self.play(stage, at, " exit 1"),
+            None => self.exit(stage, at, 1),
             Some(Fault::Stopped) => self.play(stage, at, ": stop"),
             Some(Fault::Broken | Fault::Stalled) => {}
         }
@@ -120,19 +246,43 @@ impl World {
         let service = &self.services[at];
         let fails = service.fault == Some(Fault::Broken) || !self.all_work(&service.needs);
         let is_stalled = service.fault == Some(Fault::Stalled);
+        let is_oneshot = service.kind == Kind::OneShot;
 
         match row.state {
-            State::Stopping => self.play(stage, at, " exit 0"),
-            State::Starting | State::Up if fails => self.play(stage, at, " exit 1"),
-            State::Starting => self.play(stage, at, " ready"),
+            State::Stopping => self.exit(stage, at, 0),
+            State::Starting | State::Up if fails => self.exit(stage, at, 1),
+            State::Starting => {
+                self.services[at].is_up =
+                    !is_oneshot || service.named.iter().all(|&it| self.services[it].is_up);
+                self.play(stage, at, if is_oneshot { " exit 0" } else { " ready" });
+            }
             _ => {}
         }
 
-        let is_up = !fails && self.row(stage, at).state == State::Up;
-        if is_up && is_stalled != stage.engine.failing_since(row.path).is_some() {
+        let state = self.row(stage, at).state;
+        let is_up = !fails && state == State::Up;
+        let is_news = if is_stalled {
+            !self.services[at].has_failed_check
+        } else {
+            stage.engine.failing_since(row.path).is_some()
+        };
+        if is_up && is_news {
+            self.services[at].has_failed_check = is_stalled;
             self.play(stage, at, if is_stalled { " check fails" } else { " check passes" });
         }
-        self.services[at].works = is_up && !is_stalled;
+        self.services[at].works = is_up && !is_stalled || state == State::Done && self.services[at].is_up;
+    }
+
+    /// Asks for a run of a job every half minute. The job works in the second of a run.
+    fn run_job(&mut self, stage: &mut ScriptRunner, at: usize, second: u64) {
+        self.services[at].works = false;
+        if second.is_multiple_of(30) {
+            self.play(stage, at, " due");
+            if self.row(stage, at).state == State::Up {
+                self.services[at].works = true;
+                self.exit(stage, at, 0);
+            }
+        }
     }
 
     fn all_work(&self, services: &[usize]) -> bool {
@@ -147,20 +297,25 @@ impl World {
         let mut longest = 0;
         for second in 1..1200 {
             stage.input(&format!("at {}", second * 1000));
-            if second > 1 && self.random.chance(2) {
+            self.observe(&mut stage, "");
+            if second > BOOTED && self.random.chance(2) {
                 self.disturb(&mut stage);
             }
             if self.random.below(400) == 0 {
-                self.log += "a new daemon takes over\n";
                 stage = stage.succeed(&self.tree);
+                self.observe(&mut stage, "a new daemon takes over");
             }
 
             for at in 0..self.services.len() {
-                self.run_process(&mut stage, at);
+                match self.services[at].kind {
+                    Kind::Job => self.run_job(&mut stage, at, second),
+                    _ => self.run_process(&mut stage, at),
+                }
 
                 let service = &self.services[at];
                 let works_in_a_loop = service.fault.is_none() && self.all_work(&service.needs);
-                if service.works || !works_in_a_loop || !self.all_work(&service.named) {
+                let awaited = [&service.named, &service.inherited, &service.predecessors];
+                if service.works || !works_in_a_loop || !awaited.iter().all(|it| self.all_work(it)) {
                     self.services[at].last_fine = second;
                 }
 

@@ -1,0 +1,196 @@
+//! A child waits for its own `after` and for that of every supervisor above it.
+
+use crate::play::ScriptRunner;
+use woodward_engine::adopt::SavedState;
+use woodward_engine::view::{Row, State};
+
+const RULES: &str = "intensity=9 period=600 initial_start=retry contains_failures";
+const STOP: &str = "lock: stop, lock exit 0";
+const START: &str = "lock: start, lock ready";
+
+/// Returns a group behind an interlock, once in each order.
+fn trees(group_keys: &str, driver_keys: &str) -> [String; 2] {
+    [("", ""), ("order=dependencies", "after=driver")].map(|(order, after)| {
+        format!(
+            "supervisor t order=dependencies {RULES}
+             worker t/lock probe
+             worker t/bus
+             supervisor t/g after=lock,bus strategy=rest_for_one {order} {group_keys} {RULES}
+             worker t/g/job oneshot job restart=transient
+             worker t/g/driver probe {driver_keys}
+             worker t/g/homing oneshot restart=transient {after}"
+        )
+    })
+}
+
+/// Plays the steps, and returns the workers that were started.
+fn starts(stage: &mut ScriptRunner, steps: &str) -> String {
+    steps.split(", ").for_each(|step| stage.input(step));
+    let output = stage.take_output();
+    output.split(", ").filter_map(|it| it.strip_prefix("start ")).collect::<Vec<_>>().join(" ")
+}
+
+fn booted(tree: &str) -> ScriptRunner {
+    let mut stage = ScriptRunner::new(tree);
+    starts(&mut stage, "boot, lock ready, g/driver ready, g/homing exit 0, at 20000");
+    stage
+}
+
+fn row(stage: &ScriptRunner, name: &str) -> Row {
+    stage.engine.find(&format!("t/{name}")).and_then(|id| stage.engine.row(id)).expect("a planned child")
+}
+
+#[test]
+fn no_member_starts_while_a_dependency_of_its_group_is_down() {
+    let outages = [(STOP, START), ("lock exit 1", "lock ready"), ("lock check fails", "lock check passes")];
+    let occasions = [
+        ("at 20000", "g/driver exit 1", "g/driver"),
+        ("at 20000", "at 200000, g/driver exit 1", "g/driver"),
+        ("g/driver exit 1, at 25000", "g/driver ready", "g/homing"),
+        ("g/driver exit 1, g/driver exit 1, at 25000", "at 90000", "g/driver"),
+        ("g/driver: hold, g/driver exit 1", "g/driver: release", "g/driver"),
+    ];
+
+    for tree in trees("", "limit=1,600,park,60000") {
+        for (outage, end) in outages {
+            for (before, during, waiting) in occasions {
+                for daemon_dies in [false, true] {
+                    let case = format!("{before}, {outage}, {during} in\n{tree}");
+                    let mut stage = booted(&tree);
+                    starts(&mut stage, &format!("{before}, {outage}"));
+                    assert_eq!(starts(&mut stage, during), "", "{case}");
+                    if daemon_dies {
+                        stage = stage.succeed(&tree);
+                    }
+
+                    assert_eq!(starts(&mut stage, "at 900000, g/job due"), "", "{case}");
+                    assert_eq!(row(&stage, waiting).waits_for, stage.engine.find("t/lock"), "{case}");
+                    assert_eq!(starts(&mut stage, end).replace("lock ", ""), waiting, "{case}");
+                    assert_eq!(starts(&mut stage, "g/job due"), "g/job", "{case}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn with_otp_semantics_a_member_ignores_the_dependencies_of_its_group() {
+    for tree in trees("", "") {
+        let mut stage = booted(&tree.replace("contains_failures", ""));
+        starts(&mut stage, STOP);
+        assert_eq!(starts(&mut stage, "g/driver exit 1, g/job due"), "g/driver g/job");
+    }
+}
+
+#[test]
+fn an_operator_can_start_or_restart_a_member_by_name() {
+    for tree in trees("", "") {
+        let mut stage = booted(&tree);
+        starts(&mut stage, STOP);
+        assert_eq!(
+            starts(&mut stage, "g/driver: restart, g/driver exit 0, g/driver ready"),
+            "g/driver g/homing"
+        );
+        assert_eq!(starts(&mut stage, "g/homing exit 0, g/driver exit 1"), "");
+        assert_eq!(starts(&mut stage, "g/driver: start, g/driver ready"), "g/driver");
+        assert_eq!(starts(&mut stage, START), "lock g/homing");
+    }
+}
+
+#[test]
+fn the_start_of_a_whole_tree_keeps_the_order() {
+    for tree in trees("", "") {
+        let mut stage = booted(&tree);
+        starts(&mut stage, &format!("g/driver: stop, g/driver exit 0, {STOP}"));
+        assert_eq!(starts(&mut stage, "t: start"), "lock");
+        assert_eq!(starts(&mut stage, "lock ready"), "g/driver");
+    }
+}
+
+#[test]
+fn a_group_that_returns_without_a_stopped_sibling_starts_its_members() {
+    for tree in trees("restart_with=bus", "") {
+        let mut stage = booted(&tree);
+        starts(&mut stage, STOP);
+        assert_eq!(
+            starts(&mut stage, "bus exit 1, g/driver exit 0, g/driver ready"),
+            "bus g/driver g/homing"
+        );
+        assert_eq!(starts(&mut stage, "g/homing exit 0, g/driver exit 1, at 900000"), "");
+    }
+}
+
+#[test]
+fn a_member_of_a_following_group_starts_once_when_the_dependency_is_back() {
+    for tree in trees("restart_with=lock", "") {
+        let mut stage = booted(&tree);
+        assert_eq!(starts(&mut stage, "lock exit 1, g/driver exit 1, at 900000"), "lock");
+        assert_eq!(starts(&mut stage, "lock ready"), "g/driver");
+    }
+}
+
+#[test]
+fn a_hung_member_that_has_worked_beside_an_unhealthy_dependency_is_restarted() {
+    for tree in trees("", "") {
+        let mut stage = booted(&tree);
+        starts(&mut stage, "lock check fails, at 90000");
+        assert_eq!(starts(&mut stage, "g/driver sick, g/driver exit 0, g/driver ready"), "g/driver g/homing");
+    }
+}
+
+#[test]
+fn a_group_is_not_ready_while_its_first_start_is_held_back() {
+    for tree in trees("", "") {
+        let mut stage = ScriptRunner::new(&tree);
+        starts(&mut stage, &format!("boot, lock ready, {STOP}, g/driver ready"));
+        assert_eq!(row(&stage, "g").state, State::Starting);
+
+        starts(&mut stage, &format!("{START}, g/homing exit 0"));
+        assert_eq!(row(&stage, "g").state, State::Up);
+    }
+}
+
+#[test]
+fn a_try_that_release_0_7_has_planned_becomes_a_wait() {
+    for tree in trees("", "") {
+        let mut old = booted(&tree);
+        starts(&mut old, &format!("{STOP}, g/driver exit 1"));
+
+        let mut stage = ScriptRunner::new(&tree);
+        (stage.now, stage.saved) = (old.now, old.engine.save());
+        for saved in &mut stage.saved.paths {
+            let Some(child) = &mut saved.child else { continue };
+            child.starts = false;
+            if saved.path == "t/g/driver" {
+                child.state = SavedState::Pending { until: None };
+            }
+        }
+
+        assert_eq!(starts(&mut stage, "found bus=ready, at 900000"), "");
+        assert_eq!(starts(&mut stage, &format!("{START}, g/driver ready")), "lock g/driver g/homing");
+    }
+}
+
+#[test]
+fn a_one_shot_that_is_due_again_has_not_finished() {
+    let group = format!("supervisor t/g after=tune {RULES}\nworker t/g/w");
+    for (client, name) in [("worker t/w after=tune", "w"), (&group, "g/w")] {
+        let mut stage = ScriptRunner::new(&format!(
+            "supervisor t order=dependencies {RULES}
+             worker t/ioc probe
+             worker t/restore oneshot restart=transient after=ioc restart_with=ioc
+             worker t/tune oneshot restart=transient after=restore restart_with=restore
+             worker t/job oneshot job restart=transient after=tune
+             {client}"
+        ));
+        starts(&mut stage, "boot, ioc ready, restore exit 0, tune exit 0, at 20000");
+
+        assert_eq!(starts(&mut stage, &format!("ioc exit 1, {name} exit 1, at 900000, job due")), "ioc");
+        assert_eq!(row(&stage, name).waits_for, stage.engine.find("t/ioc"));
+        assert_eq!(
+            starts(&mut stage, "ioc ready, restore exit 0, tune exit 1, at 990000"),
+            "restore tune tune"
+        );
+        assert_eq!(starts(&mut stage, "tune exit 0"), name);
+    }
+}
