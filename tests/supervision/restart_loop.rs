@@ -152,10 +152,18 @@ exit 1"#;
         crash_both_and_expect_them_back(bed);
     }
 
-    #[test]
-    fn a_hung_client_is_restarted_while_an_unused_ioc_is_stopped() {
-        let bed = site("never", "health = { exec = 'test ! -e client.hang', every = '2s', timeout = '1m' }");
-        bed.client_ok(&["stop", "vacuum"]);
+    fn wait_for_a_minute_of_checks(bed: &Bed) {
+        let before = bed.read("checks").len();
+        bed.wait_within(long_timeout(), "over a minute", |bed| bed.read("checks").len() > before + 35);
+    }
+
+    fn checked_site(failing: &str) -> Bed {
+        let probe = format!("['sh', '-c', 'echo >>checks; test ! -e {failing}']");
+        site("never", &format!("health = {{ exec = {probe}, every = '2s', timeout = '1m' }}"))
+    }
+
+    fn hang_after_a_minute_and_expect_a_restart(bed: Bed) {
+        wait_for_a_minute_of_checks(&bed);
         bed.write("client.hang", "");
 
         wait_for_starts(&bed, "client", 2);
@@ -164,7 +172,28 @@ exit 1"#;
         bed.stop();
     }
 
-    fn expect_silent_attempts(bed: Bed) {
+    #[test]
+    fn a_hung_client_is_restarted_while_an_unused_ioc_is_stopped() {
+        let bed = checked_site("client.hang");
+        bed.client_ok(&["stop", "vacuum"]);
+        hang_after_a_minute_and_expect_a_restart(bed);
+    }
+
+    #[test]
+    fn a_hung_client_is_restarted_while_an_unused_ioc_keeps_coming_up_for_a_moment() {
+        let bed = checked_site("client.hang");
+        bed.write(
+            "tree.toml",
+            &bed.read("tree.toml").replace("test ! -e broken && echo ready", "echo ready; sleep 1"),
+        );
+        bed.client_ok(&["apply"]);
+        bed.write("broken", "");
+        hang_after_a_minute_and_expect_a_restart(bed);
+    }
+
+    #[test]
+    fn a_client_that_exits_without_a_stopped_ioc_is_tried_in_silence() {
+        let bed = site("gone", "");
         bed.client_ok(&["stop", "vacuum"]);
         (2..=5).for_each(|count| wait_for_starts(&bed, "client", count));
         assert_eq!(bed.row("t/client")["limit"]["used"], 0);
@@ -177,16 +206,17 @@ exit 1"#;
     }
 
     #[test]
-    fn a_client_that_exits_without_a_stopped_ioc_is_tried_in_silence() {
-        expect_silent_attempts(site("gone", ""));
-    }
+    fn a_client_that_is_unhealthy_without_a_stopped_ioc_is_restarted_only_when_that_is_back() {
+        let bed = checked_site("gone");
+        let client = bed.pid("t/client");
+        bed.client_ok(&["stop", "vacuum"]);
+        wait_for_a_minute_of_checks(&bed);
+        assert_eq!(bed.pid("t/client"), client);
+        assert!(messages(&bed).is_empty(), "{}", bed.read("messages"));
 
-    #[test]
-    fn a_client_that_is_unhealthy_without_a_stopped_ioc_is_tried_in_silence() {
-        expect_silent_attempts(site(
-            "never",
-            "health = { exec = 'test ! -e gone', every = '2s', timeout = '1m' }",
-        ));
+        bed.client_ok(&["start", "vacuum"]);
+        wait_for_starts(&bed, "client", 2);
+        bed.stop();
     }
 
     #[test]

@@ -279,10 +279,21 @@ impl HealthMonitor {
         let running: Vec<(PathId, bool)> =
             failing.into_iter().filter(|(id, _)| !self.down.contains_key(id)).collect();
         let is_unhealthy = running.iter().any(|&(id, _)| !is_held(engine, id));
-        let blocks_start = down.iter().any(|&(_, is_direct)| is_direct);
+        let would_wait = engine.waits_for(watched.path).is_some_and(|id| running.iter().all(|it| it.0 != id));
+        // Failed starts that are counted would make a supervisor give up during the outage.
+        let would_count =
+            down.iter().any(|&(_, is_direct)| is_direct) && !engine.is_retried_uncounted(watched.path);
         down.extend(running);
-        let since =
-            |id: PathId| self.down.get(&id).map_or(self.failing.get(&id).copied(), |at| *at).unwrap_or(now);
+
+        let since = |id: PathId| match self.down.get(&id) {
+            // Each short run of a crash loop would otherwise begin a new outage.
+            Some(&Some(latest)) => match engine.down_since(id) {
+                Some(first) if watched.watch.has_kept_passing_after(first) => first.min(latest),
+                _ => latest,
+            },
+            Some(None) => now,
+            None => self.failing.get(&id).copied().unwrap_or(now),
+        };
 
         // Paths that are parked or stopped outlast those that are being restarted.
         let lasts =
@@ -291,7 +302,7 @@ impl HealthMonitor {
 
         let outage = DependencyOutage {
             since: down.iter().map(|&(id, _)| since(id)).max()?,
-            blocks_start: blocks_start && !engine.is_retried_uncounted(watched.path),
+            blocks_start: would_wait || would_count,
             is_unhealthy,
         };
         Some((outage, cause))
@@ -501,11 +512,7 @@ impl HealthMonitor {
                 WatchAction::Suspended => {
                     let whom = down.map(|id| engine.path(id)).unwrap_or_default();
                     watched.health_record.change(|health| health.waits_for = Some(whom.clone()));
-                    let text = if watched.is_retried(engine) {
-                        format!("failed health checks restart it only once a minute while {whom} is down")
-                    } else {
-                        format!("failed health checks do not restart it while {whom} is down")
-                    };
+                    let text = format!("failed health checks do not restart it while {whom} is down");
                     watched.waited_for = whom;
                     outcomes.push(Outcome::Fact("suspended", text));
                 }
@@ -537,7 +544,6 @@ impl HealthMonitor {
 
         if watched.watch.is_suspended() && watched.watch.running_check().is_none() {
             self.excusing.extend(down);
-            outcomes.extend(watched.overdue_restart(engine));
         }
 
         if watched.health_record.failing() > 0 && is_held(engine, watched.path) {
@@ -568,19 +574,6 @@ impl Watched {
     /// Returns whether a dependency or a hold excuses its failed checks.
     pub(in crate::runtime) fn is_excused(&self, engine: &Engine) -> bool {
         self.watch.is_suspended() || is_held(engine, self.path)
-    }
-
-    /// Ends the delay of a restart that only inferred dependencies withhold. The engine must agree that they
-    /// are to blame, because counted restarts would make a supervisor give up during their outage.
-    fn overdue_restart(&self, engine: &Engine) -> Option<Outcome> {
-        let why = self.watch.overdue_verdict()?;
-        let verdict = || Outcome::Unhealthy(hide(&self.secrets, &describe_failure(&self.health, why)));
-
-        self.is_retried(engine).then(verdict)
-    }
-
-    fn is_retried(&self, engine: &Engine) -> bool {
-        !self.plan.probing().reports_only && engine.is_retried_uncounted(self.path)
     }
 
     /// Returns whether the health check is a watchdog.

@@ -8,8 +8,7 @@ use woodward_engine::Time;
 
 /// A service may need this long to notice that its dependency is gone.
 const NOTICED_WITHIN: Duration = Duration::from_secs(1);
-/// A service that works for this long without a dependency does not need it. An inferred dependency withholds a
-/// restart for no longer.
+/// A service that works for this long without a dependency does not need it.
 pub(super) const INDEPENDENT_AFTER: Duration = Duration::from_secs(60);
 
 /// The dependencies of a service that are down.
@@ -17,7 +16,7 @@ pub(super) const INDEPENDENT_AFTER: Duration = Duration::from_secs(60);
 pub(crate) struct DependencyOutage {
     /// When the last of them went down.
     pub(crate) since: Time,
-    /// Whether a restart of the service would have to wait for one of them.
+    /// Whether a restart of the service would have to wait for one of them, or would be counted.
     pub(crate) blocks_start: bool,
     /// Whether one of them fails its health check without a hold. It may still work in part, and its own
     /// problem announces it.

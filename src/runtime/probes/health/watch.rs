@@ -18,7 +18,7 @@
 //!   normal interval, because its purpose is to give an overloaded host time.
 //! * A check that fails while a dependency is down *suspends* the restart, unless the service does not need
 //!   that dependency. [`super::outage`] decides that, and whether the failure counts at all. The suspension
-//!   and the resumption are each recorded once. A verdict that has been withheld for a minute is *overdue*.
+//!   and the resumption are each recorded once.
 //! * [Rechecks](super::recheck) look for a recovery between the regular checks.
 //! * While it is not known whether a dependency passes its own checks, the verdict is deferred. Otherwise one
 //!   hung service would get all its dependents restarted.
@@ -78,16 +78,8 @@ pub(crate) struct Watch {
     recheck: Option<Recheck>,
     /// While a recheck runs, when the next regular check is due. It takes that check's place if it lasts so long.
     displaced: Option<Time>,
-    failures: Option<Box<Failures>>,
-}
-
-/// The checks that have failed since the last success, whether or not a dependency excuses them.
-struct Failures {
-    first: Time,
-    last: Time,
-    /// The number of regular checks among them, and the reason of the latest of those.
-    count: u32,
-    why: String,
+    /// When the latest unbroken series of successful checks began.
+    passing_since: Option<Time>,
 }
 
 /// What the watch is waiting for.
@@ -174,7 +166,7 @@ impl Watch {
             checked_from: from,
             recheck: watchdog.is_none().then(|| Recheck::between(earliest, due)),
             displaced: None,
-            failures: None,
+            passing_since: None,
         }
     }
 
@@ -190,13 +182,10 @@ impl Watch {
         }
     }
 
-    /// Returns why the service is unhealthy, if a dependency has withheld that verdict for as long as an
-    /// inferred one may.
-    pub(crate) fn overdue_verdict(&self) -> Option<&str> {
-        let failures = self.failures.as_ref()?;
-        let has_lasted = failures.last.since(failures.first) >= INDEPENDENT_AFTER;
-
-        (self.suspended && has_lasted && failures.count >= self.misses).then_some(failures.why.as_str())
+    /// Returns whether the service has passed every check for [`INDEPENDENT_AFTER`], all of it after `time`.
+    pub(super) fn has_kept_passing_after(&self, time: Time) -> bool {
+        let series = self.passing_since.zip(self.evidence.worked);
+        series.is_some_and(|(first, last)| last >= first.max(time) + INDEPENDENT_AFTER)
     }
 
     /// Sets when the service became ready, which may have been under an earlier daemon.
@@ -334,7 +323,7 @@ impl Watch {
     pub(crate) fn skip(&mut self, now: Time) {
         (self.missed, self.grace_used, self.timed_out, self.last_success) = (0, false, None, now);
         self.forget_episode();
-        (self.recheck, self.failures) = (None, None);
+        self.recheck = None;
         self.checked_from = now;
         self.state =
             State::Waiting(self.watchdog.map_or_else(|| self.next_check_time(now), |time| now + time));
@@ -426,9 +415,13 @@ impl Watch {
 
     /// Counts a check which shows that the service was working at `worked`.
     fn count_success(&mut self, worked: Time, moment: &StepContext<'_>) -> Vec<WatchAction> {
+        // A recheck is planned from the start, and from any failure, until a check succeeds.
+        if self.recheck.is_some() || self.passing_since.is_none() {
+            self.passing_since = Some(worked);
+        }
         (self.missed, self.grace_used, self.last_success) = (0, false, moment.now);
         self.timed_out = None;
-        (self.recheck, self.failures) = (None, None);
+        self.recheck = None;
         self.evidence.worked = Some(worked);
         self.forget_episode();
 
@@ -477,16 +470,7 @@ impl Watch {
 
     /// Plans the recheck of a service that still fails at `now`.
     fn plan_recheck(&mut self, now: Time) {
-        let mut recheck = Recheck::following(self.recheck, now);
-
-        if let Some(failures) = &mut self.failures {
-            failures.last = now;
-            let overdue = failures.first + INDEPENDENT_AFTER;
-            if self.suspended && now < overdue {
-                recheck.due = recheck.due.min(overdue);
-            }
-        }
-        self.recheck = Some(recheck);
+        self.recheck = Some(Recheck::following(self.recheck, now));
     }
 
     fn excuse(&mut self) -> Vec<WatchAction> {
@@ -495,10 +479,6 @@ impl Watch {
     }
 
     fn count_miss(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
-        let (first, count) = self.failures.as_ref().map_or((moment.now, 0), |it| (it.first, it.count));
-        let count = count.saturating_add(1);
-        self.failures = Some(Box::new(Failures { first, last: moment.now, count, why: why.clone() }));
-
         match self.evidence.blame(moment.dependency_down) {
             Blame::Dependency => return self.excuse(),
             Blame::Unclear => {
@@ -956,20 +936,17 @@ mod tests {
     }
 
     #[test]
-    fn a_withheld_verdict_is_overdue_after_a_minute_at_any_interval() {
-        let watchdog =
-            |seconds| Watch::new(&health(Check::Watchdog(Duration::from_secs(seconds))), 0, Time(0));
-        let down = |moment: &mut StepContext<'_>| moment.dependency_down = down_since(0);
-
-        for (mut watch, expected) in [(tcp(), 70), (hourly(1), 3660), (watchdog(7), 72), (watchdog(600), 665)]
-        {
-            let overdue = (0..100).find_map(|_| {
-                let now = watch.next_due();
-                round(&mut watch, true, down);
-                watch.overdue_verdict().map(|_| now.0 / 1000)
-            });
-            assert_eq!(overdue, Some(expected));
+    fn only_an_unbroken_minute_of_successes_shows_that_a_crash_loop_does_not_matter() {
+        let mut watch = tcp();
+        while watch.next_due() < Time(100_000) {
+            round(&mut watch, false, |_| {});
         }
+        round(&mut watch, true, |_| {});
+        assert!(watch.has_kept_passing_after(Time(0)));
+        assert!(!watch.has_kept_passing_after(Time(50_000)));
+
+        round(&mut watch, false, |_| {});
+        assert!(!watch.has_kept_passing_after(Time(0)));
     }
 
     #[test]
