@@ -119,8 +119,19 @@ const PLANNED: &[Planned] = &[
     Planned {
         name: "late-blame",
         weight: Weight::Common,
-        means: "the first crash within 10 minutes after the restart of a dependency is not counted, even if a signal has caused it; an indirect dependency that is down can excuse failed health checks for more than a minute",
+        means: "the first crash within 10 minutes after the restart of a dependency is not counted, even if a signal has caused it; a running dependency that fails its health check holds back no start",
         paths: |plan| with_child(plan, |child| !child.after.is_empty()),
+    },
+    Planned {
+        name: "weaker-after",
+        weight: Weight::Notable,
+        means: "the `after` of a running supervisor, or a one-shot that is due to run again, delays a restart by at most a minute; woodward would wait, so use --mode supervised if that matters",
+        paths: |plan| {
+            with_child(plan, |child| match &child.kind {
+                Kind::Supervisor(below) => below.contains_failures && !child.after.is_empty(),
+                Kind::Worker(worker) => worker.oneshot && !child.restart_with().is_empty(),
+            })
+        },
     },
     Planned {
         name: "follower-rules",

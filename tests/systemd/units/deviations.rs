@@ -64,6 +64,7 @@ fn every_deviation_has_a_row_and_a_test() {
         "hook-rules",
         "sockets-while-down",
         "late-blame",
+        "weaker-after",
         "follower-rules",
         "apply-restarts-temporary",
         "working-directory",

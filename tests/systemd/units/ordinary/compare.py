@@ -133,6 +133,7 @@ class Comparison:
                 if native == woodward and all(self.outcome(side, is_exact) == native for side in self.sides):
                     return
                 self.check_trial(states)
+                self.check_group_waits(states)
 
             if time.monotonic() > deadline:
                 keys = [key for key in native if native[key] != woodward.get(key)]
@@ -151,6 +152,13 @@ class Comparison:
         for victim in self.tried:
             if self.states.get(victim.path) == "parked" and victim.parent and victim.parent.keys["strategy"] != "one_for_one":
                 raise Deviated("parking-restarts-the-group")
+
+    def check_group_waits(self, native: dict[str, str]) -> None:
+        """Ends the comparison if only the units have started a member while a dependency of its group is down."""
+        for group in self.root.children:
+            is_held_back = any(self.states.get(f"{self.root.id}/{it}") != "up" for it in group.keys.get("after", []))
+            if is_held_back and any(native.get(it.path) == "up" != self.states.get(it.path) for it in group.children):
+                raise Deviated("weaker-after")
 
     def wait(self, what: str, condition: Callable[[Side], bool]) -> None:
         deadline = time.monotonic() + TIMEOUT
