@@ -14,6 +14,7 @@ mod console;
 mod containment;
 mod credentials;
 mod cut_work;
+mod declared;
 mod deploy;
 mod deploy_interrupted;
 pub mod devices;

@@ -25,9 +25,10 @@ use crate::runtime::worker::StartError;
 use crate::util::hash::FastMap;
 use crate::util::sort::StableSort;
 
-/// The signals that point to a bug in the program, and not to a lost connection.
-const BUG_SIGNALS: [i32; 7] =
-    [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGABRT, libc::SIGSYS, libc::SIGTRAP];
+/// The signals that point to a bug in the program, and not to a lost connection. SIGABRT is not among them,
+/// because a C++ client that does not catch the error of a lost connection aborts.
+const BUG_SIGNALS: [i32; 6] =
+    [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGSYS, libc::SIGTRAP];
 
 /// The details of each path's record that are derived from facts.
 #[derive(Default)]

@@ -263,6 +263,7 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
         EventKind::Released => "was released",
         EventKind::StoppedByHand => "was stopped",
         EventKind::TreeEnded => "ended",
+        EventKind::DependencyDown if last.marks().down_dependency.is_some() => "is down",
         EventKind::DependencyDown => "exited",
         _ => return format!("last reported: {}", last.text),
     }

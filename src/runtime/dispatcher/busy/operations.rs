@@ -122,7 +122,14 @@ impl Dispatcher {
     /// Runs one step of a wait, and returns whether the operation may begin.
     fn may_proceed(&mut self, planned: &mut Planned, now: Time) -> bool {
         match planned.interruption.operation {
-            Operation::Recycle(generation) if self.engine.waits_for_pool(now, Gen(generation)) => {
+            Operation::Recycle(generation)
+                if self.engine.waits_for_pool(now, Gen(generation))
+                    || self
+                        .engine
+                        .path_of(Gen(generation))
+                        .and_then(|id| self.engine.waits_for(id))
+                        .is_some() =>
+            {
                 planned.protected.clear();
                 self.busy.wake_at(now + POOL_RECHECK);
                 return false;
