@@ -341,6 +341,9 @@ impl Keeper {
 
             let bit = 1 << (signal - 1);
             self.daemon.pending_signals |= bit;
+            let is_from_daemon =
+                matches!(self.daemon.state, DaemonState::Alive { pid, .. } if pid == info.ssi_pid as i32);
+            self.shutdown.is_by_command |= is_from_daemon && STOP_SIGNALS & bit != 0;
             if STOP_SIGNALS & bit != 0 && self.shutdown.stage == ShutdownStage::NotRequested {
                 self.shutdown.stage = ShutdownStage::Forwarded { silent: 0, deaths: 0 };
                 self.shutdown.next_tick = Some(now + SECOND);

@@ -114,8 +114,9 @@ pub(crate) fn any_left() -> bool {
     }
 }
 
-/// As PID 1, waits briefly for the processes that have entered the container, as with `docker exec`. Such a
-/// process may have requested the shutdown, and must be able to report the result.
+/// As PID 1, waits briefly for the processes that have entered the container, as with `docker exec`. After a
+/// shutdown command, one of them must be able to report the result. No other exit waits, because an open shell
+/// would use up the time that the container has to stop.
 pub(crate) fn await_entered() {
     let until = sys::now() + ENTERED_TIMEOUT;
     // A parent in another PID namespace has the PID 0.

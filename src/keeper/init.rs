@@ -163,8 +163,10 @@ fn supervise_with(command: Command, tree: Option<Tree>, may_start: &dyn Fn() -> 
 
 /// Cleans up before an init exits: sends SIGTERM to all remaining processes, and SIGKILL after five seconds.
 /// Returns `code`.
-pub(crate) fn terminate_remaining(code: u8) -> u8 {
-    descendants::await_entered();
+pub(crate) fn terminate_remaining(code: u8, is_by_command: bool) -> u8 {
+    if is_by_command {
+        descendants::await_entered();
+    }
 
     let command = Command {
         arguments: Vec::new(),
@@ -184,9 +186,11 @@ pub(crate) fn terminate_remaining(code: u8) -> u8 {
 ///
 /// The exit of PID 1 kills them. supervisord notices that a program has exited only up to a second later, and a
 /// stop handler behind a shell may depend on that time, so PID 1 waits for them that long.
-pub(crate) fn leave_remaining(code: u8) -> u8 {
+pub(crate) fn leave_remaining(code: u8, is_by_command: bool) -> u8 {
     let until = sys::now() + 1_000_000_000;
-    descendants::await_entered();
+    if is_by_command {
+        descendants::await_entered();
+    }
 
     // SAFETY: the status pointer may be null.
     let has_children = || unsafe { libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) } >= 0;
@@ -292,7 +296,7 @@ impl Init {
     /// Sends SIGTERM to the remaining processes, except those that already received it together with the
     /// command.
     fn terminate_leftovers(&mut self, code: u8) {
-        if self.tree.is_some() {
+        if self.tree.as_ref().is_some_and(|tree| tree.was_shut_down) {
             descendants::await_entered();
         }
         if self.command.reach != Reach::Process {

@@ -127,6 +127,8 @@ pub(crate) struct Shutdown {
     pub stage: ShutdownStage,
     /// When [`Keeper::shutdown_tick`] runs next.
     pub next_tick: Option<u64>,
+    /// Whether the daemon has sent a stop signal, as it does for a shutdown command.
+    pub is_by_command: bool,
 }
 
 /// Bookkeeping for orphaned processes that were reparented to the keeper.
@@ -347,7 +349,7 @@ impl Keeper {
             reaped_pidfds: Vec::new(),
             start_count: 0,
             daemon,
-            shutdown: Shutdown { stage: ShutdownStage::NotRequested, next_tick: None },
+            shutdown: Shutdown { stage: ShutdownStage::NotRequested, next_tick: None, is_by_command: false },
             orphans: Orphans::default(),
             held: HeldDescriptors::default(),
             logs,

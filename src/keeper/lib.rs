@@ -177,11 +177,12 @@ fn run_keeper(config: &Config, lock: File, handed: Option<Handover>) -> u8 {
         Ok(mut keeper) => {
             let code = keeper.run();
             let spares_leftovers = keeper.daemon.spares_leftovers;
+            let is_by_command = keeper.shutdown.is_by_command;
             drop(keeper);
 
             match (config.init, spares_leftovers) {
-                (true, false) => init::terminate_remaining(code),
-                (true, true) => init::leave_remaining(code),
+                (true, false) => init::terminate_remaining(code, is_by_command),
+                (true, true) => init::leave_remaining(code, is_by_command),
                 (false, _) => code,
             }
         }

@@ -26,6 +26,8 @@ pub(super) struct Tree {
     deadline: Option<u64>,
     /// The exit code of a tree that has failed by itself.
     failure: Option<u8>,
+    /// Whether the tree has exited cleanly without a signal from the init, as it does after a shutdown command.
+    pub(super) was_shut_down: bool,
     /// The result of [`oom_kills`] at the start.
     oom_kills: Option<u64>,
     /// Whether the command's process has finished waiting for the tree, and runs the command.
@@ -54,6 +56,7 @@ pub fn supervise_beside(command: Command, config: Config, await_tree: &dyn Fn() 
         is_stopping: false,
         deadline: None,
         failure: None,
+        was_shut_down: false,
         oom_kills: oom_kills(),
         has_begun,
     };
@@ -194,6 +197,7 @@ impl Init {
             State::StoppingTree { code } => self.terminate_leftovers(code),
             State::Running if !tree.is_stopping => {
                 tree.failure = (code != 0).then_some(code);
+                tree.was_shut_down = code == 0;
                 self.forward_signal(libc::SIGTERM);
                 self.begin_grace();
             }
