@@ -1,6 +1,6 @@
 //! The actions of `supervisorctl` that change the set of groups or the daemon.
 
-use super::connection::{Configured, Connection, Process};
+use super::connection::{Configured, Connection, Process, SupervisorctlCommand};
 use super::print_line;
 use crate::control::message::Problem;
 use crate::control::processes::{full_name, is_running};
@@ -9,6 +9,10 @@ use crate::util::sort::StableSort;
 
 fn is_in_use(all: &[Process], group: &str) -> bool {
     all.iter().any(|process| process.group == group)
+}
+
+fn is_active(process: &Process, group: &str) -> bool {
+    process.group == group && (is_running(&process.state) || process.state == "STOPPING")
 }
 
 pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, Problem> {
@@ -38,6 +42,7 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Prob
         }
 
         if word != "available" {
+            stop_group(connection, name)?;
             connection.change("remove", Some(name))?;
             print_line(format_args!("{name}: stopped"));
         }
@@ -53,6 +58,15 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Prob
         print_line(format_args!("{name}: {done} process group"));
     }
     Ok(code)
+}
+
+/// Stops a group before it is removed, so that other clients can see and signal its processes until they exit.
+fn stop_group(connection: &Connection, name: &str) -> Result<(), Problem> {
+    let all = connection.processes()?;
+    let active: Vec<&Process> = all.iter().filter(|process| is_active(process, name)).collect();
+
+    // The removal deals with a process that this has not stopped.
+    connection.command(SupervisorctlCommand::Stop, &format!("{name}:*"), &active).map(drop)
 }
 
 pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
@@ -77,8 +91,7 @@ pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, Prob
     let all = connection.processes()?;
     let mut code = 0;
     for (at, name) in names.iter().enumerate() {
-        let is_active = |it: &Process| it.group == *name && (is_running(&it.state) || it.state == "STOPPING");
-        if all.iter().any(is_active) {
+        if all.iter().any(|process| is_active(process, name)) {
             print_line(format_args!("ERROR: process/group still running: {name}"));
             code = 1;
         } else if !is_in_use(&all, name) || names[..at].contains(name) {
