@@ -1,5 +1,6 @@
 //! Decides which clients may use the control socket, and for which requests.
 
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use nix::unistd::{Gid, geteuid};
@@ -9,6 +10,7 @@ use super::{ServerConfig, run_blocking};
 use crate::control::message::Problem;
 use crate::control::params::Params;
 use crate::control::rpc::WRONG_PASSWORD;
+use crate::os::channels::peer_groups;
 use crate::plan::accounts;
 use crate::plan::supervisord::Socket;
 use crate::record::Who;
@@ -20,12 +22,24 @@ use crate::util::report::Code;
 pub(in crate::control) struct Access {
     /// The group whose members have all rights on the daemon's own socket.
     group: Option<Gid>,
+    /// Whether the client's process has `group`. A container gets groups that `/etc/group` does not list.
+    has_group: bool,
     supervisorctl: Option<Arc<Socket>>,
 }
 
 impl Access {
     pub(in crate::control) fn of(config: &ServerConfig) -> Access {
-        Access { group: config.group, supervisorctl: config.supervisorctl.clone().map(Arc::new) }
+        Access {
+            group: config.group,
+            has_group: false,
+            supervisorctl: config.supervisorctl.clone().map(Arc::new),
+        }
+    }
+
+    pub(super) fn for_connection(&self, stream: &impl AsFd) -> Access {
+        let has_group =
+            self.group.is_some_and(|group| peer_groups::of(stream.as_fd()).contains(&group.as_raw()));
+        Access { has_group, ..self.clone() }
     }
 
     /// Returns the rights that a client other than root and the daemon's user has without a password. This may
@@ -36,6 +50,7 @@ impl Access {
             Some(socket) => {
                 (!socket.has_password).then(|| Rights::Supervisorctl { tree: socket.tree.clone() })
             }
+            None if self.has_group => Some(Rights::All),
             None => peer.is_allowed(geteuid().as_raw(), self.group).then_some(Rights::All),
         }
     }

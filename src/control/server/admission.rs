@@ -104,7 +104,8 @@ impl Connections {
         let client = stream.peer_cred().ok();
         match take_tickets(stream.as_raw_fd(), client) {
             Some(tickets) => {
-                let examined = examine(stream, client, tickets, self.access.clone(), self.rpc.clone());
+                let access = self.access.for_connection(&stream);
+                let examined = examine(stream, client, tickets, access, self.rpc.clone());
                 self.pending.spawn(boxed(examined));
             }
             None => refuse_excess(stream, client),

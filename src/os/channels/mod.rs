@@ -6,6 +6,7 @@ pub mod held_sockets;
 pub(crate) mod keepalive;
 pub(crate) mod listeners;
 pub mod notify;
+pub(crate) mod peer_groups;
 pub mod pipe;
 mod socket_file;
 pub(crate) mod syslog;
