@@ -38,6 +38,7 @@ use nix::unistd::{AccessFlags, access, geteuid};
 use super::container;
 use crate::safe_path;
 use crate::settings::{self, Settings};
+use crate::util::atomic_file;
 use crate::util::sort::{CollectMap, StableSort};
 
 /// Separates a tree's ID from the number that distinguishes it from the same ID in another container. It
@@ -375,12 +376,11 @@ impl Host {
     /// Creates `dir` if necessary, and checks that it is usable. Root's directory is world-readable, so that
     /// other users can be told who owns a daemon.
     fn prepare_runtime_dir(&self, dir: &Path) -> io::Result<()> {
-        let mode = if self.is_world_readable(dir) { 0o755 } else { 0o700 };
-        if self.named {
-            DirBuilder::new().mode(mode).recursive(true).create(dir)?;
+        if self.named || self.is_world_readable(dir) && dir.parent().is_some_and(Path::is_dir) {
+            atomic_file::create_public_directory(dir)?;
         } else if !dir.is_dir() {
             // Create only the last component, because a missing `$XDG_RUNTIME_DIR` is not ours to create.
-            match DirBuilder::new().mode(mode).create(dir) {
+            match DirBuilder::new().mode(0o700).create(dir) {
                 // Another woodward created it at the same moment. A fallback directory would not be found
                 // again later.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::trees::absolute;
+use crate::util::atomic_file;
 
 const FILE: &str = "left-out.json";
 
@@ -14,7 +15,9 @@ pub(crate) fn save(run: &Path, files: &[PathBuf]) {
 
     // Without the file, the daemon takes its trees for a list that was given on the command line.
     let _ = match serde_json::to_vec(&files) {
-        Ok(json) if !files.is_empty() => fs::write(run.join(FILE), json),
+        Ok(json) if !files.is_empty() => {
+            atomic_file::replace_unsynced(&run.join(FILE), json, atomic_file::PRIVATE)
+        }
         _ => fs::remove_file(run.join(FILE)),
     };
 }

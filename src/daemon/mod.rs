@@ -23,6 +23,7 @@ pub(crate) mod left_out;
 pub(crate) mod lost_state;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
 mod member;
+mod secrets;
 mod signals;
 mod startup;
 mod status;
@@ -100,6 +101,11 @@ pub fn run(args: Args) -> ExitCode {
     let _ = others.thread_block();
     os::own_process::runtime::name_after_program();
     drop_in::choose_settings_files(&args);
+
+    // Other users must reach some of the daemon's directories and cgroups. Services get their umask and their
+    // limits from the keeper, so these changes do not affect them.
+    let inherited = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    crate::import::supervisord::own::note_inherited(inherited.bits());
 
     // If the limit cannot be raised, the daemon works with the current one.
     let _ = woodward_keeper::raise_descriptors();
@@ -180,6 +186,10 @@ async fn supervise(
     let read = settings::load(&args.set);
     if read.as_ref().is_ok_and(|loaded| loaded.settings.format == settings::Format::Json) {
         let _ = MESSAGE_FORMAT.set(crate::record::destinations::console::json_message);
+    }
+
+    if let Err(error) = secrets::resume(os) {
+        print_stderr(format_args!("warning: cannot keep rotated secrets masked across daemons: {error}"));
     }
 
     let InitialTrees { plans, warnings, applied, is_successor, saved } =
@@ -401,6 +411,9 @@ fn listen(args: &Args, group: Option<Gid>) -> Result<UnixListener, Failure> {
         let code = if matches!(e, BindError::Running { .. }) { Code::TryAgain } else { Code::NotPermitted };
         Failure::new(code, e.to_string())
     })?;
+    if group.is_some() {
+        startup::warn_if_unreachable(&args.socket);
+    }
     UnixListener::from_std(listener).map_err(|e| cannot("listen", e))
 }
 
@@ -438,6 +451,13 @@ async fn finish(end: DaemonExit, handle: &runtime::Handle, os: &Os) -> u8 {
         DaemonExit::Replaced(successor) => {
             handle.durable().flush().await;
             handle.record().close().await;
+            if successor.needs_stored_environment
+                && let Err(error) = handle.store_whole_environment()
+            {
+                print_stderr(format_args!(
+                    "warning: cannot pass the environment to the earlier release: {error}"
+                ));
+            }
             background::flush();
             handle.record().save_line_times();
             handle.record().note_upgrade();

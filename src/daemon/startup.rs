@@ -1,6 +1,7 @@
 //! Loads the trees and settings that a daemon starts with. A daemon that follows another one falls back to
 //! saved copies, because running services need supervision even if the files have become invalid.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -68,15 +69,18 @@ pub(super) async fn load_initial_trees(
 ) -> Result<InitialTrees, Failure> {
     named_files::leave_out_own(&args.run, args.history.as_deref());
 
-    let earlier = Applied::kept(&args.run);
+    let mut earlier = Applied::kept(&args.run);
+    if let Some(earlier) = earlier.as_mut().filter(|earlier| running || earlier.is_ours()) {
+        resume_environment(earlier, args);
+    }
     if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
         let (plans, _) = load_applied_trees(applied)?;
         let mut applied = applied.clone();
         if applied.start_command().is_none() {
             applied = applied.started_by(start_command(args, settings));
-            // If saving fails, the next daemon finds out again.
-            let _ = applied.keep();
         }
+        // If saving fails, the next daemon finds out again.
+        let _ = applied.keep();
         return Ok(InitialTrees {
             plans,
             warnings: Vec::new(),
@@ -173,6 +177,18 @@ pub(super) async fn load_initial_trees(
     }
 
     Ok(InitialTrees { plans, warnings, applied, is_successor: running, saved })
+}
+
+/// Gives a run that this daemon continues its environment, and warns about the variables that are lost.
+fn resume_environment(applied: &mut Applied, args: &Args) {
+    let lost = applied.resume_environment(trees::options(&args.trees).environment);
+    if !lost.is_empty() {
+        print_stderr(format_args!(
+            "warning: services that start from now on lack these variables of the previous woodward: {}\n\
+             hint: if a service needs one of them, set it in the tree file and apply that",
+            lost.join(", ")
+        ));
+    }
 }
 
 /// Returns a source that has the tree files that were read with `options`, and that reads the files which their
@@ -320,14 +336,28 @@ pub(super) fn socket_group(settings: &Settings) -> Result<Option<Gid>, Failure> 
     if name.is_empty() {
         return Ok(None);
     }
-    match accounts::group(name) {
-        Ok(Some(group)) => Ok(Some(Gid::from_raw(group))),
-        _ => {
+    // A container's groups often have no names. To chown(2), the highest number means "unchanged".
+    let number = name.parse().ok().filter(|number| *number != u32::MAX);
+    match accounts::group(name).ok().flatten().or(number) {
+        Some(group) => Ok(Some(Gid::from_raw(group))),
+        None => {
             let message = format!(
                 "cannot grant access to group {name} (setting `socket_group`): the group does not exist"
             );
             Err(Failure::new(Code::Config, message))
         }
+    }
+}
+
+/// Warns if a private directory keeps the members of `socket_group` from reaching the socket.
+pub(super) fn warn_if_unreachable(socket: &Path) {
+    let is_private = |directory: &&Path| directory.metadata().is_ok_and(|it| it.mode() & 0o011 == 0);
+    if let Some(directory) = socket.ancestors().skip(1).find(is_private) {
+        print_stderr(format_args!(
+            "warning: `socket_group` has no effect, because only its owner can enter {}\n\
+             hint: put the socket in a directory that the group can enter, by setting WOODWARD_SOCKET for woodward and its clients",
+            directory.display()
+        ));
     }
 }
 

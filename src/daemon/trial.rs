@@ -33,12 +33,17 @@ const READY: &str = "woodward can take over:";
 /// cgroup layout.
 const NEW_CGROUP_LAYOUT: &str = "woodward finds services in groups of their own";
 
+/// Another line before [`READY`]. Releases up to 0.7 omit it, and need the whole environment in the run state.
+const INHERITS_ENVIRONMENT: &str = "woodward inherits the environment of its keeper";
+
 /// A binary that has passed its trial run.
 pub struct Successor {
     /// The open file that was tested, even if its path now names another file.
     pub file: OwnedFd,
     /// Whether the binary expects services in the cgroup layout of the first release.
     pub is_first_release: bool,
+    /// Whether the binary gives services only the variables that are in the run state.
+    pub needs_stored_environment: bool,
 }
 
 /// Runs `woodward trial`, which checks whether this binary could take over.
@@ -53,7 +58,10 @@ pub fn run(args: super::Args) -> ExitCode {
             )
         };
         table.map_err(failed)?;
-        report::print(&format!("{NEW_CGROUP_LAYOUT}\n{READY} {}\n", woodward_keeper::LANGUAGE));
+        report::print(&format!(
+            "{NEW_CGROUP_LAYOUT}\n{INHERITS_ENVIRONMENT}\n{READY} {}\n",
+            woodward_keeper::LANGUAGE
+        ));
         Ok(Code::Done)
     }))
 }
@@ -134,7 +142,8 @@ pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
         Ok(Err(error)) => error.replace(&name.0, &name.1),
         Ok(Ok(Some(ExitStatus::Code(0)))) if output.lines().any(|line| line == ready) => {
             let is_first_release = !output.lines().any(|line| line == NEW_CGROUP_LAYOUT);
-            return Ok(Successor { file: opened.into(), is_first_release });
+            let needs_stored_environment = !output.lines().any(|line| line == INHERITS_ENVIRONMENT);
+            return Ok(Successor { file: opened.into(), is_first_release, needs_stored_environment });
         }
         Ok(Ok(Some(ExitStatus::Code(0)))) => {
             "it is not a woodward binary that can take over from this one".to_owned()

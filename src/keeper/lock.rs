@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Seek, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::adoption::ProcStat;
@@ -12,7 +13,8 @@ pub(crate) const LOCK: &str = "keeper.pid";
 /// Locks a state directory. Returns the lock file, or the PID of the current holder as the inner error.
 pub(crate) fn lock(state: &Path) -> io::Result<Result<std::fs::File, i32>> {
     let mut options = std::fs::File::options();
-    let mut file = options.read(true).write(true).create(true).truncate(false).open(state.join(LOCK))?;
+    let mut file =
+        options.read(true).write(true).create(true).truncate(false).mode(0o600).open(state.join(LOCK))?;
     if let Some(pid) = lock_or_find_holder(&mut file, libc::LOCK_EX)? {
         return Ok(Err(pid));
     }

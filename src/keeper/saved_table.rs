@@ -24,7 +24,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::adoption::{ProcStat, ProcessIdentity};
@@ -194,8 +194,13 @@ impl TableFile {
     /// another PID namespace or an earlier run of this container are discarded.
     pub fn open(state: &Path) -> io::Result<(TableFile, Vec<(usize, SavedEntry)>)> {
         let mut options = File::options();
-        let file =
-            options.read(true).write(true).create(true).truncate(false).open(TableFile::path(state))?;
+        let file = options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(TableFile::path(state))?;
 
         let header = header();
         let mut old = vec![0; header.len()];

@@ -474,6 +474,16 @@ pub fn own_environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().map(move |(name, value)| (text(name), text(value)))
 }
 
+/// Like [`own_environment`], for the variables that another process was started with. There are none if this
+/// process may not read them.
+pub(crate) fn environment_of(pid: i32) -> std::collections::BTreeMap<String, String> {
+    use crate::util::sort::CollectMap;
+
+    let text = crate::util::values::encoding::from_bytes(&woodward_keeper::environment(pid));
+    let pairs = text.split('\0').filter_map(|variable| variable.split_once('='));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map()
+}
+
 /// Returns the PIDs of a generation, for a keeper that takes over from one that was killed. They are found by
 /// cgroup or, without cgroups, by their environment marker. `name` is the name of the keeper's table entry.
 pub fn members(state: &Path, name: &str, generation: u64) -> Vec<i32> {

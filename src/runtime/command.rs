@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
 use crate::plan::KillMode;
 use crate::record::format;
+use crate::util::secrets::collection::hide_output;
 use woodward_engine::Exit;
 
 /// How many bytes from the end of a command's output are kept.
@@ -51,7 +52,7 @@ impl Completed {
         let how = format::exit(to_engine_exit(self.status));
         match self.output.lines().rev().map(str::trim).find(|line| !line.is_empty()) {
             Some(line) => {
-                let line: String = line.chars().filter(|c| !c.is_control()).take(200).collect();
+                let line: String = hide_output(line).chars().filter(|c| !c.is_control()).take(200).collect();
                 format!("{how}: {line}")
             }
             None => how,

@@ -44,7 +44,7 @@ pub(crate) use checks::access::unusable_paths;
 pub(crate) use checks::hints::{describe_foreign_key, suggest_key, why_unnecessary};
 pub use expansion::expand::relative;
 pub(crate) use service::environment::{
-    is_login_variable, is_private as is_private_variable, is_session_variable,
+    is_login_variable, is_private as is_private_variable, is_session_variable, named_secrets, secrets_among,
 };
 pub use service::{resources, sandbox, sockets, unit};
 pub use syntax::files;
@@ -58,7 +58,7 @@ pub(crate) use syntax::written_keys::{ChildKeys, TreeKeys};
 pub(crate) use syntax::written_keys::{ExportedKey, UnprovedKey};
 
 #[cfg(feature = "full")]
-pub(crate) use service::environment::{is_secret_name, secrets_among};
+pub(crate) use service::environment::is_secret_name;
 
 use crate::util::secrets::{hide, names_a_secret};
 use crate::util::sort::CollectMap;
@@ -334,6 +334,9 @@ fn declare_with_overrides(reader: &mut Reader, scope: usize, tree: &Table, optio
     let vars = &mut reader.vars;
     for (name, text) in &options.environment {
         let Some(short) = name.strip_prefix("WOODWARD_VAR_") else { continue };
+        if vars.is_declared(scope, &short.to_lowercase()) {
+            vars.files.note_variable(name);
+        }
         override_variable(vars, scope, tree, (&short.to_lowercase(), text), Origin::Environment, name);
     }
     for (name, text) in &options.vars {

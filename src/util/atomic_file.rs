@@ -76,6 +76,28 @@ pub(crate) fn create_directory(directory: &Path, mode: u32) -> io::Result<()> {
     missing.into_iter().try_for_each(sync_parent)
 }
 
+/// Creates a directory and its missing parents with mode 0755, whatever the umask, and without syncing. Existing
+/// directories keep their modes.
+pub(crate) fn create_public_directory(directory: &Path) -> io::Result<()> {
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
+    let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
+
+    for path in missing.into_iter().rev() {
+        match DirBuilder::new().mode(0o755).create(path) {
+            // Another woodward has created it at the same moment.
+            Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => continue,
+            made => made?,
+        }
+        let made =
+            File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
+        let mode = made.metadata()?.mode();
+        if mode & 0o755 != 0o755 {
+            made.set_permissions(Permissions::from_mode(mode | 0o755))?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns an unused name for a damaged file: `NAME.damaged`, with a number if that is taken.
 pub(crate) fn name_for_damaged(file: &Path) -> PathBuf {
     let mut names = (1..).map(|number| {

@@ -1,7 +1,7 @@
 //! Masks secrets in text that is about to be shown.
 //!
-//! A secret is either *known*, because it came from an environment file or from a variable with a secret
-//! name, or it is recognised by its form:
+//! A secret is either *known*, because it came from an environment file, a credential or a variable with a
+//! secret name, or it is recognised by its form:
 //!
 //! | form | example |
 //! |---|---|
@@ -13,6 +13,11 @@
 //!
 //! Secrets of a recognised form are masked where they are, not wherever the same letters occur. Otherwise the
 //! mask of `postgres://postgres:postgres@db` would give the password away.
+//!
+//! Text from a tree file is masked with the secrets of its plan. Text that a service has printed can contain
+//! any secret, so it also passes through the [`collection`].
+
+pub(crate) mod collection;
 
 use std::ffi::OsString;
 use std::ops::Range;
@@ -24,6 +29,9 @@ use crate::util::sort::StableSort;
 
 /// The text that is shown in place of a secret.
 pub(crate) const HIDDEN: &str = "(not shown)";
+
+/// A shorter secret would match unrelated text.
+const MIN_LENGTH: usize = 4;
 
 /// The character that delimits a command's arguments while they are searched as one text. No argument can
 /// contain it.
@@ -149,7 +157,6 @@ pub(crate) fn hide_login(url: &str) -> String {
 }
 
 /// Returns the secrets of a recognised form in the arguments of a command.
-#[cfg(feature = "full")]
 pub(crate) fn in_arguments(arguments: &[impl AsRef<str>]) -> Vec<String> {
     let text = quote_arguments(arguments);
     find(&text).into_iter().map(|range| text[range].to_owned()).collect()
@@ -159,7 +166,7 @@ pub(crate) fn in_arguments(arguments: &[impl AsRef<str>]) -> Vec<String> {
 /// The mask of a very short one would give it away, and so would that of one which the value repeats.
 pub(crate) fn in_value(value: &str) -> Vec<String> {
     let found = find(value).into_iter().map(|range| &value[range]);
-    let is_distinct = |secret: &&str| secret.len() >= 4 && value.matches(*secret).nth(1).is_none();
+    let is_distinct = |secret: &&str| secret.len() >= MIN_LENGTH && value.matches(*secret).nth(1).is_none();
 
     // The limit keeps a huge value from taking quadratic time.
     found.take(100).filter(is_distinct).map(str::to_owned).collect()
@@ -244,14 +251,18 @@ pub(crate) fn is_setting(name: &str, value: &str) -> bool {
     const ENDINGS: &str = "app backend branch bucket database db domain driver engine env environment format \
         group hosts lang lc_all level locale mode module name port prefix profile queue region release role \
         schema service stage tag timezone type tz user version";
-    const WORDS: [&str; 6] = ["development", "false", "localhost", "production", "staging", "true"];
 
     // A key can have such a name too, as in `PUSHOVER_USER`. A release is often named after its commit.
     let names_release = ["release", "tag", "version"].iter().any(|ending| ends_with(name, ending));
     let is_plain = value
         .split(['.', '_', '-', '/', ',', ' '])
         .all(|part| part.chars().all(char::is_alphanumeric) && (names_release || !looks_generated(part)));
-    WORDS.contains(&value) || is_plain && ENDINGS.split(' ').any(|ending| ends_with(name, ending))
+    is_ordinary_word(value) || is_plain && ENDINGS.split(' ').any(|ending| ends_with(name, ending))
+}
+
+/// Returns whether a value is a word that many settings have.
+pub(crate) fn is_ordinary_word(value: &str) -> bool {
+    ["development", "false", "localhost", "production", "staging", "true"].contains(&value)
 }
 
 /// Returns whether letters and digits look like a key or a password, and not like `orders`, `MyShop` or `worker01`.
@@ -286,9 +297,15 @@ fn quote_arguments(arguments: &[impl AsRef<str>]) -> String {
     arguments.iter().map(|argument| quoted(argument.as_ref())).collect()
 }
 
+/// Returns the lines of a secret. Output is masked line by line, so a private key never occurs as a whole.
+fn lines_of(secret: &str) -> impl Iterator<Item = &str> {
+    secret.split(['\n', '\r']).map(str::trim).filter(|line| line.len() >= MIN_LENGTH)
+}
+
 fn occurrences(known: &[String], text: &str) -> Vec<Range<usize>> {
-    let matches =
-        known.iter().filter(|secret| !secret.is_empty()).flat_map(|secret| text.match_indices(secret));
+    let whole = known.iter().map(String::as_str).filter(|secret| !secret.is_empty());
+    let lines = known.iter().filter(|secret| secret.contains('\n')).flat_map(|secret| lines_of(secret));
+    let matches = whole.chain(lines).flat_map(|secret| text.match_indices(secret));
     matches.map(|(at, secret)| at..at + secret.len()).collect()
 }
 

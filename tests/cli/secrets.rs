@@ -285,3 +285,76 @@ fn paths_from_an_environment_file_are_shown_and_secrets_that_look_like_paths_are
     assert_masked(&bed, &["status", "t/repository"], "/not-installed/ACE/bin/tao_ifr");
     bed.stop();
 }
+
+#[test]
+fn a_secret_from_any_source_is_masked_in_alerts_and_in_the_history() {
+    let mut bed = Bed::new();
+    let alarm = bed.path().join("alarm");
+    crate::support::bed::write_program(&alarm, "#!/bin/sh\ncat >>\"$0.log\"\n");
+    bed.settings(&format!("alert_command = {alarm:?}\n"));
+    bed.write("env", "SIGNING=\"hush-first-line\nhush-second-line\"\n");
+    bed.write("key", "hush-credential\r\n");
+    bed.write("step.sh", "echo SESSION=hush-written >written.env");
+    bed.write(
+        "app.sh",
+        "echo \"$SIGNING\"; cat $CREDENTIALS_DIRECTORY/key; echo $DB_PASSWORD $API_TOKEN $SESSION hush-url
+         echo see $DB_PASSWORD_FILE $ALLOW_EMPTY_PASSWORD $REGION; exit 1",
+    );
+    let tree = r#"id = "t"
+        [[child]]
+        id = "other"
+        command = "sleep 1000"
+        [[child]]
+        id = "step"
+        kind = "init"
+        command = "sh step.sh"
+        [[child]]
+        id = "app"
+        command = "sh app.sh"
+        limit = { intensity = 0, exhausted = "park" }
+        environment_file = ["env", "written.env"]
+        environment.API_TOKEN = "hush-table"
+        credentials.key = "${dir}/key""#;
+    let own = [
+        ("DB_PASSWORD", "hush-own"),
+        ("BROKER", "amqp://app:hush-url@mq"),
+        ("DB_PASSWORD_FILE", "/run/secrets/db"),
+        ("ALLOW_EMPTY_PASSWORD", "true"),
+        ("REGION", "north-4417"),
+    ];
+    let file = bed.write("tree.toml", tree);
+    bed.run_with(&[file], |command| command.envs(own));
+
+    let public = "see /run/secrets/db true north-4417";
+    for file in ["alarm.log", "state/t/history/history.jsonl"] {
+        bed.wait(file, |bed| bed.read(file).contains(public));
+        assert!(!bed.read(file).contains("hush"), "{}", bed.read(file));
+    }
+    assert_masked(&bed, &["status", "app"], public);
+    assert_masked(&bed, &["why", "app"], public);
+    bed.stop();
+}
+
+#[test]
+fn a_rotated_secret_stays_masked_under_the_next_daemon() {
+    let bed = Bed::new();
+    let rotate = |bed: &Bed, version: u32| {
+        bed.write("env", &format!("DB_PASSWORD=hush-file-{version}\nVERSION={version}\n"));
+        bed.write("key", &format!("hush-key-{version}"));
+    };
+    rotate(&bed, 1);
+    bed.write("app.sh", "echo v$VERSION $DB_PASSWORD $(cat $CREDENTIALS_DIRECTORY/key); exec sleep 1000");
+    let keys =
+        "command = 'sh app.sh'\nready.log = 'v'\nenvironment_file = 'env'\ncredentials.key = '${dir}/key'";
+    let bed = bed.start(&format!("id = 't'\n[[child]]\nid = 'a'\n{keys}"));
+    bed.wait_until_up();
+
+    rotate(&bed, 2);
+    bed.client_ok(&["apply"]);
+    assert_masked(&bed, &["status", "a"], "v1 (not shown) (not shown)");
+    crate::support::daemon::kill_the_daemon(&bed);
+    assert_masked(&bed, &["status", "a"], "v1 (not shown) (not shown)");
+    bed.client_ok(&["upgrade"]);
+    assert_masked(&bed, &["status", "a"], "v1 (not shown) (not shown)");
+    bed.stop();
+}

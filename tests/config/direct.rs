@@ -3,6 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
+use nix::sys::resource::{Resource, setrlimit};
 use serde_json::Value;
 
 use crate::support::bed::{Bed, kill};
@@ -378,5 +379,47 @@ fn a_program_has_started_only_after_its_startsecs() {
         restart.join().expect("the thread does not panic")
     });
     assert_eq!(restart.status.code(), Some(1), "{restart:?}");
+    bed.stop();
+}
+
+#[test]
+fn minfds_raises_the_limit_that_programs_inherit_and_never_lowers_it() {
+    for (least, expected) in [(1100, "1500 2000\n"), (1800, "1800 2000\n")] {
+        let mut bed = Bed::new();
+        let command = "sh -c 'echo $(ulimit -Sn) $(ulimit -Hn) >%(here)s/limits; exec sleep 1000'";
+        bed.write("site.conf", &format!("[supervisord]\nminfds={least}\n[program:a]\ncommand={command}\n"));
+        // SAFETY: setrlimit(2) is safe between fork and exec.
+        bed.run_with(&["site.conf"], |command| unsafe {
+            command.pre_exec(|| Ok(setrlimit(Resource::RLIMIT_NOFILE, 1500, 2000)?))
+        });
+
+        bed.wait("the limits", |bed| !bed.read("limits").is_empty());
+        assert_eq!(bed.read("limits"), expected);
+        bed.stop();
+    }
+}
+
+#[test]
+fn the_processes_that_an_update_stops_can_be_seen_and_signalled() {
+    let mut bed = Bed::new();
+    let conf = |command: &str| {
+        format!("[program:w]\ncommand={command}\nnumprocs=2\nprocess_name=w%(process_num)d\nstartsecs=0\n")
+    };
+    bed.write("site.conf", &(conf("sleep 1000") + "stopsignal=WINCH\nstopwaitsecs=900\n"));
+    bed.run(&["site.conf"]);
+    bed.wait_until_up();
+    let supervisorctl = |args: &[&str]| {
+        let output = under_name(&bed, "supervisorctl").args(args).output().expect("it starts");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+
+    bed.write("site.conf", &conf("sleep 1001"));
+    let update = under_name(&bed, "supervisorctl").arg("update").stdout(Stdio::piped()).spawn();
+    bed.wait("both to be stopping", |_| supervisorctl(&["status"]).matches("STOPPING").count() == 2);
+    assert_eq!(supervisorctl(&["signal", "TERM", "w:*"]), "w:w0: signalled\nw:w1: signalled\n");
+
+    let output = update.and_then(Child::wait_with_output).expect("it runs");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "w: stopped\nw: updated process group\n");
+    bed.wait("the new processes", |_| supervisorctl(&["status"]).matches("RUNNING").count() == 2);
     bed.stop();
 }

@@ -108,3 +108,26 @@ fn members_of_the_socket_group_can_connect_as_root() {
     assert_eq!(ask("nogroup"), "");
     bed.stop();
 }
+
+#[test]
+fn a_numeric_socket_group_admits_a_process_with_that_supplementary_group_as_root() {
+    let mut bed = crate::support::strict_umask::bed();
+    fs::set_permissions(bed.path(), fs::Permissions::from_mode(0o700)).expect("it is ours");
+    bed.settings("socket_group = 4711\n");
+    let bed = bed.start("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'");
+    bed.wait("the warning", |bed| bed.output().contains("`socket_group` has no effect"));
+
+    // The daemon itself must refuse the other group, whatever the mode of the socket is.
+    fs::set_permissions(bed.path(), fs::Permissions::from_mode(0o711)).expect("it is ours");
+    fs::set_permissions(bed.socket(), fs::Permissions::from_mode(0o666)).expect("it is ours");
+    for (groups, status) in [("7,4711", " 200 "), ("7,4712", " 403 ")] {
+        let script = "import socket,sys\ns=socket.socket(socket.AF_UNIX)\ns.connect(sys.argv[1])\n\
+                      try: s.sendall(b'GET /v1/status HTTP/1.0\\r\\nHost: w\\r\\n\\r\\n')\n\
+                      finally: print(s.recv(99))";
+        let mut command = std::process::Command::new("setpriv");
+        command.args(["--reuid=4700", "--regid=4700", "--groups", groups, "/usr/bin/python3", "-c", script]);
+        let output = command.arg(bed.socket()).output().expect("setpriv is there");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(status), "{output:?}");
+    }
+    bed.stop();
+}

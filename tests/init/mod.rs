@@ -5,6 +5,7 @@ mod beside;
 mod command;
 mod container;
 mod engine;
+mod hardened;
 mod life;
 mod older;
 mod operate;

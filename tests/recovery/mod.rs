@@ -4,6 +4,7 @@ mod adoption;
 mod bad_day;
 mod console;
 mod damage;
+mod environment;
 mod keeper_death;
 mod keeper_kills;
 mod kills;

@@ -223,6 +223,11 @@ fn a_live_tree_is_upgraded_from_every_release_and_taken_back() {
             check_messages(&bed);
 
             crash_web(&bed);
+            let environment = woodward_keeper::environment(bed.pid("t/web"));
+            assert!(String::from_utf8_lossy(&environment).contains("SSH_TTY=/dev/pts/"), "{commit}");
+            if file == program() {
+                assert!(!bed.read("state/t/run/applied.json").contains("/dev/pts/"), "{commit}");
+            }
             bed.client_ok(&["apply", "--var", &format!("release={release}")]);
             bed.wait(release, |bed| bed.read("served").lines().last() == Some(release));
             assert_eq!(bed.state("t/stopped"), "stopped", "{commit}");

@@ -8,13 +8,14 @@ use std::process::Stdio;
 use crate::support::bed::Bed;
 use crate::support::console::{Background, failure, send, tree, wait_for};
 use crate::support::daemon::kill_the_daemon;
+use crate::support::strict_umask;
 
 const LOGS: &[&str] = &["logs", "ioc"];
 const EVENTS: &[&str] = &["events", "ioc"];
 
 #[test]
 fn typed_lines_reach_the_service_and_are_recorded_except_without_echo() {
-    let bed = Bed::up(&tree(""));
+    let bed = strict_umask::up(&tree(""));
     send(&bed, "size");
     wait_for(&bed, LOGS, "size 24 80 xterm");
     send(&bed, "dbx\x7fl");
@@ -50,7 +51,9 @@ for prompt, echo in [(b"name> ", True), (b"pin> ", False), (b"last> ", True)]:
     os.write(1, b"\n")
 os.read(0, 1)"#;
     let command = format!("[\"python3\", \"-c\", {script:?}]");
-    let bed = Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"ioc\"\ncommand = {command}\nconsole = true\n"));
+    let bed = strict_umask::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"ioc\"\ncommand = {command}\nconsole = true\n"
+    ));
     for (prompt, line) in [("name>", "ana"), ("pin>", "secret-pin"), ("last>", "done")] {
         wait_for(&bed, LOGS, &format!("next is {prompt}"));
         send(&bed, line);
@@ -64,7 +67,7 @@ os.read(0, 1)"#;
 
 #[test]
 fn input_that_was_not_typed_is_an_error() {
-    let bed = Bed::up(&tree(""));
+    let bed = strict_umask::up(&tree(""));
     let refused = |args: &[&str], code: i32, text: &str| {
         let (found, errors) = failure(&bed.client(args));
         assert!(found == Some(code) && errors.contains(text), "{args:?}: {found:?} {errors}");
@@ -89,7 +92,7 @@ fn input_that_was_not_typed_is_an_error() {
 fn stop_input_is_typed_and_the_signal_follows_if_it_is_ignored() {
     let deaf = "[[child]]\nid = \"deaf\"\ncommand = \"sleep 1000\"\nconsole = true\n\
                 stop.input = \"exit\\n\"\nshutdown = \"4s\"\n";
-    let bed = Bed::up(&format!("{}{deaf}", tree("stop.input = \"exit\\n\"\nshutdown = \"1m\"")));
+    let bed = strict_umask::up(&format!("{}{deaf}", tree("stop.input = \"exit\\n\"\nshutdown = \"1m\"")));
     // An operator has left half a line.
     let mut typist = Background::start(&bed, &["attach", "ioc"], "typist");
     typist.0.stdin.take().expect("a pipe").write_all(b"half").expect("the client reads");
@@ -105,7 +108,7 @@ fn stop_input_is_typed_and_the_signal_follows_if_it_is_ignored() {
 
 #[test]
 fn a_viewer_stays_attached_through_a_restart_and_the_death_of_the_daemon() {
-    let bed = Bed::up(&tree(""));
+    let bed = strict_umask::up(&tree(""));
     let viewer = Background::start(&bed, &["attach", "ioc", "--read-only"], "viewer");
     let sees = |text: &str| bed.wait(text, |bed| bed.read("viewer").contains(text));
     sees("is ready");
@@ -128,7 +131,7 @@ fn a_viewer_stays_attached_through_a_restart_and_the_death_of_the_daemon() {
 
 #[test]
 fn a_viewer_that_does_not_read_never_blocks_the_service() {
-    let bed = Bed::up(&tree("output = \"null\"").replace("ready.log = \"is ready\"", ""));
+    let bed = strict_umask::up(&tree("output = \"null\"").replace("ready.log = \"is ready\"", ""));
     let mut command = bed.command();
     command.args(["attach", "ioc", "--read-only"]).stdout(Stdio::piped()).stderr(Stdio::null());
     let viewer = Background(command.spawn().expect("the program can be started"));
@@ -141,7 +144,7 @@ fn a_viewer_that_does_not_read_never_blocks_the_service() {
 
 #[test]
 fn invalid_requests_on_the_stream_are_refused() {
-    let bed = Bed::up(&tree(""));
+    let bed = strict_umask::up(&tree(""));
     let exchange = |headers: &str, frames: &[u8]| {
         let mut socket = UnixStream::connect(bed.socket()).expect("the daemon listens");
         socket.set_read_timeout(Some(crate::support::wait::timeout())).expect("a timeout can be set");
@@ -187,7 +190,7 @@ fn a_sent_line_never_completes_the_line_of_another_client() {
     let lines = "print('is ready')\nwhile True: print(f'got [{input()}]')";
     // The second program edits its own lines, and the operator has moved the cursor to the left.
     for (import, half) in [("", "set gain 9"), ("import readline\n", "set gain 9\x1b[D")] {
-        let bed = Bed::up(&python(&format!("{import}{lines}")));
+        let bed = strict_umask::up(&python(&format!("{import}{lines}")));
         for line in ["0", "1"] {
             type_keys(&bed, half);
             if line == "1" {
@@ -206,7 +209,7 @@ fn a_sent_line_never_completes_the_line_of_another_client() {
 fn sending_fails_if_the_service_does_not_erase_an_unfinished_line() {
     let script = "import os, tty\ntty.setcbreak(0)\nprint('is ready')\n\
                   while True: print('key', os.read(0, 1).hex())";
-    let bed = Bed::up(&python(script));
+    let bed = strict_umask::up(&python(script));
     type_keys(&bed, "9");
     let (code, errors) = failure(&bed.client(&["attach", "ioc", "--send", "0"]));
     assert!(code == Some(1) && errors.contains("unfinished line"), "{code:?} {errors}");
@@ -218,7 +221,7 @@ fn sending_fails_if_the_service_does_not_erase_an_unfinished_line() {
 
 #[test]
 fn a_line_that_the_terminal_would_cut_is_refused() {
-    let bed = Bed::up(&python("print('is ready')\nwhile True: print('got', len(input()), 'bytes')"));
+    let bed = strict_umask::up(&python("print('is ready')\nwhile True: print('got', len(input()), 'bytes')"));
     let (code, errors) = failure(&bed.client(&["attach", "ioc", "--send", &"x".repeat(4096)]));
     assert!(code == Some(1) && errors.contains("longer than 4095 bytes"), "{code:?} {errors}");
     send(&bed, &"x".repeat(4095));
@@ -236,7 +239,7 @@ print("is ready")
 while True:
     key = os.read(0, 1)
     os.write(1, key + (b"no answer from the device\n" if key == b" " else b""))"#;
-    let bed = Bed::up(&python(script));
+    let bed = strict_umask::up(&python(script));
     send(&bed, "dbpf valve 1");
     wait_for(&bed, EVENTS, "typed: dbpf valve 1");
     bed.stop();

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 
 use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
+use crate::support::strict_umask;
 
 /// Runs a service with the credential `key`, whose source is the file `secret`.
 fn start(keys: &str) -> Bed {
-    let mut bed = Bed::new();
+    let mut bed = strict_umask::bed();
     let secret = bed.write("secret", "first-secret");
     fs::set_permissions(secret, fs::Permissions::from_mode(0o600)).expect("the mode can be set");
     let tree = format!("id = \"t\"\n[[child]]\nid = \"a\"\ncredentials.key = \"${{dir}}/secret\"\n{keys}");
@@ -110,7 +111,7 @@ fn an_unusable_source_fails_the_start_with_its_name() {
 
 #[test]
 fn invalid_credentials_are_refused() {
-    let bed = Bed::new();
+    let bed = strict_umask::bed();
     for (keys, expected) in [
         ("command = \"true\"\ncredentials.\"../x\" = \"/x\"", "cannot be the name of a credential"),
         ("command = \"true\"\ncredentials.key = \"relative\"", "is not the absolute path of a file"),
@@ -147,4 +148,26 @@ fn only_the_user_of_a_sandboxed_service_can_read_its_credentials_as_root() {
     assert!(reads_as(65534) && !reads_as(4711));
     bed.stop();
     assert!(!directory.exists());
+}
+
+#[test]
+fn the_modes_of_the_state_and_of_cgroups_do_not_depend_on_the_umask_as_root() {
+    let modes = [0, 0o077].map(|mask| {
+        let mut bed = Bed::new();
+        bed.set_umask(mask);
+        let bed = bed.start("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'");
+        bed.wait_until_up();
+
+        // A service with its own user reads its limits from its cgroup.
+        let cgroup = bed.cgroup_dir("t/a");
+        assert!(
+            cgroup.ancestors().take(3).all(|it| it.metadata().is_ok_and(|it| it.mode() & 0o777 == 0o755))
+        );
+
+        let files = ["keeper.pid", "keeper.tab", "applied.json", "facts", "history.jsonl"];
+        let modes = files.map(|name| bed.find(name).metadata().expect("it exists").mode());
+        bed.stop();
+        modes
+    });
+    assert_eq!(modes[0], modes[1]);
 }

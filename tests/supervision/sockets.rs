@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::support::bed::{Bed, free_port, kill, program, write_program};
 use crate::support::daemon::kill_the_daemon;
+use crate::support::strict_umask;
 
 /// Returns an unused local address.
 fn free_address() -> SocketAddr {
@@ -52,10 +53,10 @@ fn query_pid(address: SocketAddr) -> std::io::Result<i32> {
 #[test]
 fn a_service_receives_its_sockets_and_the_listen_variables() {
     let (tcp, udp) = (free_address(), free_address());
-    let bed = Bed::new();
+    let bed = strict_umask::bed();
     let dir = bed.path().display().to_string();
     drop(bed);
-    let bed = Bed::up(&format!(
+    let bed = strict_umask::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\n\
          command = [\"sh\", \"-c\", 'echo $LISTEN_FDS $LISTEN_FDNAMES $LISTEN_PID $$ > said; ls -l /proc/$$/fd > list; mv list fds; exec sleep 1000']\n\
          ready.file = \"fds\"\n\
@@ -86,7 +87,7 @@ fn a_service_receives_its_sockets_and_the_listen_variables() {
 #[test]
 fn no_connection_is_refused_during_restarts_or_daemon_crashes() {
     let address = free_address();
-    let bed = Bed::up(&format!(
+    let bed = strict_umask::up(&format!(
         "id = \"t\"\nintensity = 1000\n[[child]]\nid = \"s\"\nbackoff = {{ immediate = 1, first = \"200ms\", factor = 1 }}\n\
          listen = [{{ stream = \"{address}\" }}]\n{}",
         server(0)
@@ -130,7 +131,7 @@ fn no_connection_is_refused_during_restarts_or_daemon_crashes() {
 #[test]
 fn a_lazy_service_starts_on_demand_and_listens_again_after_exiting() {
     let address = free_address();
-    let bed = Bed::up(&format!(
+    let bed = strict_umask::up(&format!(
         "id = \"t\"\nintensity = 0\n[[child]]\nid = \"s\"\nlisten = [{{ stream = \"{address}\", lazy = true }}]\n{}\
          [[child]]\nid = \"behind\"\ncommand = \"sleep 1000\"\n",
         server(2)
@@ -167,7 +168,7 @@ fn a_lazy_service_starts_on_demand_and_listens_again_after_exiting() {
 #[test]
 fn a_datagram_starts_a_lazy_service_and_its_crash_counts() {
     let address = free_address();
-    let bed = Bed::up(&format!(
+    let bed = strict_umask::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nlisten = [{{ datagram = \"{address}\", lazy = true }}]\n\
          command = [\"python3\", \"-c\", '''\nimport socket\ns = socket.socket(fileno=3)\n\
          open(\"got\", \"ab\").write(s.recv(100))\nraise SystemExit(3)''']\n"
@@ -185,7 +186,7 @@ fn a_datagram_starts_a_lazy_service_and_its_crash_counts() {
 #[test]
 fn a_lazy_service_that_exits_without_serving_does_not_loop() {
     let address = free_address();
-    let bed = Bed::started(&format!(
+    let bed = strict_umask::started(&format!(
         "id = \"t\"\nintensity = 3\nperiod = \"1h\"\n[[child]]\nid = \"s\"\ncommand = \"true\"\nbackoff = false\n\
          limit = {{ intensity = 3, period = \"1h\" }}\nlisten = [{{ stream = \"{address}\", lazy = true }}]\n"
     ));
@@ -203,7 +204,7 @@ fn a_lazy_service_that_exits_without_serving_does_not_loop() {
 #[test]
 fn sockets_are_closed_while_a_service_is_manually_stopped() {
     let address = free_address();
-    let bed = Bed::up(&format!(
+    let bed = strict_umask::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nlisten = [{{ stream = \"{address}\" }}]\n{}",
         server(0)
     ));
@@ -219,7 +220,7 @@ fn sockets_are_closed_while_a_service_is_manually_stopped() {
 
 #[test]
 fn a_unix_socket_is_replaced_only_if_it_is_stale_as_root() {
-    let bed = Bed::new();
+    let bed = strict_umask::bed();
     let file = bed.path().join("s.sock");
     drop(std::os::unix::net::UnixListener::bind(&file).expect("a socket can be bound"));
     let tree = format!(
@@ -230,10 +231,10 @@ fn a_unix_socket_is_replaced_only_if_it_is_stale_as_root() {
         let tree = bed.write("tree.toml", &tree);
         bed.run(&[tree]);
     };
-    let mut first = Bed::new();
+    let mut first = strict_umask::bed();
     run(&mut first);
     first.wait("it to be up", |bed| bed.client(&["is-up"]).status.success());
-    let mut second = Bed::new();
+    let mut second = strict_umask::bed();
     run(&mut second);
     second.wait("its end", |bed| bed.output().contains("Address already in use"));
     let error = format!("socket unix {}: Address already in use", file.display());
@@ -246,7 +247,7 @@ fn a_unix_socket_is_replaced_only_if_it_is_stale_as_root() {
 /// The search for the process has a time limit, so namespaces hide the processes and sockets of other tests.
 #[test]
 fn the_process_that_holds_an_address_is_named_as_root() {
-    let mut bed = Bed::new();
+    let mut bed = strict_umask::bed();
     let (file, launcher) = (bed.path().join("s.sock"), bed.path().join("launcher"));
     let holder = format!(
         "import socket, subprocess, sys; held = socket.socket(socket.AF_UNIX); held.bind({file:?}); \
@@ -272,7 +273,7 @@ fn the_process_that_holds_an_address_is_named_as_root() {
 #[test]
 fn a_new_keeper_recovers_sockets_from_the_running_service() {
     let address = free_address();
-    let mut bed = Bed::new();
+    let mut bed = strict_umask::bed();
     let file = bed.path().join("s.sock");
     let tree = format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nbackoff = {{ immediate = 0, first = \"10m\", max = \"10m\" }}\n\
@@ -298,7 +299,7 @@ fn a_new_keeper_recovers_sockets_from_the_running_service() {
 #[test]
 fn sockets_are_recovered_from_a_surviving_background_process_as_root() {
     let address = free_address();
-    let mut bed = Bed::new();
+    let mut bed = strict_umask::bed();
     let file = bed.path().join("s.sock");
     let job =
         "import subprocess\nsubprocess.Popen(['sleep', '1000'], pass_fds=[3, 4], start_new_session=True)\n";
@@ -344,7 +345,7 @@ fn libsystemd_finds_the_sockets_inside_a_sandbox() {
     let port = address.port();
     let sockets = tempfile::tempdir().expect("a directory can be made");
     let file = sockets.path().join("s.sock").display().to_string();
-    let bed = Bed::up(&format!(
+    let bed = strict_umask::up(&format!(
         "id = \"t\"\n[[child]]\nid = \"s\"\nharden = \"strict\"\noutput = \"inherit\"\nready.log = \"found\"\n\
          listen = [{{ name = \"web\", stream = \"{address}\" }}, {{ name = \"u\", unix = \"{file}\" }}]\n\
          command = [\"python3\", \"-c\", '''\nimport ctypes, time\ns = ctypes.CDLL(\"libsystemd.so.0\")\n\

@@ -77,6 +77,7 @@ pub struct Bed {
     program: PathBuf,
     /// Environment variables that only the test build obeys.
     hooks: Vec<(&'static str, std::ffi::OsString)>,
+    umask: Option<u32>,
 }
 
 /// Returns a temporary directory on a disk, because woodward refuses to save anything on tmpfs.
@@ -102,6 +103,7 @@ impl Bed {
             settings: None,
             program: program(),
             hooks: Vec::new(),
+            umask: None,
         }
     }
 
@@ -114,11 +116,20 @@ impl Bed {
 
     /// Runs this tree and waits until the daemon answers.
     pub fn started(tree: &str) -> Bed {
-        let mut bed = Bed::new();
-        let file = bed.write("tree.toml", tree);
-        bed.run(&[file.as_os_str()]);
-        bed.wait("the daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
-        bed
+        Bed::new().start(tree)
+    }
+
+    /// Like [`Bed::started`], in a test directory that has been prepared.
+    pub fn start(mut self, tree: &str) -> Bed {
+        let file = self.write("tree.toml", tree);
+        self.run(&[file.as_os_str()]);
+        self.wait("the daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
+        self
+    }
+
+    /// Sets the umask with which `woodward run` is started.
+    pub fn set_umask(&mut self, mask: u32) {
+        self.umask = Some(mask);
     }
 
     /// Like [`Bed::up`], with one additional environment variable.
@@ -168,6 +179,15 @@ impl Bed {
             .arg(self.socket())
             .arg("--state")
             .arg(self.path().join("state"));
+        if let Some(mask) = self.umask {
+            // SAFETY: umask(2) is safe between fork and exec.
+            unsafe {
+                command.pre_exec(move || {
+                    libc::umask(mask);
+                    Ok(())
+                });
+            }
+        }
         change(&mut command);
         self.keeper =
             Some(command.stdout(output).stderr(errors).spawn().expect("the program can be started"));

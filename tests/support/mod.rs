@@ -8,5 +8,6 @@ pub mod etcd;
 pub mod random;
 mod reset_at_start;
 pub mod run_state;
+pub mod strict_umask;
 pub mod transcript;
 pub mod wait;

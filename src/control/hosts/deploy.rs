@@ -171,6 +171,16 @@ fn this_process() -> (i32, u64) {
 fn lock(run: &Path) -> Result<File, Problem> {
     let path = run.join("copying.lock");
     // The file is opened only for reading, because root may have created it for a daemon of another user.
-    let file = File::options().read(true).custom_flags(nix::libc::O_CREAT).mode(0o644).open(&path);
+    let file = File::options()
+        .read(true)
+        .custom_flags(nix::libc::O_CREAT | nix::libc::O_NOFOLLOW)
+        .mode(0o644)
+        .open(&path);
+    if let Ok(file) = &file
+        && file.metadata().is_ok_and(|it| it.is_file() && it.len() == 0)
+    {
+        // Root's umask must not lock that user out. Only the owner can change the mode.
+        let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644));
+    }
     file.and_then(|file| file.lock().map(|()| file)).map_err(|error| cannot_write(&path, &error))
 }

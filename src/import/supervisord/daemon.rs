@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
+use nix::sys::resource::{RLIM_INFINITY, Resource};
 
 use super::Importer;
 use super::program::Retries;
@@ -172,9 +172,7 @@ impl<'a> Importer<'a> {
 /// enough. supervisord never lowers a limit, so the current hard limit is kept unless it is too low.
 fn raised_limit(resource: Resource, least: i64) -> Option<String> {
     let least = u64::try_from(least).ok()?;
-    let (soft, hard) = getrlimit(resource).ok()?;
-    // The current shell may allow more open files than a process started by init gets.
-    let soft = if resource == Resource::RLIMIT_NOFILE { soft.min(1024) } else { soft };
+    let (soft, hard) = super::own::inherited_limit(resource)?;
     let hard = if hard == RLIM_INFINITY { "infinity".to_owned() } else { hard.max(least).to_string() };
     (soft < least).then(|| format!("{least}:{hard}"))
 }

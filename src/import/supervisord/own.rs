@@ -1,15 +1,46 @@
 //! Reads the keys of a `supervisord.conf` that configure `supervisord` and `supervisorctl` themselves.
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use nix::sys::resource::{Resource, getrlimit};
 
 use super::source::Source;
 use super::values::{home_of, parse_bool, parse_size, parse_umask};
 use crate::import::size::Totals;
 use crate::import::{Asked, expansion};
 
-/// Returns the umask of this process. umask(2) would have to change it, which affects the other threads.
+/// The attributes that programs inherit from the keeper, and that the daemon changes for itself.
+struct Inherited {
+    umask: u32,
+    open_files: Option<(u64, u64)>,
+}
+
+static INHERITED: OnceLock<Inherited> = OnceLock::new();
+
+/// Notes what the daemon was started with. Call this before it raises its limit on open files.
+pub(crate) fn note_inherited(umask: u32) {
+    INHERITED.get_or_init(|| Inherited { umask, open_files: getrlimit(Resource::RLIMIT_NOFILE).ok() });
+}
+
+/// Returns the umask that programs inherit.
 pub(crate) fn umask() -> Option<u32> {
-    parse_umask(&own_status("Umask:")?)
+    match INHERITED.get() {
+        Some(inherited) => Some(inherited.umask),
+        // umask(2) would have to change it, which affects the other threads.
+        None => parse_umask(&own_status("Umask:")?),
+    }
+}
+
+/// Returns the soft and the hard limit that programs inherit. Only the daemon knows them for open files. The
+/// shell of another command may allow more than a process started by init gets.
+pub(super) fn inherited_limit(resource: Resource) -> Option<(u64, u64)> {
+    let (soft, hard) = getrlimit(resource).ok()?;
+    match (resource, INHERITED.get()) {
+        (Resource::RLIMIT_NOFILE, Some(inherited)) => inherited.open_files,
+        (Resource::RLIMIT_NOFILE, None) => Some((soft.min(1024), hard)),
+        _ => Some((soft, hard)),
+    }
 }
 
 /// Returns a field of this process's status in `/proc`.

@@ -48,6 +48,9 @@ pub(crate) struct StopInstructions {
     /// The `after_stop` hooks that have yet to run.
     pub(crate) hooks: Vec<Vec<String>>,
     pub(crate) environment: Vec<(String, String)>,
+    /// The names of further variables, whose values are not stored because the keeper has them.
+    #[serde(default)]
+    inherited: Vec<String>,
     identity: Identity,
     working_directory: Option<OsString>,
     resources: Resources,
@@ -73,11 +76,19 @@ impl StopInstructions {
             timeout: shutdown.unwrap_or(UNLIMITED_TIMEOUT).max(MIN_TIMEOUT),
             hooks: plan.after_stop.clone(),
             environment: plan.environment.to_vec(),
+            inherited: Vec::new(),
             identity: plan.identity.clone(),
             working_directory: plan.working_directory.clone().map(PathBuf::into_os_string),
             resources: plan.cgroup_limits(),
             sandbox: plan.sandbox.clone(),
         }
+    }
+
+    /// Keeps only the names of the variables that the process `keeper` has too.
+    pub(crate) fn inherit_from(&mut self, keeper: i32) {
+        let available = crate::os::environment_of(keeper);
+        let same = self.environment.extract_if(.., |(name, value)| available.get(name) == Some(value));
+        self.inherited.extend(same.map(|(name, _)| name));
     }
 
     pub(crate) fn save(&self, state: &Path) -> io::Result<()> {
@@ -153,10 +164,11 @@ impl StopInstructions {
 
     /// Runs a command with the service's user, environment and sandbox. Returns whether it has succeeded.
     async fn run(&self, os: &Os, step: &str, command: &[String], additions: Variables) -> bool {
+        let inherited = crate::os::own_environment().filter(|(name, _)| self.inherited.contains(name));
         let program = Program {
             path: format!("+{step}-{}", self.generation).into(),
             command: command.to_vec(),
-            environment: Arc::new(self.environment.clone()),
+            environment: Arc::new(inherited.chain(self.environment.clone()).collect()),
             identity: self.identity.clone(),
             working_directory: self.working_directory.clone().map(PathBuf::from),
             directories: Vec::new(),

@@ -20,9 +20,25 @@ use crate::plan::Identity;
 use crate::safe_path;
 use crate::util::input::hang;
 use crate::util::input::limits::CREDENTIALS_SIZE;
+use crate::util::secrets::collection::remember;
+
+/// The base directory that is used if no other will do.
+const LAST_BASE: &str = "/dev/shm";
+/// How many files of an installed directory are read. Its service could add any number.
+const MAX_INSTALLED: usize = 256;
 
 /// The names and contents of a service's credentials. It has no `Debug`, so that it cannot be logged.
 pub(crate) struct Secrets(Vec<(String, Vec<u8>)>);
+
+impl Secrets {
+    /// Has the contents masked in excerpts of output. `sources` are the files that they were read from.
+    pub(crate) fn remember(&self, service: &str, sources: &[(String, PathBuf)]) {
+        for ((_, contents), (_, file)) in self.0.iter().zip(sources) {
+            let source = format!("credential {} of {service}", file.display());
+            remember(&source, &[String::from_utf8_lossy(contents).into_owned()]);
+        }
+    }
+}
 
 /// Reads the source files without blocking the event loop.
 pub(crate) async fn read(sources: Vec<(String, PathBuf)>) -> Result<Secrets, SpawnError> {
@@ -63,7 +79,17 @@ fn base_directories() -> impl Iterator<Item = PathBuf> {
     };
     let is_visible =
         |dir: &PathBuf| dir.is_absolute() && !dir.starts_with("/tmp") && !dir.starts_with("/var/tmp");
-    own.filter(is_visible).into_iter().chain([PathBuf::from("/dev/shm")])
+    own.filter(is_visible).into_iter().chain([PathBuf::from(LAST_BASE)])
+}
+
+/// Creates a base directory. Fails if root's services with other users could not enter it, which is the case if
+/// an image has created it under a strict umask.
+fn prepare_base(base: &Path) -> io::Result<()> {
+    program::create_public_dirs(base)?;
+    if geteuid().is_root() && base != Path::new(LAST_BASE) && base.metadata()?.mode() & 0o001 == 0 {
+        return Err(ErrorKind::PermissionDenied.into());
+    }
+    Ok(())
 }
 
 /// The credential directories of one daemon's services. Only the daemon's main thread changes them.
@@ -97,7 +123,7 @@ impl CredentialStore {
         let mut result = self.existing_root().ok_or_else(|| io::Error::from(ErrorKind::NotFound));
         for root in &self.roots {
             result = result.or_else(|_| {
-                root.parent().map(program::create_public_dirs).transpose()?;
+                root.parent().map(prepare_base).transpose()?;
                 DirBuilder::new().mode(0o700).create(root)?;
                 fs::set_permissions(root, Permissions::from_mode(0o711))?;
                 Ok(root)
@@ -128,6 +154,20 @@ impl CredentialStore {
             self.create_root().map_err(|error| step(self.roots.last(), error))?.join(directory_name(path));
         remove_directory(&directory);
         write_directory(&directory, owner, secrets).map_err(|error| step(Some(&directory), error))
+    }
+
+    /// Has the credentials masked that an earlier run has installed. Their sources may have changed since.
+    pub(crate) fn remember_installed(&self) {
+        let Some(root) = self.existing_root() else { return };
+        let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
+
+        for service in entries(root) {
+            let files = entries(&service.path()).take(MAX_INSTALLED);
+            let copies: Vec<_> = files.map(|file| (String::new(), file.path())).collect();
+            if let Ok(secrets) = read_all(&copies) {
+                secrets.remember("an earlier run", &copies);
+            }
+        }
     }
 
     /// Removes the credentials of a service.

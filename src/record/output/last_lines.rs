@@ -12,6 +12,7 @@ use crate::plan::Plan;
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::LastLines;
+use crate::util::secrets::collection::hide_output;
 use crate::util::secrets::hide;
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
@@ -25,19 +26,25 @@ pub(crate) const WINDOW: usize = 50;
 
 /// Returns the `count` lines that explain a crash best, which are usually the last ones. Node.js and Java print
 /// the error above its stack trace, so the excerpt then begins there, and only its last line is the final one.
+///
+/// The secrets in the lines are masked.
 pub(crate) fn excerpt<L: Borrow<Line>>(lines: &[L], count: usize) -> Vec<Line> {
     let lines: Vec<&Line> = lines[lines.len().saturating_sub(WINDOW)..].iter().map(L::borrow).collect();
     let tail = lines.len().saturating_sub(count);
 
-    match error_above_trace(&lines) {
+    let mut chosen: Vec<Line> = match error_above_trace(&lines) {
         Some(error) if error < tail => {
             lines[error..].iter().take(count - 1).chain(lines.last()).copied().cloned().collect()
         }
         _ => lines[tail..].iter().copied().cloned().collect(),
+    };
+    for line in &mut chosen {
+        line.text = hide_output(&line.text);
     }
+    chosen
 }
 
-/// Like [`excerpt`], with the secrets of `plan` masked as in the history.
+/// Like [`excerpt`], but also masks the secrets of `plan` that are too short for the collection.
 pub(crate) fn masked_excerpt(lines: &[Arc<Line>], count: usize, plan: Option<&Plan>) -> Vec<Line> {
     let secrets = plan.map_or(&[][..], |plan| &plan.secrets[..]);
     let mut lines = excerpt(lines, count);

@@ -220,6 +220,7 @@ impl Applier<'_> {
         }
 
         self.progress.waiting_for(id, format!("{path} to finish; it was killed"));
+        crate::runtime::plans::secrets::remember_plan(&format!("next tree {}", plan.tree.id), plan);
         let (started, generation) = oneshot::channel();
         let (ended, mut end) = oneshot::channel();
         let step = ApplyStep::Run { plan: Arc::new(worker.clone()), started, ended };

@@ -14,6 +14,7 @@ use crate::os::process::core_dump;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::Event;
 use crate::record::format::span;
+use crate::util::secrets::collection::hide_output;
 use crate::util::secrets::hide;
 use crate::util::task::spawn;
 
@@ -62,7 +63,7 @@ impl Dispatcher {
         let record = self.record.clone();
         worker.start_before_kill(hook, reason, move |result, output| {
             let text = hide(&secrets, &format!("before_kill: {result}"));
-            record.fact(note(Some(&hide(&secrets, &output)), text));
+            record.fact(note(Some(&hide(&secrets, &hide_output(&output))), text));
         });
         Some(until)
     }

@@ -306,6 +306,7 @@ impl Dispatcher {
         jobs.follow(&handle.plans.load(), clock::wall);
 
         let credentials = crate::os::process::credentials::CredentialStore::new(run.as_deref());
+        credentials.remember_installed();
         // Services that disappeared together with an earlier daemon have left their credentials behind.
         credentials
             .retain(|| os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect());

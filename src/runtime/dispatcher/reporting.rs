@@ -234,6 +234,9 @@ impl Dispatcher {
 
         let has_failed = live.is_some_and(|live| is_failed_exit(live, fact.what));
         if let Some(stream) = stream.filter(|_| has_failed) {
+            if let Some(entry) = entry.filter(|it| it.plan.path.is_empty() || !it.arguments.is_empty()) {
+                crate::runtime::plans::secrets::remember_dynamic(&entry.plan.to_plan());
+            }
             line.keep_last_lines(stream, |text| hide(secrets, text));
         }
 

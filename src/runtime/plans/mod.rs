@@ -3,6 +3,7 @@
 pub(super) mod path_index;
 pub(super) mod running_plan;
 mod running_values;
+pub(super) mod secrets;
 pub mod set;
 pub(super) mod table;
 pub mod values;

@@ -24,6 +24,8 @@ pub(in crate::runtime) struct RunningPlan {
 
 impl RunningPlan {
     pub(in crate::runtime) fn new(mut plan: Plan) -> RunningPlan {
+        super::secrets::remember_plan(&format!("tree {}", plan.tree.id), &plan);
+
         let whole = std::mem::take(&mut plan.workers);
         let mut workers = Vec::with_capacity(whole.len());
         let mut neighbours = Vec::new();
@@ -271,6 +273,7 @@ impl Command {
 
 impl WorkerRef {
     pub(in crate::runtime) fn new(plan: WorkerPlan) -> WorkerRef {
+        super::secrets::remember_dynamic(&plan);
         WorkerRef::sharing_with(plan, &mut Vec::new())
     }
 

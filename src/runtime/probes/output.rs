@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
 use crate::runtime::command::read_buffered;
+use crate::util::secrets::collection::hide_output;
 
 /// How many bytes from the end of the output are kept. With a final newline, they still fit into one atomic
 /// write to a pipe.
@@ -59,12 +60,12 @@ impl ProbeOutput {
         self.logs_to_stderr = false;
     }
 
-    /// Returns the last line that is not blank.
+    /// Returns the last line that is not blank, with its secrets masked.
     pub(crate) fn last_line(&mut self) -> Option<String> {
         self.read_rest();
         let text = String::from_utf8_lossy(&self.bytes);
         let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
-        Some(crate::record::format::printable(line).chars().take(MAX_QUOTED_CHARS).collect())
+        Some(crate::record::format::printable(&hide_output(line)).chars().take(MAX_QUOTED_CHARS).collect())
     }
 
     /// Reads what is in the pipe now. The amount is limited, because a leftover process may keep writing.

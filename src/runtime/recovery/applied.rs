@@ -10,6 +10,7 @@
 //! command line. Otherwise it reads the files on disk with that run's environment and host name, and restarts
 //! the services whose configuration differs.
 
+mod compat;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 
@@ -20,9 +21,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::boot::InvalidTree;
+use super::environment::RunEnvironment;
 use crate::import::supervisord::direct::Programs;
-use crate::os::clock;
-use crate::plan::{ChildPath, Plan, WorkerPlan, diff};
+use crate::os::{clock, environment_of};
+use crate::plan::{ChildPath, Passes, Plan, WorkerPlan, diff};
 use crate::runtime::changes::machine::Undo;
 use crate::runtime::changes::store::{self, Snapshot};
 use crate::runtime::plans::set;
@@ -87,7 +89,8 @@ pub(in crate::runtime) struct OtherFiles {
 pub struct Applied {
     /// The PID and start time of the keeper whose daemon wrote this.
     keeper: (i32, u64),
-    environment: BTreeMap<String, String>,
+    #[serde(flatten)]
+    environment: RunEnvironment,
     host: String,
     init: bool,
     /// The command line of the run. Earlier versions do not store it.
@@ -140,7 +143,7 @@ impl Applied {
     pub fn new(run: Option<PathBuf>, options: &Options, sources: Vec<Source>) -> Applied {
         Applied {
             keeper: keeper_identity(),
-            environment: options.environment.clone(),
+            environment: RunEnvironment::new(options.environment.clone(), &options.files.variables()),
             host: options.host.clone(),
             init: options.init,
             start: None,
@@ -209,8 +212,35 @@ impl Applied {
 
     /// Loads the saved configuration from the run state. Returns `None` if it is missing or unreadable.
     pub fn kept(run: &Path) -> Option<Applied> {
-        let kept: Applied = serde_json::from_slice(&std::fs::read(run.join(FILE)).ok()?).ok()?;
+        let mut kept: Applied = serde_json::from_slice(&std::fs::read(run.join(FILE)).ok()?).ok()?;
+        let (keeper, started) = kept.keeper;
+        if clock::started(keeper) == started {
+            kept.environment.inherit(environment_of(keeper));
+        }
         Some(Applied { run: Some(run.to_path_buf()), is_continued: true, ..kept })
+    }
+
+    /// Completes the environment of a run that this daemon continues, from its `own` and from the running
+    /// services. Returns the names of the variables that later starts will lack.
+    pub(crate) fn resume_environment(&mut self, own: BTreeMap<String, String>) -> Vec<String> {
+        self.environment.inherit(own);
+        self.narrow_environment();
+        if self.environment.missing().is_empty() {
+            return Vec::new();
+        }
+
+        let plans = self.workers();
+        let mut services = Vec::new();
+        for process in self.run.as_deref().map(woodward_keeper::noted).unwrap_or_default() {
+            if let Some(plan) = plans.get(ChildPath::new(&process.name).planned())
+                && !self.outdated.contains(&(process.name, process.generation))
+            {
+                services.push((process.pid, plan));
+            }
+        }
+
+        let lost = self.environment.recover(&services);
+        if plans.values().any(|plan| plan.passes == Passes::All) { lost } else { Vec::new() }
     }
 
     /// Returns whether a daemon of the current keeper wrote this configuration, in which case it is still in
@@ -345,7 +375,7 @@ impl Applied {
     /// Returns the options for reading tree files from disk, with this run's environment, host name and
     /// runtime overrides.
     pub fn options(&self) -> Options {
-        let environment = self.environment.clone();
+        let environment = self.environment.variables();
         let host = self.host.clone();
         let at = self.at.clone();
         let files = Files::default().with(layers(&self.set));
@@ -427,6 +457,7 @@ impl Applied {
         self.before = None;
         self.invalid.retain(|invalid| invalid.id != source.id && invalid.file != source.file);
 
+        self.environment.store(&options.files.variables());
         let read = options.files.used();
         self.needed.insert(source.id.clone(), read.paths());
         self.seen.set_named(&source.file, Recorded::default());

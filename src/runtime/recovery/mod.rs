@@ -2,5 +2,6 @@
 
 pub mod applied;
 pub(crate) mod boot;
+mod environment;
 pub(super) mod generations;
 pub(super) mod state_log;

@@ -79,8 +79,15 @@ pub(crate) fn fork_and_wait(
 pub(crate) fn open_log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std::io::Error)> {
     let open = |directory: &PathBuf| {
         let path = directory.join(LOG);
+        let is_new = !path.exists();
         match File::options().create(true).append(true).mode(0o640).open(&path) {
-            Ok(log) => Ok((path, log)),
+            Ok(log) => {
+                if is_new {
+                    // The mode must not depend on the umask, but a file system without modes will do.
+                    let _ = log.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o640));
+                }
+                Ok((path, log))
+            }
             Err(error) => Err((path, error)),
         }
     };

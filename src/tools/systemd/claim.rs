@@ -10,8 +10,7 @@
 //!
 //! If both start at once, as at boot, the unit wins: it waits until `run` has decided.
 
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -236,5 +235,5 @@ fn manager_runtime(scope: Scope) -> PathBuf {
 
 /// Creates the directory of `file`, and returns whether it exists.
 fn create_parent(file: &Path) -> bool {
-    file.parent().is_some_and(|parent| DirBuilder::new().recursive(true).mode(0o755).create(parent).is_ok())
+    file.parent().is_some_and(|parent| crate::util::atomic_file::create_public_directory(parent).is_ok())
 }

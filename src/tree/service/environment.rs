@@ -29,7 +29,9 @@ use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::source::Span;
 use crate::util::input::{self, hang};
-use crate::util::secrets::{in_value, is_address, is_path, is_quantity, is_setting, names_a_secret};
+use crate::util::secrets::{
+    in_value, is_address, is_ordinary_word, is_path, is_quantity, is_setting, names_a_secret,
+};
 use crate::util::sort::CollectMap;
 use crate::util::values::{encoding, is_variable_name};
 
@@ -486,6 +488,17 @@ pub(crate) fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
     secrets.map(|(_, value)| value.clone()).chain(parts).collect()
 }
 
+/// Returns the secrets in a variable that need not come from a file, so that only its name and its form count.
+/// `DB_PASSWORD_FILE=/run/secrets/db` and `ALLOW_EMPTY_PASSWORD=true` have none.
+pub(crate) fn named_secrets(name: &str, value: &str) -> Vec<String> {
+    let mut secrets = in_value(value);
+    if is_secret_name(name) && may_be_secret(name, value) && !is_path(name, value) && !is_ordinary_word(value)
+    {
+        secrets.push(value.to_owned());
+    }
+    secrets
+}
+
 /// Returns whether every user may read a file, and enter the directories above it.
 fn is_readable_by_all(file: &Path) -> bool {
     let allows = |path: &Path, bit: u32| hang::stat(path).is_ok_and(|it| it.st_mode & bit != 0);
@@ -511,6 +524,9 @@ fn warn_if_world_readable(
 /// Parses an environment file, and reports its errors and ambiguities. Messages never contain a value.
 fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec<(String, String)> {
     let own = |name: String, value: Option<String>, vars: &Variables| {
+        if value.is_none() {
+            vars.files.note_variable(&name);
+        }
         let value = value.or_else(|| vars.environment.get(&name).cloned())?;
         Some((name, value))
     };

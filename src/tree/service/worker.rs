@@ -277,6 +277,9 @@ fn build_environment(
     user_logs_in: bool,
 ) -> Environment {
     let passes = passes(settings);
+    if let Passes::Names(names) = &passes {
+        names.iter().for_each(|name| reader.vars.files.note_variable(name));
+    }
     let has_user = user_logs_in && settings.get("user").is_some() && !matches!(passes, Passes::Names(_));
     let oneself = settings.text("user").is_some_and(|user| reader.own_environment.get("USER") == Some(&user));
     let selection = Selection { passes, drops_login: has_user, drops_session: has_user && !oneself };

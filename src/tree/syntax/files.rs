@@ -25,6 +25,8 @@ pub struct Files {
     snapshot: Arc<Mutex<Seen>>,
     /// The paths that were asked for. A snapshot may have more.
     used: Arc<Mutex<BTreeSet<String>>>,
+    /// The names of the environment variables that the files refer to.
+    variables: Arc<Mutex<BTreeSet<String>>>,
     /// Whether to read only from the snapshot, never from the disk.
     snapshot_only: bool,
     /// In-memory layers, by tree file. Each has a path and its text, and is applied last.
@@ -136,6 +138,16 @@ impl Files {
         let used = self.used.locked();
         seen.retain(&|path| used.contains(path));
         seen
+    }
+
+    /// Notes that a file refers to a variable of woodward's environment, whether or not it is set.
+    pub(in crate::tree) fn note_variable(&self, name: &str) {
+        self.variables.locked().insert(name.to_owned());
+    }
+
+    /// Returns the names of the environment variables that the files have referred to so far.
+    pub(crate) fn variables(&self) -> BTreeSet<String> {
+        self.variables.locked().clone()
     }
 
     /// Returns the absolute path under which a file is recorded, and notes that it is used.

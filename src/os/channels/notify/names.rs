@@ -9,11 +9,11 @@
 //!
 //! Services that an earlier version of woodward started use the first address.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -182,7 +182,7 @@ fn bind_system_socket(os: &Os, file: &Path) -> Option<UnixDatagram> {
         return None;
     }
     // Errors are ignored. If the directory is missing, the next check fails.
-    let _ = DirBuilder::new().mode(0o755).create(dir);
+    let _ = crate::util::atomic_file::create_public_directory(dir);
     if !is_owned_and_public(dir) {
         return None;
     }

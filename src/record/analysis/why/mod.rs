@@ -432,7 +432,7 @@ impl<'a> Chain<'a> {
         // The in-memory log has whole lines, but it may have lost them, or their times, since the crash.
         let stored = ended.last_lines();
         let is_intact = last.len() >= stored.len() && last.iter().all(|line| line.at > 0);
-        // Only the stored lines have their secrets masked.
+        // The stored lines may have been masked with secrets that this process does not know.
         let has_secret = stored.iter().any(|line| line.text.contains(crate::util::secrets::HIDDEN));
         if (is_intact && !has_secret) || stored.is_empty() { last } else { stored }
     }

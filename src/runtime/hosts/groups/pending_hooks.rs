@@ -22,11 +22,19 @@ pub(crate) struct PendingHooks {
     pub generation: u64,
     pub commands: Vec<Vec<String>>,
     /// The service's environment, which differs from the tree file's for an instance with arguments.
+    #[serde(serialize_with = "without_inherited")]
     pub environment: Vec<(String, String)>,
     /// The group's variables, with the fencing token under which the service ran.
     pub group_variables: Vec<(String, String)>,
     /// The service's `shutdown` time.
     pub shutdown: Option<Duration>,
+}
+
+/// Leaves woodward's own variables out of a record. A late hook gets them from the service's plan, except that
+/// it needs `PATH` under releases up to 0.7.
+fn without_inherited<S: serde::Serializer>(all: &[(String, String)], to: S) -> Result<S::Ok, S::Error> {
+    let own: std::collections::HashSet<_> = crate::os::own_environment().collect();
+    to.collect_seq(all.iter().filter(|variable| variable.0 == "PATH" || !own.contains(*variable)))
 }
 
 impl PendingHooks {
@@ -73,12 +81,13 @@ impl PendingHooks {
         worker: &crate::plan::WorkerPlan,
         command: &[String],
     ) -> (crate::os::Program, Vec<(&'static str, String)>) {
-        let is_overridden = |name: &String| self.group_variables.iter().any(|(other, _)| other == name);
-        let own = self.environment.iter().filter(|(name, _)| !is_overridden(name));
+        let mut environment = std::collections::BTreeMap::new();
+        environment
+            .extend(worker.environment.iter().chain(&self.environment).chain(&self.group_variables).cloned());
         let program = crate::os::Program {
             path: name.into(),
             command: command.to_vec(),
-            environment: std::sync::Arc::new(own.chain(&self.group_variables).cloned().collect()),
+            environment: std::sync::Arc::new(environment.into_iter().collect()),
             identity: worker.identity.clone(),
             working_directory: worker.working_directory.clone(),
             directories: Vec::new(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::WorkerState;
 use crate::os::SpawnError;
 use crate::os::process::credentials::{self, Secrets};
+use crate::plan::ChildPath;
 use crate::plan::credentials::VARIABLE;
 use crate::util::input::hang::{self, Task};
 use crate::util::task::spawn;
@@ -58,11 +59,10 @@ impl WorkerState {
             },
         };
 
-        Some(
-            secrets.and_then(|secrets| {
-                self.context.credentials.install(&self.child.path, &plan.identity, &secrets)
-            }),
-        )
+        Some(secrets.and_then(|secrets| {
+            secrets.remember(ChildPath::new(&self.child.path).planned(), &plan.credentials);
+            self.context.credentials.install(&self.child.path, &plan.identity, &secrets)
+        }))
     }
 
     /// Removes the credentials, so that the next process reads them again.

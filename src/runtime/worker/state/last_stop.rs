@@ -19,6 +19,7 @@ impl WorkerState {
             saved.environment.retain(|(inherited, _)| inherited != name);
             saved.environment.push((name.to_owned(), value));
         }
+        saved.inherit_from(self.context.os.keeper());
 
         if let Err(error) = saved.save(state) {
             let text = format!(

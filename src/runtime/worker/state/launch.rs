@@ -368,7 +368,7 @@ impl WorkerState {
             Notice::Stopping => worker.report(WorkerEvent::Phase(Some("stopping"))),
             Notice::Status(text) => {
                 is_pulling = is_container && text.starts_with(PULLING);
-                worker.report(WorkerEvent::Status(text));
+                worker.report(WorkerEvent::Status(crate::util::secrets::collection::hide_output(&text)));
             }
             Notice::Extend(_) if is_pulling => worker.report(WorkerEvent::StartDelayed),
             Notice::Failure(text) if is_container && text == OUT_OF_MEMORY => {

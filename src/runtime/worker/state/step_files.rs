@@ -17,6 +17,7 @@ use crate::tree::describe_io_error;
 use crate::tree::service::environment_file;
 use crate::util::atomic_file;
 use crate::util::input::hang::{self, Task};
+use crate::util::secrets::collection::remember;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
@@ -86,7 +87,11 @@ fn read_if_written(file: &File, runs: &[Run]) -> Result<Option<Pairs>, String> {
     }
 
     match safe_path::read(&file.path) {
-        Ok(bytes) => Ok(Some(environment_file::read_values(&bytes).map_err(cannot)?.into_iter().collect())),
+        Ok(bytes) => {
+            let pairs: Pairs = environment_file::read_values(&bytes).map_err(cannot)?.into_iter().collect();
+            remember(&format!("file {}", file.path.display()), &crate::tree::secrets_among(&pairs));
+            Ok(Some(pairs))
+        }
         Err(error) if file.is_optional && error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(cannot(describe_io_error(&error))),
     }

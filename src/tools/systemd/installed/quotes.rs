@@ -65,6 +65,13 @@ impl Installed {
             );
         }
 
+        for line in unit.all("Service", "LoadCredential") {
+            if let Some((_, path)) = unit.name.expand(&line.value).0.split_once(':') {
+                let bytes = safe_path::read(path.as_ref()).unwrap_or_default();
+                secrets.push(String::from_utf8_lossy(&bytes).into_owned());
+            }
+        }
+
         // A shorter value would match unrelated text.
         secrets.retain(|secret| secret.len() >= 4);
         secrets

@@ -174,6 +174,7 @@ impl Variables {
     /// Returns an environment variable, and records its use if it is a secret.
     fn env(&mut self, name: &str) -> Option<String> {
         self.has_used_environment = true;
+        self.files.note_variable(name);
         let value = self.environment.get(name)?;
         if self.secrets.contains(name) || is_secret_name(name) && may_be_secret(name, value) {
             self.used_secrets.insert(name.to_owned());

@@ -3,8 +3,7 @@
 //! its current file.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -89,7 +88,7 @@ impl Progress {
         }
 
         // The texts may contain secrets.
-        let created = DirBuilder::new().recursive(true).mode(0o755).create(&self.directory);
+        let created = atomic_file::create_public_directory(&self.directory);
         let written = created
             .and_then(|()| atomic_file::replace_unsynced(&self.file, serde_json::to_vec(self)?, 0o600));
 
