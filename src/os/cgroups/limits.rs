@@ -16,6 +16,7 @@ use std::sync::{Mutex, OnceLock};
 use super::cgroup::{Cgroups, Group, escape};
 use crate::os::SpawnError;
 use crate::plan::resources::{Controller, Home, LEAVES, LIMITS, Resources};
+use crate::util::atomic_file::create_public_directory;
 use crate::util::sync::Locked;
 
 /// The resource limit state of one woodward instance.
@@ -61,7 +62,7 @@ impl Limits {
                     if wanted {
                         self.mark_hierarchy_used(own);
                         enter.push(dir.join("cgroup.procs"));
-                        let made = fs::create_dir_all(&dir);
+                        let made = create_public_directory(&dir);
                         (dir, made.map_err(|e| ("cgroup".to_owned(), e)))
                     } else {
                         // Remove the unneeded cgroup. If it still has processes, reset its limits instead.

@@ -1,6 +1,6 @@
 //! The cgroup of a whole tree, which is a single handle to all of the tree's processes.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -8,6 +8,7 @@ use std::path::Path;
 use super::cgroup::{Cgroups, Group};
 use crate::os::Os;
 use crate::os::keeper::client::Client;
+use crate::util::atomic_file::create_public_directory;
 
 /// The parent cgroup of all services in a tree. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -34,7 +35,7 @@ impl TreeGroup {
     /// Creates the cgroup if necessary, and opens its `cgroup.kill`. Writing `1` to that file kills all
     /// processes of the tree.
     pub fn kill_file(&self) -> io::Result<OwnedFd> {
-        fs::create_dir_all(self.0.directory())?;
+        create_public_directory(self.0.directory())?;
         File::options().write(true).open(self.0.directory().join("cgroup.kill")).map(OwnedFd::from)
     }
 
@@ -45,7 +46,7 @@ impl TreeGroup {
 
     /// Creates the cgroup if it does not exist.
     pub fn make(&self) -> io::Result<()> {
-        fs::create_dir_all(self.directory())
+        create_public_directory(self.directory())
     }
 
     /// Returns the cgroup's directory.

@@ -40,6 +40,7 @@ use super::cgroup_cache::CachedCgroup;
 use crate::os::process::process_tree;
 use crate::os::stage::is_warden;
 use crate::plan::resources::without_leaf;
+use crate::util::atomic_file::create_public_directory;
 use crate::util::mounts;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
@@ -94,7 +95,7 @@ impl Cgroups {
         let mount = directory_of(own)?;
         let id = instance_id(state).ok()?;
         let root = mount.join(&id);
-        match fs::create_dir(&root) {
+        match create_cgroup(&root) {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return None,
             _ => {}
         }
@@ -413,12 +414,12 @@ impl Group {
         }
         drop(shared);
         let aside = dir.join(LEAF);
-        match fs::create_dir(dir) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => fs::create_dir_all(dir)?,
+        match create_cgroup(dir) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => create_public_directory(dir)?,
             // The service has enabled controllers for its own child cgroups, so processes must go into a
             // leaf.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && has_subtree_control(dir) => {
-                fs::create_dir_all(&aside)?;
+                create_public_directory(&aside)?;
                 dir = &aside;
             }
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
@@ -430,7 +431,7 @@ impl Group {
     /// Moves a main process and its descendants into this cgroup, if the cgroup does not exist yet. This
     /// happens if they were started without cgroups, or if the location of their cgroups has been lost.
     pub fn adopt_processes(&self, main: i32) {
-        if self.directory().is_dir() || fs::create_dir_all(self.directory()).is_err() {
+        if self.directory().is_dir() || create_public_directory(self.directory()).is_err() {
             return;
         }
         // Move each parent before its children, so that any child that it forks afterwards is already in the
@@ -602,6 +603,15 @@ fn has_line(events: &File, line: &[u8]) -> io::Result<bool> {
 /// Returns whether an error means that the cgroup has been removed.
 fn is_removed(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV))
+}
+
+/// Creates a cgroup whose limits a service of any user can read. A program that embeds woodward may have a
+/// strict umask.
+fn create_cgroup(directory: &Path) -> io::Result<()> {
+    fs::create_dir(directory)?;
+    // The cgroup works for woodward even if this fails.
+    let _ = fs::set_permissions(directory, std::os::unix::fs::PermissionsExt::from_mode(0o755));
+    Ok(())
 }
 
 fn has_subtree_control(dir: &Path) -> bool {
