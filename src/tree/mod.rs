@@ -279,6 +279,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
             environments.select_secrets_for_units(&mut secrets, &options.environment);
         } else {
             secrets.extend(environments.secrets());
+            secrets.extend(vars.secret_values());
         }
         plan.secrets = secrets;
     }

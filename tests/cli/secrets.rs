@@ -358,3 +358,18 @@ fn a_rotated_secret_stays_masked_under_the_next_daemon() {
     assert_masked(&bed, &["status", "a"], "v1 (not shown) (not shown)");
     bed.stop();
 }
+
+#[test]
+fn a_variable_of_an_included_file_is_masked_in_the_output_of_its_service() {
+    let bed = Bed::new();
+    let command = "command = ['sh', '-c', 'echo tried ${db_password}; exec sleep 1000']\nready.log = 'tried'";
+    bed.write(
+        "part.toml",
+        &format!("id = 'part'\nvars.db_password = 'hush-part'\n[[child]]\nid = 'a'\n{command}"),
+    );
+    let bed = bed.start("id = 't'\n[[child]]\ninclude = 'part.toml'");
+    bed.wait_until_up();
+
+    assert_masked(&bed, &["status", "a"], "tried (not shown)\n");
+    bed.stop();
+}

@@ -207,6 +207,21 @@ impl Variables {
         self.scopes[scope].keys().cloned().collect()
     }
 
+    /// Returns the values of the variables with a secret name, including those of included files.
+    pub(in crate::tree) fn secret_values(&self) -> std::collections::BTreeSet<String> {
+        let mut values = std::collections::BTreeSet::new();
+        for (name, state) in self.scopes.iter().flatten() {
+            // A very short value would match unrelated text.
+            if let VariableState::Evaluated(Variable { datum: Datum::Text(text), .. }) = state
+                && crate::util::secrets::names_a_secret(name)
+                && text.len() >= 4
+            {
+                values.insert(text.clone());
+            }
+        }
+        values
+    }
+
     /// Returns whether a scope declares a variable.
     pub(crate) fn is_declared(&self, scope: usize, name: &str) -> bool {
         self.scopes[scope].contains_key(name)
