@@ -3,6 +3,7 @@
 use super::namespace::{in_a_network, node, wait_until_on};
 
 /// The hooks log their service, the state of the lease, the token, and whether they can send to another host.
+/// They find the log through a variable that they inherit from woodward.
 const TREE: &str = r#"id = "g"
 [failover]
 nodes = ["n0"]
@@ -22,7 +23,7 @@ shutdown = "1m"
 
 const HOOK: &str = r#"network=open
 bash -c 'echo >/dev/udp/10.9.0.2/9' || network=closed
-echo "$WOODWARD_PATH ${WOODWARD_LEASE:-valid} $FENCING_TOKEN $network" >>"$(dirname "$0")/log"
+echo "$WOODWARD_PATH ${WOODWARD_LEASE:-valid} $FENCING_TOKEN $network" >>"$WOODWARD_BED/log"
 "#;
 
 #[test]
@@ -31,6 +32,12 @@ fn hooks_run_once_behind_the_gate_before_the_group_starts_again() {
         let mut bed = node(etcd, "n0", TREE);
         bed.write("hook", HOOK);
         wait_until_on(&bed, "n0");
+        let stored = std::process::Command::new("grep")
+            .args(["-rl", "/dev/pts/"])
+            .arg(bed.path().join("state/g/run/after-stop"))
+            .output();
+        assert_eq!(stored.expect("grep runs").status.code(), Some(1), "the value of SSH_TTY is not stored");
+
         etcd.freeze(0);
         bed.wait("the hooks, while etcd is away", |bed| bed.read("log").lines().count() == 3);
         etcd.thaw(0);

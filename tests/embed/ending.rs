@@ -69,9 +69,11 @@ pub async fn program(way: &str) -> Outcome {
                           while :; do sleep 1 & wait; done";
             let driver = Service::new("driver", shell(script)).shutdown(Shutdown::Infinity).plan(|plan| {
                 plan.stop.signal = libc::SIGUSR1;
-                plan.stop.command = Some(shell("kill -0 $MAINPID && echo command >>log"));
+                plan.stop.command = Some(shell(
+                    "kill -0 $MAINPID && ! grep -rqs -D skip ${INHERITED_TOKEN:?} . && echo command >>log",
+                ));
                 plan.after_stop =
-                    vec![shell("echo $SERVICE_RESULT >>log"), shell("echo $WOODWARD_PATH >>log")];
+                    vec![shell("echo $SERVICE_RESULT >>${TMPDIR:?}/log"), shell("echo $WOODWARD_PATH >>log")];
             });
             let tree = Supervisor::new("t").child(Service::new("plain", ["sleep", "1000"])).child(driver);
             let builder = Builder::new(tree).handle_signals();
@@ -87,6 +89,8 @@ impl Program {
     fn start(way: &str, directory: &TempDir) -> Program {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.args(["ending", way]).current_dir(directory).env("TMPDIR", directory.path());
+        // The stop command needs this variable, and checks that no file has its value.
+        command.env("INHERITED_TOKEN", "hush-inherited");
         Program(command.spawn().expect("a program"))
     }
 
