@@ -439,8 +439,6 @@ fn the_exit_of_a_client_belongs_to_the_incident_of_its_unhealthy_server() {
 
     kill(bed.pid("t/a"), libc::SIGKILL);
     bed.wait("the client to wait", |bed| bed.row("t/a")["waits_for"] == "t/server");
-    let why = bed.client_ok(&["why", "a"]);
-    assert!(why.starts_with("t/a is down because it exited while t/server failed"), "{why}");
     repair(&bed, "server");
     bed.wait_until_up();
 

@@ -119,6 +119,14 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
         };
     };
 
+    // The check of the dependency has failed only after the restart, so nothing has followed the blame.
+    if let Some(last) = chain.own_events().next_back()
+        && last.has_kind(EventKind::DependencyDown)
+        && let Some(dependency) = last.marks().down_dependency
+    {
+        return format!("{path} exited while {dependency} failed its health check");
+    }
+
     let happened = match known.row(path).filter(|row| row.state == State::Starting) {
         Some(row)
             if matches!(
@@ -263,7 +271,6 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
         EventKind::Released => "was released",
         EventKind::StoppedByHand => "was stopped",
         EventKind::TreeEnded => "ended",
-        EventKind::DependencyDown if last.marks().down_dependency.is_some() => "is down",
         EventKind::DependencyDown => "exited",
         _ => return format!("last reported: {}", last.text),
     }

@@ -104,6 +104,19 @@ fn acs_rows() -> Vec<Row> {
 }
 
 #[test]
+fn an_exit_that_is_charged_to_an_unhealthy_dependency_afterwards_is_named_once() {
+    let blame = fact(300, "acs/cdb", 0, "dependency_down", "its dependency naming went down");
+    let facts = [
+        fact(0, "acs/cdb", 2, "ended", "ended: exit 1").with("exit", "exit 1").with("asked", false),
+        fact(9, "acs/cdb", 3, "ready", "ready"),
+        blame.with("dependency", "acs/naming").with("down_dependency", "acs/naming"),
+    ];
+
+    let text = check("acs/cdb", &facts, &acs_rows(), &[], AT + 1000);
+    assert!(text.starts_with("acs/cdb exited while acs/naming failed its health check"), "{text}");
+}
+
+#[test]
 fn a_restart_is_explained_from_cause_to_effect() {
     let lines = [
         line("acs/logging/channel", 2, AT - 1000, "event queue 4127 entries"),
