@@ -73,7 +73,7 @@ fn no_command_says_up_while_another_process_has_the_port_of_the_probe() {
     let other = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = other.local_addr().expect("its address");
     let mut bed = Bed::new();
-    bed.write("app.sh", SLEEP);
+    bed.write("app.sh", &format!("echo admin user exists; echo 3 connections in use; {SLEEP}"));
     start(
         &mut bed,
         &format!(

@@ -65,6 +65,16 @@ impl Probed {
     }
 }
 
+/// Returns whether a line of output says that an address or a port is in use.
+fn reports_port_in_use(line: &str, port: u16) -> bool {
+    let line = line.to_lowercase();
+    let words: Vec<&str> = line.split(|c: char| !c.is_alphanumeric()).collect();
+
+    let is_about_port =
+        words.iter().any(|word| matches!(*word, "address" | "port") || word.parse() == Ok(port));
+    line.contains("eaddrinuse") || is_about_port && words.windows(2).any(|pair| pair == ["in", "use"])
+}
+
 /// The socket that a service's probe reaches, and that is not the service's own.
 pub(crate) struct TakenPort {
     pub service: Probed,
@@ -78,7 +88,7 @@ impl TakenPort {
 
     /// Returns the error of the start, if the service has printed that its address is in use.
     pub(crate) fn failure<'l>(&self, output: impl DoubleEndedIterator<Item = &'l Line>) -> Option<String> {
-        let is_complaint = |text: &str| text.to_lowercase().contains("in use") || text.contains("EADDRINUSE");
+        let is_complaint = |text: &str| reports_port_in_use(text, self.service.address.port());
         let line =
             output.rev().find(|it| it.generation == self.service.generation && is_complaint(&it.text))?;
         Some(format!("{self}; the service printed: {}", printable(&line.text)))
