@@ -202,13 +202,19 @@ impl Problem {
 
     /// Returns the entry for the list of problems. `since` is in milliseconds since 1970.
     pub(super) fn entry(&self, since: u64) -> OpenProblem {
+        let mut entry = self.fault.entry(since);
+        // The command that restores the files would now undo the deploy that has fixed them.
+        if self.phase == Phase::Recovering && self.fault.kind == ProblemKind::FailedRelease {
+            entry.next_step = "woodward revisions".to_owned();
+        }
+
         OpenProblem {
             kind: self.label.current_kind().clone(),
             severity: self.label.severity,
             summary: self.summary(),
             failures: self.failures,
             recovering: self.phase == Phase::Recovering,
-            ..self.fault.entry(since)
+            ..entry
         }
     }
 

@@ -231,8 +231,10 @@ pub(in crate::cli) fn in_effect(client: &Client, endpoint: &Endpoint, path: Opti
     all.retain(|it| it.in_effect && path.is_none_or(|path| format::is_within(path, &it.tree)));
     let lines = all.iter().filter(|it| it.number > 1 || !it.notices.is_empty()).map(|it| {
         let Listed { tree, number, by, .. } = it;
-        let line =
-            format!("revision {number} of {tree} ({}, by {by}, {}): {}", state(it), when(it), change(it));
+        // The rows above this line show whether the service is still crashing.
+        let has_looped = it.state == Stage::Live && it.crash_loop.is_some();
+        let state = if has_looped { "live, not yet steady after repeated crashes" } else { state(it) };
+        let line = format!("revision {number} of {tree} ({state}, by {by}, {}): {}", when(it), change(it));
         paragraph(&line) + &notices([it].into_iter())
     });
     let text: String = lines.collect();
