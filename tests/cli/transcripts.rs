@@ -74,6 +74,8 @@ fn a_bad_deploy() {
          shop/web  failed after N: exit 1 before it was ready (environment.RELEASE changed)
          the apply failed; rolling back
          note: going back to revision 1 (by run)
+         note: going back skips shop/migrate; unless it is a migration, run woodward restart shop/migrate, \
+         and then restart the services that need it
          shop/web  up after N, pid N (environment.RELEASE changed)
          shop/worker  restarted, up after N, pid N (environment.RELEASE changed)
          note: revision 2 of shop was rolled back, but is still on disk at DIR/shop.toml, and the next start, \

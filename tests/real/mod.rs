@@ -3,6 +3,7 @@
 mod alertmanager;
 mod alerts;
 mod api;
+mod checkouts;
 mod console;
 mod deploy;
 mod hardware;

@@ -271,3 +271,21 @@ fn the_state_directory_is_never_code() {
     assert!(!notes.contains("state/"), "{notes}");
     bed.stop();
 }
+
+#[test]
+fn an_apply_names_a_changed_file_that_it_takes_for_data() {
+    let bed = start();
+    // The timestamp of a file may lag behind the clock.
+    bed.wait("the note", |bed| {
+        bed.write("one/example.org.db", "www IN A 192.0.2.1");
+        bed.client_ok(&["apply"]).contains("example.org.db")
+    });
+
+    bed.write("tree.toml", &TREE.replace(r#"["current"]"#, r#"["current", "current/example.org.db"]"#));
+    bed.client_ok(&["apply"]);
+    let web = bed.pid("t/web");
+    bed.write("one/example.org.db", "www IN A 192.0.2.2");
+    assert!(!bed.client_ok(&["apply"]).contains("taken for data"));
+    assert_ne!(bed.pid("t/web"), web);
+    bed.stop();
+}

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use woodward_engine::Exit;
 use woodward_engine::spec::{self, Status};
 
+use super::code_on_disk::list;
 use super::{Applier, Forecast, PathForecast, Proposal, Purpose, Refused, What};
 use crate::os::clock;
 use crate::plan::Plan;
@@ -18,8 +19,9 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::typed::Marks;
 use crate::record::format::{self, parent};
 use crate::runtime::Who;
-use crate::runtime::changes::Update;
+use crate::runtime::changes::{Refusal, Update};
 use crate::runtime::dispatcher::inbox::{ApplyStep, Input};
+use crate::tree::named_files::Recorded;
 use crate::util::secrets::hide;
 
 /// How often a change checks whether an earlier run of a one-shot has exited.
@@ -90,6 +92,43 @@ fn due(
     }
 }
 
+/// Returns the marked one-shots that going back changes or adds, and does not run. Those of a supervisor that it
+/// adds run as at any start.
+pub(super) fn skipped_by_going_back(proposal: &Proposal, forecast: &Forecast) -> Vec<String> {
+    if proposal.purpose != Purpose::Undo {
+        return Vec::new();
+    }
+    let marked = marked(&proposal.plan);
+    let due = due(&marked, &proposal.plan, forecast, &HashMap::new());
+
+    let mut skipped = Vec::new();
+    for step in forecast.paths.iter().filter(|it| marked.contains(&*it.path)) {
+        let is_rerun = step.what == What::Restart && is_changed(step) && step.generation == 0;
+        if (is_rerun || due.contains(&step.path)) && !proposal.may_rebuild(&step.path) {
+            skipped.push(step.path.clone());
+        }
+    }
+    skipped
+}
+
+/// Returns the refusal for a step that has failed. Unlike the released text, it does not claim that the steps
+/// have changed nothing. `submitted` has the named files from before the first step.
+pub(super) fn refusal_after_steps(refused: Refused, proposal: &Proposal, submitted: &Recorded) -> Refusal {
+    let Refused::Hook { tree, command, why } = &refused else { return refused.into() };
+    let changed = proposal.named().all_changed_since(submitted);
+    let effect = if changed.is_empty() {
+        "nothing was changed, except by the steps that ran".to_owned()
+    } else {
+        let paths = hide(&proposal.plan.secrets, &list(&changed));
+        format!("no service was restarted, but files have changed at {paths}")
+    };
+
+    let message = format!("cannot apply {tree}: `{command}` failed before the apply: {why}; {effect}");
+    let mut refusal = Refusal::from(refused);
+    refusal.failure.message = message;
+    refusal
+}
+
 /// The change for which one-shots run.
 #[derive(Clone, Copy)]
 struct Attempt<'a> {
@@ -127,8 +166,7 @@ impl Applier<'_> {
                 proposal.builds.iter().filter(|(_, it)| it.is_stale).map(|(path, _)| (path.clone(), true)),
             );
 
-            let may_run =
-                |path: &String| proposal.purpose == Purpose::Files || proposal.builds.contains_key(path);
+            let may_run = |path: &String| proposal.purpose == Purpose::Files || proposal.may_rebuild(path);
             let next = due(&marked, &plan, &forecast, &with_stale)
                 .into_iter()
                 .find(|it| may_run(it) && !ran.contains(it));
@@ -136,6 +174,9 @@ impl Applier<'_> {
                 // The engine skips the next start of these steps, so it must be about to start them.
                 ran.retain(|step| forecast.paths.iter().any(|it| it.path == *step && it.what != What::Stay));
                 ran.extend(due(&marked, &plan, &forecast, &differs));
+                let mut skipped = skipped_by_going_back(proposal, &forecast);
+                skipped.retain(|step| !ran.contains(step));
+                ran.extend(skipped);
                 break;
             };
 
@@ -147,6 +188,7 @@ impl Applier<'_> {
             differs = self.changed_since_their_run(proposal).await?;
         }
 
+        self.record_restored_outputs(proposal).await;
         proposal.not_run =
             differs.into_iter().filter(|(_, differs)| *differs).map(|(path, _)| path).collect();
         proposal.already_run = ran;
@@ -264,7 +306,7 @@ impl Applier<'_> {
             Ok(exit) => format::exit(exit),
             Err(why) => hide(&plan.secrets, &why),
         };
-        record("apply_refused", format!("failed before the apply: {why}; nothing was changed"));
+        record("apply_refused", format!("failed before the apply: {why}"));
         Err(attempt.refused(path, why))
     }
 }

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::going_back::note_on_skipped_steps;
 use super::proposal::{self, source_of};
+use super::skipped_steps::{note_on_skipped_step, show_as_staying};
 use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
 use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
@@ -202,16 +202,22 @@ impl Batch {
 
         let stored = handle.revisions().stored();
         for proposal in self.proposals.iter_mut().filter(|proposal| proposal.is_from_disk) {
-            proposal.find_builds(&stored);
-
-            let tree = &proposal.source.id;
-            let current = stored.ledgers.get(tree).and_then(|ledger| ledger.current());
-            if let Some(note) =
-                current.and_then(|it| note_on_skipped_steps(tree, &it.configuration.skipped_steps))
-                && !proposal.changes_anything(&self.earlier, &running)
-            {
-                self.remarks.push(note);
+            let tree = proposal.source.id.clone();
+            let Some(ledger) = stored.ledgers.get(&tree) else { continue };
+            let (_, files) = self.earlier.named_files(&tree).unwrap_or_default();
+            if proposal.steps().next().is_some() {
+                let changed = proposal.named().all_changed_since(&files);
+                proposal.find_builds(ledger, &self.earlier, &files, &changed);
             }
+
+            let Some(current) = ledger.current() else { continue };
+            let skipped = &current.configuration.skipped_steps;
+            if !skipped.is_empty() && !proposal.changes_anything(&self.earlier, &running) {
+                self.remarks.extend(skipped.iter().map(|step| note_on_skipped_step(&tree, step)));
+                proposal.steps_of_other_release.retain(|step| !skipped.contains(step));
+            }
+            let note = proposal.note_on_presumed_data(&files, current.origin.at);
+            self.remarks.extend(note.map(|text| notice(&tree, text)));
         }
 
         for proposal in self.proposals.iter().filter(|_| !self.changes_only_limits) {
@@ -281,6 +287,7 @@ impl Applier<'_> {
         self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
         self.require_digest(&terms.expect, removals, proposals, &terms.who).await?;
         self.check_paths(&batch).await?;
+        self.name_skipped_steps(&mut batch).await?;
         Ok(batch)
     }
 
@@ -321,7 +328,10 @@ impl Applier<'_> {
         let mut notices = Vec::new();
         for proposal in proposals {
             notices.extend(super::unusable_paths::mount_notices(proposal.plan.clone()).await);
-            reloads.push(self.propose(proposal, true, &terms.who).await?);
+            let skipped = proposal.skipped_steps.clone();
+            let mut reload = self.propose(proposal, true, &terms.who).await?;
+            show_as_staying(&mut reload.forecast, &skipped);
+            reloads.push(reload);
         }
         digest::publish(&mut reloads);
 
@@ -370,13 +380,20 @@ impl Applier<'_> {
             let continues =
                 if is_rebuilt { restored.map(|it| it.configuration.release().to_owned()) } else { None };
 
+            let running_files = earlier.as_ref().map(Snapshot::named).unwrap_or_default();
+            let in_place = proposal.steps_replaced_in_place(&running_files);
+            let mut skipped_steps = proposal.skipped_steps.clone();
+            skipped_steps.retain(|step| {
+                in_place.iter().any(|it| it.path == *step) || proposal.steps_of_other_release.contains(step)
+            });
+
             let configuration = Configuration {
                 identity: snapshot.identity(),
                 cause: batch.cause,
                 source,
                 changed_variables: earlier.map(|it| snapshot.differing_environment(&it)).unwrap_or_default(),
                 summary,
-                skipped_steps: proposal.skipped_steps.clone(),
+                skipped_steps,
                 continues,
             };
             trees.push((tree, Candidate::Configure { configuration, differs, retries }));

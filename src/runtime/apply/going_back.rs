@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use super::code_on_disk::Disk;
 use super::proposal::{self, source_of};
+use super::skipped_steps::note_on_skipped_step;
 use super::{Batch, Proposal, Purpose, Refused};
 use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
@@ -12,11 +14,8 @@ use crate::runtime::changes::machine::{Cause, Revision, RevisionLedger, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Revisions, notice};
 use crate::runtime::plans::set;
-use crate::runtime::recovery::applied::Source;
-use crate::tree::named_files::{ChangedPath, LaterRelease, Recorded};
 use crate::util::input;
 use crate::util::report::{Code, Failure};
-use crate::util::values::shell_quote;
 
 fn rollback_target<'l>(
     ledger: &'l RevisionLedger,
@@ -47,94 +46,20 @@ fn describe(revision: &Revision, snapshot: &Snapshot) -> String {
     format!("revision {} ({})", revision.number, parts.join(", "))
 }
 
-/// Returns the releases after revision `number` whose files may be on disk in place of its own.
-fn later_releases(revisions: &Revisions, target: &Snapshot, number: u64) -> Vec<LaterRelease> {
-    let tree = &target.source.id;
-    let stored = revisions.stored();
-    let all = stored.ledgers.get(tree).into_iter().flat_map(|ledger| &ledger.revisions);
-    let later = all.filter(|it| it.number > number && it.configuration.source != Some(number));
-
-    let snapshots =
-        later.filter_map(|it| revisions.store().read_snapshot(tree, &it.configuration.identity).ok());
-    snapshots.map(|snapshot| snapshot.as_later_release(target)).collect()
-}
-
-/// Fails if the disk plainly has other code than revision `number`, which going back would start under the name
-/// of that revision. Other differences are usually data, so they only get a notice.
-fn check_named_files(
-    revisions: &Revisions,
-    snapshot: &Snapshot,
-    number: u64,
-    proposal: &Proposal,
-    running: &Recorded,
-) -> Result<Option<FactLine>, Failure> {
-    let Source { id, file, .. } = &snapshot.source;
-    let recorded = snapshot.named();
-    let mut changed = recorded.changed(file, &running.left_out());
-    if changed.is_empty() {
-        return Ok(None);
-    }
-
-    let mut other_code = recorded.with_other_code(&changed, &later_releases(revisions, snapshot, number));
-    other_code.iter_mut().for_each(|path| path.files.retain(|file| file.before.is_some()));
-    for path in changed.iter().filter(|path| proposal.has_later_output(path, running, &revisions.stored())) {
-        if other_code.iter().all(|it| it.root != path.root) {
-            other_code.push(path.clone());
-        }
-    }
-    for build in proposal.builds.values() {
-        other_code.retain(|path| !build.outputs.contains(&path.root));
-        changed.retain(|path| !build.is_stale || !build.outputs.contains(&path.root));
-    }
-    let restore = recorded.command_to_restore(&changed);
-    let list = |paths: &[ChangedPath]| paths.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-
-    if other_code.is_empty() {
-        let remedy = restore.map_or_else(|| "restore or rebuild them".to_owned(), |it| format!("run `{it}`"));
-        let text = format!(
-            "the files on disk are not exactly those of revision {number}: {}; if these are code, {remedy}, and roll back again",
-            list(&changed)
-        );
-        return Ok((!changed.is_empty()).then(|| notice(id, text)));
-    }
-
-    let message = format!(
-        "cannot roll back {id}: the files of revision {number} are no longer on disk at {}, so nothing was changed",
-        list(&other_code)
-    );
-    let apply = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
-    let restore = restore.map_or_else(
-        || "restore or rebuild those files".to_owned(),
-        |it| format!("restore the files with `{it}`"),
-    );
-    let hint = format!(
-        "{restore}\n  then run woodward rollback {id} --to {number}\n  or, if the source on disk is right, run `{apply}`"
-    );
-    Err(Failure::new(Code::Failed, message).hint(hint))
-}
-
-/// Returns a warning about steps that may be builds whose output no service names.
-pub(super) fn note_on_skipped_steps(tree: &str, steps: &[String]) -> Option<FactLine> {
-    let names = shell_quote(steps);
-    let text = format!(
-        "going back does not run {names}; if that is a build, the services still have its later output: run woodward restart {names}, and then restart them too"
-    );
-    (!steps.is_empty()).then(|| notice(tree, text))
-}
-
 impl Batch {
     /// Reads a rollback after a refused apply. It only undoes what the refused release has done nevertheless,
-    /// through its build or through a restart, and only once the files of the `current` revision are back.
+    /// through its build or through a restart, and only once the files of the `current` revision are back. It fails
+    /// if the disk has neither of the two releases.
     fn read_rollback_of_refusal(
         &mut self,
-        revisions: &Revisions,
-        tree: &str,
+        disk: &Disk<'_>,
         current: &Revision,
         running: &[Arc<Plan>],
     ) -> Result<(), Refusal> {
+        let Disk { revisions, tree, .. } = *disk;
         let runs_other_release = self.earlier.runs_other_release(tree);
         match self.read_revision(revisions, tree, current, running) {
-            Err(refusal) if runs_other_release => return Err(refusal),
+            Err(refusal) if runs_other_release || disk.has_lost_refused_release() => return Err(refusal),
             Err(_) => {}
             Ok(_) => {
                 let has_other_files = self.earlier.other_files.keys().any(|path| is_within(path, tree));
@@ -142,6 +67,9 @@ impl Batch {
                 if is_withdrawn || self.proposals.iter().any(Proposal::has_stale_build) {
                     return Ok(());
                 }
+
+                let steps = self.proposals.iter().flat_map(|it| &it.steps_of_other_release);
+                self.announcements.extend(steps.map(|step| note_on_skipped_step(tree, step)));
             }
         }
 
@@ -164,8 +92,14 @@ impl Batch {
     ) -> Result<(), Refusal> {
         self.cause = Cause::Rollback;
         let ledger = revisions.stored().ledgers.get(tree).cloned().unwrap_or_default();
+        let applied = self.earlier.clone();
+        let disk = Disk { revisions, applied: &applied, tree, ledger: &ledger };
+
         if let (None, Some(current)) = (to, ledger.kept_by_refusal()) {
-            self.read_rollback_of_refusal(revisions, tree, current, running)?;
+            if let Some(restored) = disk.restored_revision() {
+                return self.read_rollback(revisions, tree, Some(restored.number), running);
+            }
+            self.read_rollback_of_refusal(&disk, current, running)?;
 
             let mut text =
                 format!("the last apply was refused, so {tree} stays at revision {}", current.number);
@@ -181,6 +115,15 @@ impl Batch {
         let read = rollback_target(&ledger, tree, to)
             .map_err(Refusal::from)
             .and_then(|target| Ok((target, self.read_revision(revisions, tree, target, running)?)));
+        // Several revisions have the same code if only the configuration has changed between them.
+        if read.is_err()
+            && to.is_none()
+            && let Some(restored) = disk.restored_revision()
+        {
+            self.notices.clear();
+            return self.read_rollback(revisions, tree, Some(restored.number), running);
+        }
+
         let (target, snapshot) = match (read, ledger.current()) {
             // After a pull and a restart, the release before the running one is the revision in effect.
             (Err(_), Some(current))
@@ -295,14 +238,14 @@ impl Batch {
             self.notices.push(notice(tree, text));
         }
 
-        proposal.find_builds(&revisions.stored());
+        let ledger = revisions.stored().ledgers.get(tree).cloned().unwrap_or_default();
         let (_, running_files) = self.earlier.named_files(tree).unwrap_or_default();
-        self.notices.extend(check_named_files(revisions, &as_stored, number, &proposal, &running_files)?);
-        if proposal.builds.is_empty() {
-            proposal.skipped_steps =
-                proposal.steps_to_skip(&running_files).into_iter().map(|step| step.path.clone()).collect();
-            self.notices.extend(note_on_skipped_steps(tree, &proposal.skipped_steps));
-        }
+        let recorded = as_stored.named();
+        let changed = recorded.changed(&as_stored.source.file, &running_files.left_out());
+        proposal.find_builds(&ledger, &self.earlier, &recorded, &changed);
+
+        let disk = Disk { revisions, applied: &self.earlier, tree, ledger: &ledger };
+        self.notices.extend(disk.check(&as_stored, number, &proposal, changed)?);
 
         self.proposals.push(proposal);
         self.restores.insert(tree.to_owned(), number);

@@ -12,7 +12,8 @@
 
 pub(crate) mod apply_first;
 mod batch;
-mod builds;
+mod code_on_disk;
+mod compat;
 pub(super) mod digest;
 mod going_back;
 mod hidden_edits;
@@ -20,6 +21,8 @@ mod missing_programs;
 mod next_start;
 mod proposal;
 mod result;
+mod skipped_steps;
+mod step_output;
 mod unnamed_code;
 mod unusable_paths;
 
@@ -31,7 +34,7 @@ use tokio::sync::oneshot;
 use woodward_engine::{Reply, Verb};
 
 use super::changes::machine::{Cause, Event, Revision, Undo};
-use super::changes::{Changes, Progress, Terms, notice};
+use super::changes::{Changes, Progress, Refusal, Terms, notice};
 use super::dispatcher::inbox::{ApplyStep, Input};
 use super::plans::set::{self, Set};
 use super::plans::values;
@@ -213,14 +216,17 @@ impl Applier<'_> {
     }
 
     /// Runs the `before_apply` commands and the one-shots with `apply_first` of the change `id`.
-    pub(super) async fn prepare(&self, id: u64, batch: &mut Batch) -> Result<(), Refused> {
+    pub(super) async fn prepare(&self, id: u64, batch: &mut Batch) -> Result<(), Refusal> {
         if batch.skips_hooks {
             return Ok(());
         }
         self.progress.waiting_for(id, "`before_apply`".to_owned());
         self.run_before_apply_hooks(batch).await?;
         for proposal in batch.proposals.iter_mut().filter(|proposal| !proposal.is_joined) {
-            self.run_one_shots_first(id, proposal, &batch.terms.who).await?;
+            let submitted = proposal.named();
+            if let Err(refused) = self.run_one_shots_first(id, proposal, &batch.terms.who).await {
+                return Err(apply_first::refusal_after_steps(refused, proposal, &submitted));
+            }
         }
         if batch.removals.len() + batch.proposals.len() > 1 && !batch.terms.expect.is_empty() {
             // The commands may have run for minutes, and no tree should change if a later one would be
@@ -277,10 +283,13 @@ impl Applier<'_> {
             }
 
             let is_joined = proposal.is_joined;
+            let skipped = proposal.skipped_steps.clone();
             let reload = self.propose(proposal, is_joined, who).await;
             let mut reload = reload.map_err(|refused| after(refused, &forecasts))?;
             reload.forecast.digest = None;
-            forecasts.push(reload.forecast.clone());
+            let mut forecast = reload.forecast.clone();
+            skipped_steps::show_as_staying(&mut forecast, &skipped);
+            forecasts.push(forecast);
 
             if let Some(undo) = undo {
                 self.changes.feed(Event::Undoable(undo)).await;

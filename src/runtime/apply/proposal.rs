@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::Refused;
-use super::builds::KnownBuild;
+use super::compat::KnownBuild;
 use crate::plan::{ChildPath, Plan, diff, sockets};
 use crate::runtime::changes::Refusal;
 use crate::runtime::changes::machine::Revision;
@@ -49,8 +49,10 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) not_run: Vec<String>,
     /// The one-shots with `apply_first` that are known to be builds, by path.
     pub(super) builds: BTreeMap<String, KnownBuild>,
-    /// The other ones that going back skips, although their files were replaced in place.
+    /// The ones that going back skips.
     pub(super) skipped_steps: Vec<String>,
+    /// The ones that have last run for a refused release, or for one that a restart has deployed.
+    pub(super) steps_of_other_release: Vec<String>,
     /// The version of the plan before any of them has run.
     pub(super) submitted_version: u64,
     /// The revision that this proposal creates or joins.
@@ -89,6 +91,7 @@ impl Proposal {
             not_run: Vec::new(),
             builds: BTreeMap::new(),
             skipped_steps: Vec::new(),
+            steps_of_other_release: Vec::new(),
             revision: None,
             is_joined: false,
             expected: None,

@@ -130,7 +130,7 @@ impl Changes {
             return Err(not_applied("the files were edited while the apply was waiting for a busy service"));
         }
         if self.runtime.trees_with_busy().is_empty() && batch.terms().resumes.is_none() {
-            return Ok(self.applier().prepare(id, batch).await?);
+            return self.applier().prepare(id, batch).await;
         }
 
         self.wait_for_busy_services(id, batch).await?;

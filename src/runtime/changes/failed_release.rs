@@ -51,7 +51,7 @@ impl FailedRelease {
     fn new(cause: String, restore: Option<String>, tree: &str, file: &Path) -> FailedRelease {
         let apply = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
         let advice = match &restore {
-            Some(command) => format!("restore the files with `{command}`, or fix them and run {apply}"),
+            Some(command) => format!("restore the files with `{command}`, or apply a fix"),
             None => format!("restore or fix the files, and run {apply}"),
         };
         // An apply alone would fail again, so the next step is then the list that has the whole instruction.
@@ -89,6 +89,8 @@ fn named_path(running: &Snapshot, failed: &Snapshot, changed: &[ChangedPath]) ->
     let is_suspect =
         |path: &&ChangedPath| path.has_only_new_files() || other_code.iter().any(|it| it.root == path.root);
 
+    let is_checked_out = |path: &ChangedPath| own.has_moved(&path.root) && !theirs.has_moved(&path.root);
+
     changed.iter().filter(is_suspect).find_map(|path| {
         let files = theirs.files(&path.root).filter(|_| !path.files.is_empty());
         let Some(files) = files else {
@@ -100,19 +102,27 @@ fn named_path(running: &Snapshot, failed: &Snapshot, changed: &[ChangedPath]) ->
 
         let mut left = path.clone();
         left.files.retain(|file| file.now == files.get(&file.name).copied());
+        // Any two builds with hashed file names lack the same files of a third, and a fix has most files of the
+        // release that it fixes.
+        let is_only_missing = left.files.iter().all(|file| file.now.is_none());
+        let is_third_release = own.has_moved(&path.root) && theirs.has_moved(&path.root);
+        if left.files.len() < path.files.len()
+            && (is_only_missing && !is_checked_out(path) || is_third_release)
+        {
+            return None;
+        }
+
         // New files may be uploads. They count while the commit or the link is another one, or if the failed
         // release had no other change, as with a new migration.
         let is_whole_change = || {
             let before = own.files(&path.root).unwrap_or_default();
             running.files() == failed.files()
                 && running.vars() == failed.vars()
-                && theirs.command_to_restore(std::slice::from_ref(path)).is_none()
+                && !theirs.has_moved(&path.root)
                 && before.iter().all(|(name, checksum)| files.get(name) == Some(checksum))
                 && !own.has_other_origin(&theirs)
         };
-        let is_data = left.has_only_new_files()
-            && own.command_to_restore(std::slice::from_ref(path)).is_none()
-            && !is_whole_change();
+        let is_data = left.has_only_new_files() && !own.has_moved(&path.root) && !is_whole_change();
         (!left.files.is_empty() && !is_data).then_some(left)
     })
 }
@@ -163,13 +173,17 @@ impl Revisions {
 
         let recorded = running.seen.named(file);
         let changed = recorded.changed(file, &[]);
+        // The revision in effect may have failed too.
+        let has_worked = ledger.current().is_some_and(Revision::has_served);
+        let restore = || if has_worked { recorded.command_to_restore(&changed) } else { None };
+
         abandoned.into_iter().find_map(|revision| {
             let identity = &revision.configuration.identity;
             if identity.is_empty() {
                 let invalid = NextStart::new(&applied, &self.saved).rejected_trees(check_links);
                 let error = &invalid.iter().find(|it| it.file == *file)?.error;
                 let cause = format!("the next start of {tree}, such as at a boot, would fail: {error}");
-                return Some(FailedRelease::new(cause, recorded.command_to_restore(&changed), tree, file));
+                return Some(FailedRelease::new(cause, restore(), tree, file));
             }
 
             let failed = self.store().read_snapshot(tree, identity).ok()?;
@@ -180,7 +194,7 @@ impl Revisions {
                 "revision {} of {tree} {fate}, but is still on disk at {place}, and the next start, such as at a boot, would run it",
                 revision.number
             );
-            Some(FailedRelease::new(cause, recorded.command_to_restore(&changed), tree, file))
+            Some(FailedRelease::new(cause, restore(), tree, file))
         })
     }
 

@@ -547,6 +547,7 @@ impl Changes {
     /// Saves the variables of a change that has succeeded, and reports its outcome.
     async fn finish(&self, change: &Change, pending: Pending, machine: &Machine) {
         let who = Who { by: change.order.origin.by.clone(), text: change.order.origin.message.clone() };
+        let is_apply = matches!(pending.saved_request, Some(deferral::SavedRequest::File(..)));
         if let Some(deferral::SavedRequest::File(file, _)) = pending.saved_request
             && change.refusal.is_some()
             && change.parts.is_empty()
@@ -583,7 +584,10 @@ impl Changes {
             let Some(release) = release.filter(|_| change.order.origin.rollout.is_none()) else { continue };
             match &mut result {
                 Err(refusal) if refusal.failure.code != Code::Config => {
-                    refusal.failure.hint = Some(release.describe())
+                    refusal.failure.message.push_str(&format!("\n{}", release.cause));
+                    if is_apply || refusal.failure.hint.is_none() {
+                        refusal.failure.hint = Some(release.advice);
+                    }
                 }
                 _ => notices.push(notice(&part.tree, release.describe())),
             }

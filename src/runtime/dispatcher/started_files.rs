@@ -54,7 +54,7 @@ fn compare(applied: &Applied, starts: Vec<Start>) -> Vec<(String, Option<OtherFi
             let (file, recorded) = applied.named_files(tree).unwrap_or_default();
             let describe = |it: ChangedPath| Difference {
                 fingerprint: it.fingerprint(),
-                has_moved: recorded.has_moved(&it.root),
+                has_moved: recorded.is_other_checkout(&it),
                 root: it.root,
             };
             recorded.changed(&file, &[]).into_iter().map(describe).collect()

@@ -1,14 +1,17 @@
 //! Decides whether the files on disk allow a rollback.
 //!
 //! A checksum cannot tell code from a cache, an upload or a build ID, so a difference alone refuses nothing.
-//! What counts is the links, the commit, and what has become of the files that a later release has changed.
+//! What counts is the links, the commit, and what has become of the files that a later release has changed. A
+//! commit vouches only for the paths that its repository tracks.
+//!
+//! Every function here blocks on the file system.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use super::index::ChangedFile;
 use super::origin::Origin;
-use super::{ChangedPath, Recorded};
+use super::{ChangedPath, Recorded, git};
 use crate::util::values::encoding::{from_path, to_path};
 
 /// A revision after the target of a rollback.
@@ -18,15 +21,34 @@ pub(crate) struct LaterRelease {
     pub changes_only_files: bool,
 }
 
+/// A named path at which a change of a later release has been taken back.
+struct Restored<'r> {
+    root: PathBuf,
+    origin: &'r Origin,
+    /// Whether only the commit shows it, and no file or link does.
+    is_only_commit: bool,
+}
+
+impl ChangedPath {
+    /// Returns whether Git tracks any file at this path, if there is a readable repository.
+    pub(crate) fn is_tracked(&self) -> Option<bool> {
+        git::tracks(&self.root, &|_| true)
+    }
+
+    fn has_tracked_difference(&self) -> bool {
+        let names: HashSet<&Path> = self.files.iter().map(|file| file.name.as_path()).collect();
+        git::tracks(&self.root, &|name| names.contains(name)) == Some(true)
+    }
+}
+
 impl Recorded {
-    /// Returns those of the `changed` paths that plainly do not have this revision's code. It blocks on the
-    /// file system.
+    /// Returns those of the `changed` paths that plainly do not have this revision's code.
     pub(crate) fn with_other_code(
         &self,
         changed: &[ChangedPath],
         later: &[LaterRelease],
     ) -> Vec<ChangedPath> {
-        let restored: Vec<Vec<&Origin>> =
+        let restored: Vec<Vec<Restored<'_>>> =
             later.iter().map(|it| self.restored(&it.recorded, changed)).collect();
 
         let has_other_code = |path: &&ChangedPath| {
@@ -34,50 +56,110 @@ impl Recorded {
             else {
                 return true;
             };
-            let lost: Vec<&ChangedFile> = path.files.iter().filter(|file| file.before.is_some()).collect();
-            let is_all_lost = lost.len() == own.len();
-            if path.files.is_empty() || is_all_lost && path.files.iter().all(|file| file.now.is_none()) {
-                return true;
-            }
-
             // `git revert` brings the code back under a new commit.
-            if self.has_moved(&path.root) && !restored.iter().flatten().any(|origin| **origin == state.origin)
-            {
+            let is_elsewhere = self.is_other_checkout(path)
+                && !restored.iter().flatten().any(|it| *it.origin == state.origin);
+            if path.has_only_new_files() {
+                let is_whole_change = later.iter().all(|it| it.changes_only_files);
+                return is_elsewhere && is_whole_change && path.has_tracked_difference();
+            }
+
+            let is_all_lost = path.lost().count() == own.len();
+            let is_gone = is_all_lost && path.files.iter().all(|file| file.now.is_none());
+            if path.files.is_empty() || is_gone || is_elsewhere {
                 return true;
             }
 
-            later.iter().zip(&restored).any(|(release, restored)| {
-                let Some(theirs) = release.recorded.files(&path.root) else {
-                    return restored.is_empty()
-                        && !state.origin.is_known()
-                        && release.recorded.overlaps(&path.root);
-                };
-                let in_release = |file: &ChangedFile| theirs.get(&file.name).copied();
-
-                if is_all_lost && path.files.iter().all(|file| file.now == in_release(file)) {
-                    true
-                } else if !restored.is_empty() {
-                    false
-                } else if release.changes_only_files {
-                    lost.iter().any(|file| file.before != in_release(file))
-                } else {
-                    let has_own_origin = state.origin.is_known() && !self.has_moved(&path.root);
-                    !has_own_origin
-                        && lost.iter().any(|file| file.now.is_some() && file.now == in_release(file))
-                }
-            })
+            let mut releases = later.iter().zip(&restored);
+            releases.any(|(it, restored)| self.still_has(it, path, &state.origin, is_all_lost, restored))
         };
-        changed.iter().filter(|path| !path.has_only_new_files()).filter(has_other_code).cloned().collect()
+        changed.iter().filter(has_other_code).cloned().collect()
     }
 
-    /// Returns the origin of each path at which a change of the `later` release has been taken back.
-    fn restored(&self, later: &Recorded, changed: &[ChangedPath]) -> Vec<&Origin> {
+    /// Returns whether `path`, which this revision had from `origin`, still has the code of a later release.
+    fn still_has(
+        &self,
+        release: &LaterRelease,
+        path: &ChangedPath,
+        origin: &Origin,
+        is_all_lost: bool,
+        restored: &[Restored<'_>],
+    ) -> bool {
+        let Some(theirs) = release.recorded.files(&path.root) else {
+            return restored.is_empty() && !origin.is_known() && release.recorded.overlaps(&path.root);
+        };
+        let is_as_left = |file: &ChangedFile| file.now == theirs.get(&file.name).copied();
+        let is_theirs = |file: &ChangedFile| file.now.is_some() && is_as_left(file);
+        if is_all_lost && path.lost().all(is_as_left) && path.files.iter().any(is_theirs) {
+            return true;
+        }
+
+        let is_overwritten = path.lost().any(is_theirs);
+        if restored.is_empty() && release.changes_only_files {
+            return path.lost().any(|file| file.before != theirs.get(&file.name).copied());
+        }
+        if restored.is_empty() {
+            return is_overwritten && (!origin.is_known() || self.has_moved(&path.root));
+        }
+        if !is_overwritten || restored.iter().any(|it| it.root == path.root && !it.is_only_commit) {
+            return false;
+        }
+
+        // Nothing has been taken back at this path. If the release had another change, then what it has left here
+        // may be no more than a cache or a build ID.
+        let is_whole_change = release.changes_only_files && restored.iter().all(|it| it.is_only_commit);
+        match path.is_tracked() {
+            Some(true) => false,
+            Some(false) => is_whole_change || path.lost().any(|file| file.now.is_none() && is_as_left(file)),
+            None => is_whole_change,
+        }
+    }
+
+    /// Returns whether a link or Git shows that a changed path has another release, which data cannot cause.
+    pub(crate) fn is_other_checkout(&self, path: &ChangedPath) -> bool {
+        let Some(state) = self.paths.get(&from_path(&path.root)) else { return false };
+        let now = Origin::of(&path.root);
+        state.origin.differs(&now)
+            || state.origin.has_same_commit(&now).is_none() && path.has_tracked_difference()
+    }
+
+    /// Returns whether this release of the tree file `tree` has been put back in place of each `later` one.
+    pub(crate) fn is_back_in_place_of(&self, later: &[&Recorded], tree: &Path) -> bool {
+        // Releases in directories of their own never replace each other, and need not be read.
+        let is_replaced_by = |other: &&Recorded| {
+            self.paths.iter().any(|(path, own)| other.paths.get(path).is_some_and(|it| it != own))
+        };
+        if !later.iter().all(is_replaced_by) {
+            return false;
+        }
+
+        let changed = self.changed(tree, &[]);
+        let is_back = |other: &Recorded, root: PathBuf| {
+            let was_overwritten = other.changed_since(self, &root).is_some_and(|it| it.lost().count() > 0);
+            self.has_moved_back(other, &root)
+                || was_overwritten && changed.iter().all(|it| it.root != root || it.has_only_new_files())
+        };
+        !changed.iter().any(|path| self.is_other_checkout(path))
+            && later.iter().all(|other| self.paths.keys().any(|path| is_back(other, to_path(path))))
+    }
+
+    /// Returns whether a link or the commit, which the `later` release had changed, is this revision's again.
+    fn has_moved_back(&self, later: &Recorded, root: &Path) -> bool {
+        let [Some(own), Some(theirs)] = [self, later].map(|it| it.paths.get(&from_path(root))) else {
+            return false;
+        };
+        let now = Origin::of(root);
+        theirs.origin.differs(&own.origin) && theirs.origin.differs(&now) && !own.origin.differs(&now)
+    }
+
+    /// Returns the paths at which a change of the `later` release has been taken back.
+    fn restored(&self, later: &Recorded, changed: &[ChangedPath]) -> Vec<Restored<'_>> {
         let data = later.left_out();
-        let mut origins = Vec::new();
+        let mut restored = Vec::new();
 
         for (path, state) in &self.paths {
+            let Some(theirs) = later.paths.get(path) else { continue };
             let root = to_path(path);
-            let was_moved = later.paths.get(path).is_some_and(|theirs| theirs.origin.differs(&state.origin));
 
             let here = changed.iter().filter(|it| it.root == root).flat_map(|it| &it.files);
             let differing: HashSet<&PathBuf> = here.map(|file| &file.name).collect();
@@ -87,13 +169,15 @@ impl Recorded {
                 file.before.is_some() && !differing.contains(&file.name) && (file.now.is_some() || !is_data)
             };
 
-            if was_moved && !self.has_moved(&root)
-                || later.changed_since(self, &root).is_some_and(|it| it.files.iter().any(is_put_back))
-            {
-                origins.push(&state.origin);
+            if later.changed_since(self, &root).is_some_and(|it| it.files.iter().any(is_put_back)) {
+                restored.push(Restored { root, origin: &state.origin, is_only_commit: false });
+            } else if self.has_moved_back(later, &root) {
+                let has_lost_new_files = differing.is_empty() && theirs.digest != state.digest;
+                let is_only_commit = !has_lost_new_files && !theirs.origin.has_other_links(&state.origin);
+                restored.push(Restored { root, origin: &state.origin, is_only_commit });
             }
         }
-        origins
+        restored
     }
 
     fn overlaps(&self, root: &Path) -> bool {

@@ -123,6 +123,11 @@ impl ChangedPath {
         fnv1a(from_path(&self.root).bytes().chain(self.files.iter().flat_map(describe)))
     }
 
+    /// Returns the revision's own files that differ or are missing.
+    pub(crate) fn lost(&self) -> impl Iterator<Item = &ChangedFile> {
+        self.files.iter().filter(|file| file.before.is_some())
+    }
+
     /// Returns whether the revision's own files are all there, so that the path only has additional ones.
     pub(crate) fn has_only_new_files(&self) -> bool {
         !self.files.is_empty() && self.files.iter().all(|file| file.before.is_none())

@@ -11,8 +11,10 @@
 
 mod digest;
 mod evidence;
+mod git;
 mod index;
 mod origin;
+mod presumed_data;
 #[cfg(test)]
 mod tests;
 mod walk;
@@ -197,6 +199,28 @@ impl Recorded {
         let mut changed = ChangedPath::between(root.to_owned(), &earlier.files(root)?, &self.files(root)?);
         changed.files.retain(|file| !has_data_name(&file.name));
         Some(changed)
+    }
+
+    /// Returns the named paths whose files differ from those in an `earlier` record.
+    pub(crate) fn all_changed_since(&self, earlier: &Recorded) -> Vec<ChangedPath> {
+        let differing = self
+            .paths
+            .iter()
+            .filter(|(path, own)| earlier.paths.get(*path).is_some_and(|it| it.digest != own.digest));
+        let changed = differing.filter_map(|(path, _)| self.changed_since(earlier, &to_path(path)));
+        changed.filter(|path| !path.files.is_empty()).collect()
+    }
+
+    /// Returns whether files are recorded for a named path. A cold start records an output before its first
+    /// build.
+    pub(crate) fn has_files(&self, root: &Path) -> bool {
+        let digest = self.paths.get(&from_path(root)).and_then(|state| state.digest);
+        digest.is_some_and(|digest| digest != Digest::EMPTY.0)
+    }
+
+    /// Returns whether a changed path has recorded files, and they are all still there.
+    pub(crate) fn is_intact(&self, path: &ChangedPath) -> bool {
+        path.has_only_new_files() && self.has_files(&path.root)
     }
 
     /// Returns whether a link above `root`, or its commit, is another one now. It blocks on the file system.

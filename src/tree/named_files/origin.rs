@@ -2,14 +2,13 @@
 //! back.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::git::{self, Checkout};
 use crate::plan::files::normalize;
-use crate::safe_path;
-use crate::util::input::{hang, limits};
+use crate::util::input::hang;
 use crate::util::sort::CollectMap;
 use crate::util::values::encoding::{from_path, to_path};
 use crate::util::values::shell_quote;
@@ -28,9 +27,10 @@ impl Origin {
     pub(super) fn of(path: &Path) -> Origin {
         let find = |path: &Path| {
             let link = |above: &Path| Some((from_path(above), from_path(&above.read_link().ok()?)));
-            let checkout = |above: &Path| Some((from_path(above), commit(&above.join(".git"))?));
+            let checkout =
+                Checkout::around(path).and_then(|it| Some((from_path(&it.directory), it.commit()?)));
             let links = path.ancestors().filter_map(link).collect_map();
-            Ok(Origin { links, checkout: path.ancestors().find_map(checkout) })
+            Ok(Origin { links, checkout })
         };
         hang::within(path, hang::CHECK_TIMEOUT, find).unwrap_or_default()
     }
@@ -59,8 +59,14 @@ impl Origin {
 
     /// Returns whether a link or the commit is known to differ.
     pub(super) fn differs(&self, other: &Origin) -> bool {
-        let checkouts = self.checkout.as_ref().zip(other.checkout.as_ref());
-        self.has_other_links(other) || checkouts.is_some_and(|(own, theirs)| own != theirs)
+        self.has_other_links(other) || self.has_same_commit(other) == Some(false)
+    }
+
+    /// Compares the commits, if both are known and belong to the same checkout.
+    pub(super) fn has_same_commit(&self, other: &Origin) -> Option<bool> {
+        let (directory, commit) = self.checkout.as_ref()?;
+        let (other_directory, other_commit) = other.checkout.as_ref()?;
+        (directory == other_directory).then_some(commit == other_commit)
     }
 
     /// Returns the command that gives `path` this origin again, if a link or the commit has changed.
@@ -77,31 +83,11 @@ impl Origin {
             return exists.then(|| quoted(&["ln", "-sfn", target, link]));
         }
 
-        // Unlike a checkout of the commit, this stays on the branch, so the next `git pull` works.
-        let (directory, commit) = self.checkout.as_ref().filter(|_| self.checkout != now.checkout)?;
-        now.checkout.map(|_| quoted(&["git", "-C", directory, "reset", "--keep", commit]))
-    }
-}
-
-/// Returns the abbreviated commit that is checked out from a repository. gitrepository-layout(5) describes the
-/// files.
-fn commit(repository: &Path) -> Option<String> {
-    let read = |name: &str| {
-        let mut text = String::new();
-        let file = safe_path::open_regular(&repository.join(name)).ok()?;
-        file.take(limits::FILE_SIZE.max as u64).read_to_string(&mut text).ok().map(|_| text)
-    };
-    let packed = |name: &str| {
-        let all = read("packed-refs")?;
-        all.lines().find_map(|line| Some(line.strip_suffix(name)?.strip_suffix(' ')?.to_owned()))
-    };
-
-    let head = read("HEAD")?;
-    let commit = match head.trim().strip_prefix("ref: ") {
-        Some(name) if name.starts_with("refs/") && !name.contains("..") => {
-            read(name).or_else(|| packed(name))?
+        if self.has_same_commit(&now)? || !git::tracks(path, &|_| true)? {
+            return None;
         }
-        _ => head,
-    };
-    commit.get(..12).filter(|short| short.bytes().all(|byte| byte.is_ascii_hexdigit())).map(str::to_owned)
+        // Unlike a checkout of the commit, this stays on the branch, so the next `git pull` works.
+        let (directory, commit) = self.checkout.as_ref()?;
+        Some(quoted(&["git", "-C", directory, "reset", "--keep", commit]))
+    }
 }

@@ -239,7 +239,7 @@ impl RevisionLedger {
 
     /// Returns the revisions that have served and were not rolled back, newest first. A rollback that has
     /// failed rolls nothing back.
-    fn served(&self) -> impl Iterator<Item = &Revision> {
+    pub(crate) fn served(&self) -> impl Iterator<Item = &Revision> {
         let mut newest = u64::MAX;
         self.revisions.iter().rev().filter(move |revision| {
             let counts = revision.has_served() && revision.number <= newest;

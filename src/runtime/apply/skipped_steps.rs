@@ -1,0 +1,68 @@
+//! Finds the `apply_first` steps that a change does not run although they last ran for another release, and
+//! names them to the client.
+
+use super::apply_first::skipped_by_going_back;
+use super::{Applier, Batch, Forecast, Proposal, Purpose, Refused, What};
+use crate::plan::WorkerPlan;
+use crate::record::events::fact::FactLine;
+use crate::runtime::changes::machine::Cause;
+use crate::runtime::changes::notice;
+use crate::tree::named_files::Recorded;
+use crate::util::values::shell_quote;
+
+/// Each step gets a command of its own, so that no operator runs a migration along with a build.
+pub(super) fn note_on_skipped_step(tree: &str, step: &str) -> FactLine {
+    let name = shell_quote(&[step.to_owned()]);
+    let text = format!(
+        "going back skips {step}; unless it is a migration, run woodward restart {name}, and then restart the services that need it"
+    );
+    notice(tree, text)
+}
+
+/// Corrects the engine's forecast, which does not know that these steps will not run.
+pub(super) fn show_as_staying(forecast: &mut Forecast, steps: &[String]) {
+    for path in forecast.paths.iter_mut().filter(|it| steps.contains(&it.path)) {
+        path.what = What::Stay;
+        path.with = None;
+        path.changed.clear();
+        path.values.clear();
+    }
+}
+
+impl Proposal {
+    /// Returns the steps that going back skips, although their files were replaced in place.
+    pub(super) fn steps_replaced_in_place(&self, running: &Recorded) -> Vec<&WorkerPlan> {
+        let recorded = self.named();
+        let is_replaced =
+            |step: &WorkerPlan| step.files.iter().any(|it| recorded.differs_in_place(running, &it.path));
+        self.steps().filter(|step| !self.builds.contains_key(&step.path) && is_replaced(step)).collect()
+    }
+}
+
+impl Applier<'_> {
+    /// Notes in each proposal which steps it skips, and adds a notice for each of them.
+    pub(super) async fn name_skipped_steps(&self, batch: &mut Batch) -> Result<(), Refused> {
+        for proposal in &mut batch.proposals {
+            let is_going_back = proposal.purpose == Purpose::Undo && proposal.steps().next().is_some();
+            if !is_going_back && proposal.steps_of_other_release.is_empty() {
+                continue;
+            }
+
+            let forecast = self.preview(proposal, &batch.terms.who).await?;
+            let mut skipped = skipped_by_going_back(proposal, &forecast);
+            for path in forecast.paths.iter().filter(|it| it.what == What::Stay).map(|it| &it.path) {
+                if proposal.steps_of_other_release.contains(path) && !proposal.may_rebuild(path) {
+                    skipped.push(path.clone());
+                }
+            }
+
+            let notes =
+                if batch.cause == Cause::Rollback { &mut batch.announcements } else { &mut batch.notices };
+            notes.extend(skipped.iter().map(|step| note_on_skipped_step(&proposal.source.id, step)));
+            if is_going_back {
+                proposal.skipped_steps = skipped;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,100 @@
+//! Reads the named files again after an `apply_first` step, so that the revision has what the step has written.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::compat::{Fingerprints, Written};
+use super::{Applier, Proposal, Refused};
+use crate::plan::WorkerPlan;
+use crate::runtime::Who;
+use crate::runtime::changes::machine::Phase;
+use crate::runtime::changes::store::Snapshot;
+use crate::tree::named_files::Recorded;
+use crate::tree::{self, Files, Options};
+use crate::util::task::spawn_blocking;
+
+impl Proposal {
+    pub(super) fn named(&self) -> Recorded {
+        self.options.files.named(&self.source.file)
+    }
+
+    pub(super) fn steps(&self) -> impl Iterator<Item = &WorkerPlan> {
+        self.plan.workers.iter().filter(|worker| worker.apply_first)
+    }
+
+    pub(super) fn files_of(&self, steps: &[String]) -> Vec<PathBuf> {
+        let named = self.steps().filter(|step| steps.contains(&step.path)).flat_map(|step| &step.files);
+        named.map(|it| it.path.clone()).collect()
+    }
+
+    /// Reads the named files again, except those in `kept`. Returns whether any have changed. It blocks on the
+    /// file system.
+    fn rehash(&mut self, kept: &[PathBuf]) -> bool {
+        let file = &self.source.file;
+        let mut recorded = self.named();
+        recorded.refresh(file, kept);
+        if recorded == self.named() {
+            return false;
+        }
+
+        recorded.submitted_version = Some(self.submitted_version);
+        let files = Files::as_seen(self.options.files.seen());
+        files.record_named(file, recorded.clone());
+        let options = Options { files, ..self.options.clone() };
+        let Some(new) = tree::read_without_keys(file, &options).plan else { return false };
+
+        self.options.files.record_named(file, recorded);
+        let plan = Arc::make_mut(&mut self.plan);
+        plan.version = new.version;
+        plan.workers.iter_mut().zip(new.workers).for_each(|(worker, new)| worker.files = new.files);
+        true
+    }
+}
+
+impl Applier<'_> {
+    /// Records what the last of the steps that `ran` has written, in the proposal and in its revision.
+    pub(super) async fn record_step(
+        &self,
+        proposal: &mut Proposal,
+        ran: &[String],
+        before: Fingerprints,
+        has_succeeded: bool,
+        who: &Who,
+    ) -> Result<(), Refused> {
+        let Some(step) = ran.last().cloned() else { return Ok(()) };
+        if !proposal.has_checked_files() || proposal.named().is_empty() {
+            return Ok(());
+        }
+        // No dry run can know the output of a build, so the digest is checked before it changes.
+        let is_as_expected = proposal.expected.is_some() && self.preview(proposal, who).await.is_ok();
+
+        let after = proposal.possible_outputs(&step).await;
+        let is_followed =
+            self.runtime.revisions().stored().changes.iter().any(|it| it.phase == Phase::Queued);
+        let sources = proposal.files_of(ran);
+        let outputs = proposal.builds.get(&step).map(|build| build.outputs.clone()).unwrap_or_default();
+        let mut new = proposal.clone();
+        let read = spawn_blocking(move || {
+            // If the next deploy has begun, it may have written the files, and the steps must still run for it.
+            let is_overtaken = is_followed || sources.iter().any(|root| new.named().has_moved(root));
+            let written = Written::between(&before, after, outputs, is_overtaken);
+
+            let has_changed = new.rehash(if is_overtaken { &sources[..] } else { &[] });
+            (new, has_changed, written)
+        });
+        let (new, has_changed, written) = read.await.map_err(|_| Refused::Closed)?;
+        *proposal = new;
+
+        self.record_run(proposal, step, written, has_succeeded).await;
+        if has_changed && let Some(revision) = &mut proposal.revision {
+            let snapshot = Snapshot::new(proposal.source.clone(), proposal.options.files.used());
+            revision.configuration.identity = snapshot.identity();
+            self.changes.amend(revision.number, snapshot).await;
+        }
+        if has_changed && is_as_expected {
+            proposal.expected = None;
+            proposal.expected = self.preview(proposal, who).await?.digest;
+        }
+        Ok(())
+    }
+}
