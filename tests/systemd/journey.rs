@@ -189,7 +189,7 @@ fn the_guide_deploys_code_with_git_pull_and_with_a_switched_link() {
     host.run(&format!("git clone -q ../origin .; {}; woodward run -d shop.toml", tree("app")));
     start_at_boot(&host);
 
-    let pull = deploying("git pull");
+    let pull = "git pull && woodward apply shop.toml";
     good_bad_and_repaired(&|page| format!("{}; {pull}", commit(page)), ["v2", "v3"]);
 
     let uploads = host.run("ls app/media");
@@ -209,8 +209,13 @@ fn commit_page(page: &str) -> String {
     format!("echo {page} >../origin/src/page; {git} add .; {git} commit -qm {page}")
 }
 
-/// Returns a host whose repository `origin` has the guide's application with a build step.
-fn host_with_notes(name: &str) -> Host {
+/// Turns the guide's tree into that of release 0.7, which has the build as a step.
+const BUILD_IN_THE_TREE: &str = r#"sed -i 's/"dist"/"-dist"/' notes.toml
+printf '%s\n' 'after = ["build"]' '[[child]]' 'id = "build"' 'kind = "oneshot"' 'command = "./build"' \
+    'files = ["src"]' 'apply_first = true' >>notes.toml"#;
+
+/// Returns a host whose repository `origin` has the guide's application with a build step, after `edit`.
+fn host_with_notes(name: &str, edit: &str) -> Host {
     let host = Host::new(name);
     host.0.sh("make -C /mnt/checkout install PROGRAM=/mnt/woodward && install -d -o ana /home/ana/shop");
     // Without `directories`, woodward cannot know that the cache and the uploads are data.
@@ -219,8 +224,12 @@ fn host_with_notes(name: &str) -> Host {
 sed -n '/^id *= "notes"/,/^ready/p' /mnt/checkout/docs/guides/web-stack.md | grep -v ^directories >notes.toml
 cp /mnt/checkout/tests/systemd/notes_server.py app/server.py
 printf '%s\n' '#!/bin/sh' 'rm -rf dist; cp -r src dist; date +%N >dist/build-id; ! grep unbuildable src/page' >build
-chmod +x build"#,
+chmod +x build
+echo '{"name": "notes", "scripts": {"build": "./build"}}' >package.json
+echo '{"name": "notes", "lockfileVersion": 3, "packages": {"": {"name": "notes"}}}' >package-lock.json
+printf '%s\n' offline=true audit=false update-notifier=false >.npmrc"#,
     );
+    host.run(&format!("cd ../origin\n{edit}"));
     host.run(&commit_page("v1"));
     host
 }
@@ -263,16 +272,40 @@ fn deploy_notes(host: &Host, file: &str, deploy: &str, back: &str) {
 }
 
 #[test]
+fn one_command_deploys_a_commit_and_goes_back() {
+    let host = host_with_notes("checkout", "");
+    host.run("git clone -q ../origin .; ./build; woodward run -d notes.toml");
+    host.0.sh("loginctl enable-linger ana");
+    host.run(&block("systemd", "woodward enable")[0].replace("shop.toml", "notes.toml"));
+    for page in ["v2", "unbuildable", "bad", "wrong"] {
+        host.run(&format!("{}; git -C ../origin tag {page}", commit_page(page)));
+    }
+
+    let commands = block("web-stack", "git checkout").join(" && ");
+    assert!(commands.ends_with(&deploying("git checkout")));
+    let deploy = |tag: &str| format!("{{ {}; }}", commands.replace("COMMIT", tag));
+
+    host.run(&deploy("wrong"));
+    host.assert_serves("wrong");
+    for failing in ["unbuildable", "bad"] {
+        host.run(&format!("! {}", deploy(failing)));
+        host.run(&deploy("v2"));
+        host.assert_serves("v2");
+    }
+    host.assert_serves_after_a_reboot("v2");
+}
+
+#[test]
 fn an_application_with_a_build_step_is_deployed_with_git_pull() {
-    let host = host_with_notes("pull");
+    let host = host_with_notes("pull", BUILD_IN_THE_TREE);
     host.run("git clone -q ../origin .; woodward run -d notes.toml");
-    let commands = block("web-stack", "git pull");
-    deploy_notes(&host, "notes.toml", &commands[0], &commands[1]);
+    let back = "git reset --keep ORIG_HEAD && woodward rollback";
+    deploy_notes(&host, "notes.toml", "git pull && woodward apply notes.toml", back);
 }
 
 #[test]
 fn an_application_with_a_build_step_is_deployed_with_a_link_and_pruning() {
-    let host = host_with_notes("link");
+    let host = host_with_notes("link", BUILD_IN_THE_TREE);
     let unpack = "new=$(mktemp -d releases/XXXXXX); git -C ../origin archive HEAD | tar -xC $new; ln -sfn $new current";
     host.run(&format!("mkdir releases; {unpack}; woodward run -d current/notes.toml"));
 

@@ -145,7 +145,7 @@ limit = {{ intensity = 5, period = "10m", retry_after = "5m" }}
 id      = "app"
 command = {command}
 # ready = {{ tcp = "127.0.0.1:8000" }}   # when it is up, and its dependents may start
-# files = ["app"]   # its code, so that `git pull && woodward apply` restarts it
+# files = ["app"]   # its code, so that `woodward apply` restarts it after a checkout
 
 # [[child]]
 # id      = "worker"
