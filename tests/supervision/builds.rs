@@ -114,6 +114,19 @@ fn a_rollback_after_a_refused_apply_keeps_the_good_release() {
 }
 
 #[test]
+fn a_rollback_builds_again_if_the_release_has_only_added_a_file() {
+    let bed = start(&TREE.replace("; date +%N >dist/build-id", ""));
+    deploy(&bed, "v2", 0);
+    sh(&bed, "touch 1/src/page");
+    apply(&bed, &[], 0);
+
+    sh(&bed, "test -e 1/dist/page; rm 1/src/page");
+    bed.client_ok(&["rollback"]);
+    assert!(!bed.path().join("1/dist/page").exists());
+    bed.stop();
+}
+
+#[test]
 fn a_rollback_names_a_skipped_step_whose_output_is_unknown() {
     let bed = start(&TREE.replace("-current/dist", "current/src"));
     deploy(&bed, "v2", 0);

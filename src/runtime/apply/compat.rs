@@ -98,9 +98,8 @@ impl Proposal {
         let is_after_refusal = ledger.kept_by_refusal().is_some();
         // A cold start whose build has failed has recorded the output of an earlier release.
         let is_reliable = !self.is_from_disk || ledger.current().is_some_and(Revision::has_served);
-        let is_as_recorded = |root: &PathBuf| {
-            revision.has_files(root) && changed.iter().all(|it| it.root != *root || revision.is_intact(it))
-        };
+        let is_as_recorded =
+            |root: &PathBuf| revision.has_files(root) && changed.iter().all(|it| it.root != *root);
 
         let steps: Vec<(String, u64)> = self.steps().map(|it| (it.path.clone(), input_of(it))).collect();
         for (step, input) in steps {
