@@ -133,6 +133,7 @@ impl EventTexts {
             && let Some((path, generation, cause)) = &self.cause
             && *path == event.path
             && *generation == event.generation
+            && !event.text.ends_with(cause.as_str())
         {
             return format!("{}; {cause}", event.text).into();
         }

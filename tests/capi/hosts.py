@@ -208,7 +208,7 @@ class Hosts(unittest.TestCase):
     def test_relative_paths_survive_a_chdir(self) -> None:
         serve = "import socket, time; s = socket.socket(socket.AF_UNIX); s.bind('d'); s.listen(); time.sleep(1000)"
         driver = f'command = ["python3", "-c", "{serve}"]\nbefore_start = "rm -f d"\nready.unix = "d"'
-        self.assert_exit(self.start_ending("chdir finish", driver=driver), 0, "restart.*finished")
+        self.assert_exit(self.start_ending("chdir finish", driver=driver), 0, "ready: unix d.*ready: unix d.*finished")
         self.assertFalse((self.directory / "sock").exists())
         self.assertEqual(list((self.directory / "elsewhere").iterdir()), [])
 
