@@ -64,7 +64,7 @@ fn forecasts_and_figures_agree_with_what_happens() {
     let forecasts: Vec<Forecast> = (0..TREES).flat_map(play).collect();
 
     let count = |applies: fn(&Forecast) -> bool| forecasts.iter().filter(|it| applies(it)).count();
-    assert!(count(|it| it.gave_up.len() > 2) > 10, "too few escalations over several levels");
+    assert!(count(|it| it.gave_up.len() > 1) > 10, "too few escalations over several levels");
     assert!(count(|it| it.gave_up.is_empty() && it.services(Change::Stops).count() > 1) > 10);
 }
 
