@@ -165,7 +165,7 @@ fn started(preparation: &str, keys: &str) -> Bed {
 fn a_site_recovers_whenever_its_migration_succeeds_and_keeps_its_start_limit() {
     let mut bed = started(
         "",
-        "defaults.backoff = false\nintensity = 2
+        "defaults.backoff = false\nintensity = 0
         [[child]]\nid = 'migrate'\nkind = 'init'\ncommand = ['sh', '-c', 'echo run >>/run/runs; test -e /run/fixed']
         [[child]]\neach.n = 2\nid = 'app${n}'\nuser = 'games'\nharden = 'strict'\ncommand = 'sleep infinity'",
     );
@@ -182,7 +182,8 @@ fn a_site_recovers_whenever_its_migration_succeeds_and_keeps_its_start_limit() {
     assert_eq!(bed.sh(pids), before);
 
     bed.sh("touch /run/fixed; systemctl start t-migrate");
-    bed.wait("systemctl kill --kill-whom=main -s KILL t-app0; systemctl -q is-failed t-app0");
+    bed.sh("systemctl kill --kill-whom=main -s KILL t-app0");
+    bed.wait("systemctl -q is-failed t-app0");
 }
 
 #[test]

@@ -68,25 +68,28 @@ pub(super) fn add_lines(commands: &[String], service: &mut Unit) {
     }
 }
 
-/// Makes each start of a service pull in the [`wait_unit`] of the `required` one-shots.
-pub(super) fn spare_start_limit(layout: &Layout<'_>, required: &[NodeIndex], service: &mut Unit) {
-    let names: Vec<String> =
-        required.iter().map(|&step| format!("{}.wait@%N.service", layout.nodes[step].stem)).collect();
-
-    set(service, Section::Unit, "Wants", names.join(" "));
-    set(service, Section::Unit, "After", names.join(" "));
+/// Makes each start of a service pull in the [`wait_unit`].
+pub(super) fn spare_start_limit(root: &Node<'_>, service: &mut Unit) {
+    for key in ["Wants", "After"] {
+        set(service, Section::Unit, key, format!("{}.wait@%N.service", root.stem));
+    }
 }
 
-/// Returns the template that clears the start count of a service while a one-shot has not succeeded. Without it, the
-/// failed checks would use up the service's start limit within seconds.
-pub(super) fn wait_unit(step: &Node<'_>, target: &str, options: &Options) -> Unit {
-    let mut unit = Unit::new(format!("{}.wait@.service", step.stem), step.path.clone());
-    let description =
-        format!("Resets the start limit of %i until {} has succeeded", escape::text(&step.path));
-    let script = format!("{} || {} reset-failed $0", is_active(step, options), systemctl(options));
+/// Returns the template that clears the start count of a service whose last start has failed a check. Without it,
+/// the wait for a one-shot would use up the service's start limit within seconds.
+pub(super) fn wait_unit(root: &Node<'_>, target: &str, options: &Options) -> Unit {
+    let systemctl = systemctl(options);
+    let script = format!(
+        "{systemctl} show -P ExecStartPre $0 | grep -q 'is-active.*status=255' && {systemctl} reset-failed $0"
+    );
 
-    set(&mut unit, Section::Unit, "Description", description);
-    set(&mut unit, Section::Unit, "After", &step.unit);
+    let mut unit = Unit::new(format!("{}.wait@.service", root.stem), root.path.clone());
+    set(
+        &mut unit,
+        Section::Unit,
+        "Description",
+        "Resets the start limit of %i while it waits for a one-shot",
+    );
     set(&mut unit, Section::Unit, "PartOf", target);
     set(&mut unit, Section::Unit, "StartLimitIntervalSec", "0");
     set(&mut unit, Section::Service, "Type", "oneshot");

@@ -21,7 +21,6 @@ pub(crate) mod losses;
 mod process;
 pub(crate) mod text;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use woodward_engine::spec::{Child, Order, Restart, Worker};
@@ -56,7 +55,7 @@ pub(crate) fn render(
     let mut target = Unit::new(format!("{}.target", root.stem), root.path.clone());
     let mut wanted = Vec::new();
     let mut rendering = Rendering::default();
-    let mut awaited = BTreeSet::new();
+    let mut needs_wait_unit = false;
 
     for (at, node) in layout.nodes.iter().enumerate() {
         let (NodeKind::Worker(spec) | NodeKind::Template(spec), Some(child)) = (node.kind, node.child) else {
@@ -70,13 +69,12 @@ pub(crate) fn render(
         add_relations(&layout, at, &target.name, options, &mut service);
         add_restarts(&layout, at, (&sockets::restarted(&described, child), spec), options, &mut service);
 
-        let required = checks::required(&layout, at);
-        let conditions = checks::commands(&layout, &required, options);
+        let conditions = checks::commands(&layout, &checks::required(&layout, at), options);
         let creator = directories::unit(&mut service, &described, &conditions, &target.name, options);
         checks::add_lines(&conditions, &mut service);
-        if start_limit(&layout, at).is_some() {
-            checks::spare_start_limit(&layout, &required, &mut service);
-            awaited.extend(required);
+        if !conditions.is_empty() && start_limit(&layout, at).is_some() {
+            checks::spare_start_limit(root, &mut service);
+            needs_wait_unit = true;
         }
         template::fill(&mut service);
         let sockets =
@@ -99,9 +97,9 @@ pub(crate) fn render(
             rendering.units.push(timer);
         }
     }
-    rendering.units.extend(
-        awaited.into_iter().map(|step| checks::wait_unit(&layout.nodes[step], &target.name, options)),
-    );
+    if needs_wait_unit {
+        rendering.units.push(checks::wait_unit(root, &target.name, options));
+    }
 
     let is_system = options.scope == Scope::System;
     set(&mut target, Section::Unit, "Description", escape::text(root.description.unwrap_or(&root.path)));
