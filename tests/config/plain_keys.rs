@@ -1,6 +1,6 @@
 //! Checks that `units generate --plain` renders, reports or refuses each key as its row says.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
 
 use serde_json::Value;
@@ -25,6 +25,7 @@ fn export(bed: &Bed, tree: &str, flags: &[&str]) -> Result<Value, String> {
 fn check(cases: Vec<(String, Option<Plain>, String, String)>) {
     let bed = Bed::new();
     let mut names = BTreeSet::new();
+    let mut baselines = HashMap::new();
     let mut wrong = Vec::new();
 
     for (key, plain, before, after) in cases {
@@ -39,7 +40,10 @@ fn check(cases: Vec<(String, Option<Plain>, String, String)>) {
         let outer = format!("`{}", key.split('.').next().expect("a name"));
         let is_right = match plain {
             Plain::Refused => false,
-            Plain::Rendered | Plain::RenderedIfSet => export(&bed, &before, &[]).expect(&key) != report,
+            Plain::Rendered | Plain::RenderedIfSet => {
+                *baselines.entry(before).or_insert_with_key(|tree| export(&bed, tree, &[]).expect(&key))
+                    != report
+            }
             Plain::Differs(name) => {
                 deviations.iter().any(|found| found["name"] == name && found["text"] != name)
             }
