@@ -44,6 +44,8 @@ fn observe(bed: &mut Bed, start: &str, stop: &str) -> BTreeMap<String, String> {
     bed.sh(&format!("rm -rf /srv/seen; mkdir -m 777 /srv/seen; {start}"));
     bed.wait("[ -e /srv/seen/bare ] && [ -e /srv/seen/set ]");
     bed.sh(stop);
+    // The test's own posix_spawn leaves two signals of the C library ignored, which systemd cannot reset.
+    bed.sh("sed -i 's/^SigIgn=000000018/SigIgn=000000000/' /srv/seen/bare /srv/seen/set");
 
     let lines = bed.sh(
         "(cd /srv/seen; grep . bare set; for id in bare set; do echo $id:signals=$(sort $id.signals); done)",
@@ -107,14 +109,9 @@ fn a_service_sees_the_same_in_every_mode_or_the_difference_is_reported() {
 #[test]
 fn dangers_come_first_and_change_neither_the_mode_nor_the_result_of_strict() {
     let directory = Directory::new();
-    let report = |keys: &str, flag: &str| {
+    let report = |keys: &str, variable: &str, flag: &str| {
         directory.write("t.toml", &format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'\n{keys}"));
-        let flags = [
-            "--strict",
-            "--accept=stop-does-not-last,start-reaches-below",
-            "--env=DB_PASSWORD=hunter22",
-            flag,
-        ];
+        let flags = ["--strict", "--accept=stop-does-not-last,start-reaches-below", variable, flag];
         let output =
             directory.client(&[&["units", "generate", "t.toml", "--systemd=252"], &flags[..]].concat());
         assert!(output.status.success(), "{output:?}");
@@ -123,11 +120,26 @@ fn dangers_come_first_and_change_neither_the_mode_nor_the_result_of_strict() {
 
     for (flag, mode) in [("--mode=auto", "native mode"), ("--plain", ", plain")] {
         let dangers = ["working-directory:", "secret-in-unit:", "harden-extras:"];
-        let text = report("harden = 'strict'\nenvironment.DB = '${env.DB_PASSWORD}'", flag);
+        let text = report(
+            "harden = 'strict'\nenvironment.DB = '${env.DB_PASSWORD}'",
+            "--env=DB_PASSWORD=hunter22",
+            flag,
+        );
         let order = [mode].into_iter().chain(dangers).chain(["failed-after-stop:"]);
         assert!(order.map(|part| text.find(part).expect(&text)).is_sorted(), "{text}");
 
-        let text = report("working_directory = '/usr'", flag);
+        let text = report("working_directory = '/usr'", "--env=COLOUR=blue", flag);
         assert!(!dangers.iter().any(|name| text.contains(name)), "{text}");
+    }
+}
+
+#[test]
+fn a_first_apply_reports_the_working_directory() {
+    let mut bed = Bed::up();
+    bed.write(&[("t.toml".to_owned(), "id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'".to_owned())], "/srv");
+
+    for is_first in [true, false] {
+        let output = bed.sh("woodward units apply /srv/t.toml");
+        assert_eq!(output.contains("working-directory:"), is_first, "{output}");
     }
 }

@@ -70,6 +70,10 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         update.check_permitted(&place)?;
     }
     update.warn_about_drop_ins(&place);
+    // A first apply takes the place of the installation, which would have reported the deviations.
+    if !place.manifest().trees.contains_key(&*rendered.plan.tree.id) {
+        print_stderr(Report::new(rendered).text().trim_end());
+    }
 
     let extent = if args.now { Extent::StoppedTree } else { Extent::Running };
     let mut change = Change::predict(update.request(extent))?;

@@ -228,7 +228,7 @@ impl Report {
     }
 
     /// Formats the report as text.
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let units = pluralize(self.units.len(), "unit");
         let how = if self.mode == Mode::Auto.name() { String::new() } else { format!(", {}", self.mode) };
         let mut out = format!("{}: {units} for systemd {}{how}\n", self.tree, self.release);
