@@ -105,7 +105,9 @@ impl Words {
 
     /// Returns whether the command names a path on the file system that belongs on `point`.
     pub(crate) fn uses(&self, point: &MountPoint) -> bool {
-        self.paths().any(|path| path != point.path && path.starts_with(&point.path))
+        let bases = self.0.iter().filter(|it| it.len() > 1 && it[0] == "cd").map(|it| Path::new(&it[1]));
+        let relative = bases.flat_map(|base| self.0.iter().flatten().map(move |word| base.join(word)));
+        self.paths().chain(relative).any(|path| path != point.path && path.starts_with(&point.path))
     }
 
     /// Returns whether a script loads a shell library that can mount.
