@@ -423,6 +423,7 @@ fn no_code_reads_our_own_messages() {
         "util/diagnostic/mod.rs",
         "cluster/store/etcd/",
         "tools/container/",
+        "tools/mount.rs",
         "tools/operations/diagnosis.rs",
         "tree/syntax/layers.rs",
         "import/",

@@ -39,6 +39,11 @@ fn a_disk_is_mounted_between_its_hooks_and_outlasts_the_daemon_and_its_proxy() {
     bed.wait("a new proxy", |bed| bed.row("t/disk")["pid"] != before[0] && bed.state("t/disk") == "up");
     assert!(!run(&bed, &["events"]).1.contains("cannot unmount"));
 
+    bed.client(&["stop", "t/disk"]);
+    wait_for_event(&bed, "t/a is still running on it");
+    assert!(!share.is_untouched());
+    bed.client_ok(&["start", "t/disk"]);
+
     bed.stop();
     assert!(share.is_untouched() && share.join("disk/db").exists());
     assert!(hooks(&share).ends_with("\nclose\n") && hooks(&share).matches("close").count() == 1);
@@ -99,6 +104,7 @@ fn check_names_what_is_wrong_with_a_disk_and_suggests_the_key() {
         "mount = \"ROOT/share\"",
     );
     check(&format!("{SERVICE}{DISK}"), &[], true, "does not start after t/disk");
+    check(&format!("{DISK}{SERVICE}working_directory = 'ROOT/share/app'"), &["--strict"], true, "no errors");
     check(&group, &[], true, "without `fencing`");
     check(&format!("{DISK}command = 'true'"), &[], false, "`command` does not apply");
     check(&DISK.replace("ROOT/", ""), &[], false, "must be an absolute path");

@@ -328,6 +328,7 @@ impl Dispatcher {
                 notify,
                 credentials,
                 step_runs,
+                disk_users: Default::default(),
                 inbox: inbox.clone(),
                 actor: me,
                 faults,

@@ -11,6 +11,7 @@ use woodward_engine::spec::{self, Exhausted, Kind, Order, Shutdown, Strategy};
 use crate::plan::accounts;
 use crate::plan::background;
 use crate::plan::command_line;
+use crate::plan::mounts::first_bare;
 use crate::plan::patience;
 use crate::plan::programs::{self, DEFAULT_PATH, Executor};
 use crate::plan::{KillMode, WorkerPlan};
@@ -22,6 +23,7 @@ use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
+use crate::util::fstab;
 use crate::util::input::hang;
 use crate::util::secrets::names_a_secret;
 use crate::util::values::durations;
@@ -160,6 +162,7 @@ pub fn worker(
 
     sandbox::advise(report, settings, plan, mode == Mode::Template);
     if mode != Mode::Template {
+        programs.disks.extend(plan.mount.as_deref().map(fstab::resolve));
         check_host(report, programs, settings, plan);
         check_busy(report, programs, settings, plan);
     }
@@ -240,7 +243,7 @@ fn check_host(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
 
     if let (Some(dir), Some(span)) = (&plan.working_directory, settings.span("working_directory")) {
         let made = plan.directories.iter().any(|made| Path::new(made).starts_with(dir));
-        if !made && lacks(report, span, dir, hang::is_directory) {
+        if !made && !programs.is_on_unmounted_disk(dir) && lacks(report, span, dir, hang::is_directory) {
             report.host_problem(span, format!("directory {} does not exist on this host", dir.display()));
         }
     }
@@ -372,6 +375,8 @@ pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -
 #[derive(Default)]
 pub struct Programs {
     searches: HashMap<Search, Result<bool, PathBuf>>,
+    /// The mount points of the `mount` children so far.
+    disks: Vec<PathBuf>,
 }
 
 /// Everything that decides whether a program is found.
@@ -384,9 +389,20 @@ struct Search {
 }
 
 impl Programs {
+    /// Returns whether a path is on the disk of a `mount` child, and cannot be checked before that has started.
+    fn is_on_unmounted_disk(&self, path: &Path) -> bool {
+        !self.disks.is_empty()
+            && first_bare(std::iter::once(path)).is_some_and(|bare| self.disks.contains(&bare.path))
+    }
+
     /// Like [`lacks`], for a program of a service. A program that only other users may execute is not
     /// missing.
     pub fn is_missing(&mut self, report: &mut Report, span: Span, plan: &WorkerPlan, program: &str) -> bool {
+        let base = plan.working_directory.as_deref().unwrap_or(Path::new(""));
+        if program.contains('/') && self.is_on_unmounted_disk(&base.join(program)) {
+            return false;
+        }
+
         let path = if program.contains('/') {
             ""
         } else {
@@ -396,7 +412,6 @@ impl Programs {
         let user = plan.identity.user.clone();
         let search = Search { program: program.to_owned(), path: path.to_owned(), working_directory, user };
         let is_missing = self.searches.entry(search).or_insert_with(|| {
-            let base = plan.working_directory.as_deref().unwrap_or(Path::new(""));
             programs::search_with(program, path, base, Executor::of(&plan.identity).as_ref(), hang::stat)
                 .map(|found| found.is_err())
         });

@@ -2,9 +2,6 @@
 
 use std::path::Path;
 use std::rc::Rc;
-use std::time::Duration;
-
-use woodward_engine::spec;
 
 use crate::plan::mounts::{mountable_line, proxy};
 use crate::plan::{Probe, WorkerPlan};
@@ -12,11 +9,12 @@ use crate::tree::expansion::expand::{Level, Reader};
 use crate::tree::expansion::variables::Mode;
 use crate::tree::keys;
 use crate::tree::syntax::decoded::DecodedTable;
-use crate::tree::syntax::value::{Table, Value};
+use crate::tree::syntax::value::{Data, Table, TableEntry, Value};
+use crate::util::diagnostic::source::Span;
 use crate::util::values::encoding;
 
 /// The default of `ready.within` and `shutdown`. A mount may replay a journal, and an unmount writes the cache.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: &str = "2m";
 
 /// The keys that such a child takes from `[defaults]`. The others describe the services on the disk.
 const INHERITED_KEYS: &[&str] = &["restart", "backoff", "limit", "runbook"];
@@ -49,9 +47,20 @@ const OWN_KEYS: &[&str] = &[
 ];
 
 /// Returns what a `mount` child inherits. The environment is left out, because its files may be on the disk.
-pub fn level(parent: &Level) -> Level {
+/// The default timeouts get the position `span`, which is that of the key.
+pub fn level(parent: &Level, span: Span) -> Level {
     let mut defaults = Table::clone(&parent.defaults);
     defaults.entries.retain(|entry| INHERITED_KEYS.contains(&&*entry.key));
+
+    let entry = |key: &str, data: Data| TableEntry {
+        key: key.to_owned(),
+        key_span: span,
+        value: Value { span, data },
+    };
+    let timeout = |key: &str| entry(key, Data::Text(TIMEOUT.to_owned()));
+    let ready = Table { entries: vec![timeout("within")], ..Table::empty(span) };
+    defaults.entries.extend([timeout("shutdown"), entry("ready", Data::Table(ready))]);
+
     Level { defaults: Rc::new(defaults), environments: Rc::default(), ..parent.clone() }
 }
 
@@ -106,16 +115,4 @@ pub fn read(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &mu
     plan.ready = Some(Probe::Notify);
     plan.working_directory = Some(Path::new("/").to_owned());
     plan.mount = Some(point);
-}
-
-/// Replaces the default timeouts of a service.
-pub fn set_timeouts(child: &mut spec::Child, settings: &DecodedTable) {
-    if settings.get("shutdown").is_none() {
-        child.shutdown = spec::Shutdown::Time(TIMEOUT);
-    }
-    if let spec::Kind::Worker(worker) = &mut child.kind
-        && settings.table("ready").is_none_or(|ready| ready.get("within").is_none())
-    {
-        worker.ready.within = Some(TIMEOUT);
-    }
 }

@@ -46,7 +46,7 @@ pub fn worker(
     level: &Level,
     mode: Mode,
 ) -> (spec::Child, NamedSiblings) {
-    let mount_level = own.has("mount").then(|| mount::level(level));
+    let mount_level = own.entry("mount").map(|entry| mount::level(level, entry.key_span));
     let level = mount_level.as_ref().unwrap_or(level);
     let path = format!("{}/{id}", level.path);
     let context = Context { items: &level.items, id_and_path: Some((id, &path)), mode };
@@ -163,10 +163,7 @@ pub fn worker(
     let named = read_siblings(&mut reader.vars, own, &context);
     let key = reader.add_worker(plan);
 
-    let mut child = specification(id, own, &settings, level.otp, key, &reader.workers[key.0 as usize]);
-    if own.has("mount") {
-        mount::set_timeouts(&mut child, &settings);
-    }
+    let child = specification(id, own, &settings, level.otp, key, &reader.workers[key.0 as usize]);
     if mode != Mode::Template {
         reader.mount_keys.add(key.0 as usize, &settings);
     }

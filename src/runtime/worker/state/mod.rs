@@ -72,6 +72,7 @@ pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) notify: Option<NotifyServer>,
     pub(in crate::runtime) credentials: CredentialStore,
     pub(in crate::runtime) step_runs: StepRuns,
+    pub(in crate::runtime) disk_users: mounts::DiskUsers,
     pub(in crate::runtime) inbox: Inbox,
     /// The dispatcher's actor, to which the workers' actors are linked.
     pub(in crate::runtime) actor: ActorRef<Turn>,
@@ -358,7 +359,7 @@ impl WorkerState {
         let updated_plan = Mutex::new(None);
         let progress = Mutex::new(initial);
         let reload_lock = OnceLock::new();
-        Arc::new(WorkerState {
+        let worker = Arc::new(WorkerState {
             context,
             child,
             generation,
@@ -368,7 +369,9 @@ impl WorkerState {
             reload_lock,
             step_variables: OnceLock::new(),
             progress,
-        })
+        });
+        worker.context.disk_users.add(&worker);
+        worker
     }
 
     /// Creates the worker for an adopted lazy service that has no process and is listening.

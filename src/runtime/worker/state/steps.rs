@@ -447,6 +447,16 @@ impl WorkerState {
             return Some(Step::KillingLeftovers);
         }
 
+        if let (Helper::Idle, Some(command)) = (&helper, hook)
+            && let Some(user) = self.context.disk_users.in_the_way_of(command)
+        {
+            // In a failover group the unmount stays on record, and runs when the whole group has stopped.
+            let text =
+                format!("{}: {user} is still running on it, and has to stop first", cleanup_label(command));
+            self.report(WorkerEvent::Note("hook_failed", text));
+            return Some(Step::KillingLeftovers);
+        }
+
         let has_capacity = self.context.os.start_capacity() > 0;
         let next = match (helper, hook) {
             (_, None) => Some(Step::KillingLeftovers),

@@ -3,15 +3,19 @@
 
 mod compat;
 
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, Mutex, Weak};
 
-use super::WorkerState;
+use super::{Goal, WorkerState};
 use crate::os::clock;
 use crate::plan::container::PULL_NOTICE_INTERVAL;
+use crate::plan::mounts::proxy::unmount_target;
 use crate::plan::mounts::{first_bare, unmounted_by};
 use crate::runtime::worker::WorkerEvent;
-use crate::util::fstab::MountPoint;
+use crate::util::fstab::{self, MountPoint};
 use crate::util::input::hang::Task;
+use crate::util::mounts;
+use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
 /// The wait of a generation for a mount.
@@ -26,6 +30,39 @@ pub(super) struct LogClosure {
     hook: usize,
     is_complete: bool,
     _holder: Task,
+}
+
+/// The generations that may have a directory on the disk of a `mount` child.
+#[derive(Default)]
+pub(in crate::runtime) struct DiskUsers(Mutex<Vec<Weak<WorkerState>>>);
+
+impl DiskUsers {
+    pub(super) fn add(&self, worker: &Arc<WorkerState>) {
+        let plan = &worker.child.plan;
+        if !plan.tree_has_mounts || plan.awaited_directories().next().is_none() {
+            return;
+        }
+
+        let mut users = self.0.locked();
+        if users.len() == users.capacity() {
+            users.retain(|user| user.strong_count() > 0);
+        }
+        users.push(Arc::downgrade(worker));
+    }
+
+    /// Returns the path of a service that is meant to keep running on the disk that `hook` would unmount. It need
+    /// not have a file open there, and its next write would go below the bare mount point.
+    pub(super) fn in_the_way_of(&self, hook: &[String]) -> Option<Arc<str>> {
+        let point = fstab::resolve(&unmount_target(hook)?);
+        mounts::at(&mounts::read().ok()?, &point)?;
+
+        let users: Vec<Arc<WorkerState>> = self.0.locked().iter().filter_map(Weak::upgrade).collect();
+        let is_on_disk =
+            |directory: &Path| directory.starts_with(&point) || fstab::resolve(directory).starts_with(&point);
+        let mut running = users.iter().filter(|user| user.is_launched() && user.lock().goal == Goal::Run);
+        let user = running.find(|user| user.child.plan.awaited_directories().any(is_on_disk))?;
+        Some(user.child.path.clone())
+    }
 }
 
 impl WorkerState {
