@@ -243,7 +243,7 @@ impl PlanFormatter<'_> {
     fn write_restart_limits(&mut self) {
         let all = self.by_crash_tolerance.len() == 1;
         let mut groups = Vec::from_iter(std::mem::take(&mut self.by_crash_tolerance));
-        groups.stable_sort_by_key(|(patience, _)| patience.never());
+        groups.stable_sort_by_key(|(it, _)| (it.never(), it.gives_up_after, it.intensity));
         let mut labels = ["restart limit"; MAX_LIMITS_SHOWN];
         if groups.len() > MAX_LIMITS_SHOWN {
             groups.drain(1..groups.len() - 1);

@@ -96,7 +96,7 @@ fn files_of_logrotate_are_searched_with_and_without_a_daemon() {
 
 #[test]
 fn compressed_lines_without_timestamps_are_not_reported_as_lost() {
-    let bed = up("echo done", "output = { file = \"${dir}/a.log\", keep = 1 }");
+    let bed = up("echo done", "output = { file = \"${dir}/a.log\", max_size = \"1M\", keep = 1 }");
     bed.wait("the line", |bed| bed.read("a.log") == "done\n");
     assert!(Command::new("gzip").arg(bed.write("a.log.1", "first\n")).status().expect("gzip runs").success());
 

@@ -183,13 +183,13 @@ pub(crate) fn part_in_escalation(status: Status<'_>, now: u64) -> Option<String>
 
     Some(match (role(status)?, row.state) {
         (Role::Culprit, State::Stopped) if matches!(row.cause(), Some(Cause::LimitExceeded { .. })) => {
-            format!("failed: {}; its supervisor gave up", row.cause()?.innermost())
+            format!("failed: {}", row.cause()?.innermost())
         }
-        (Role::Escalated(root), State::Stopped) => format!("gave up because of {}", leaf(root)),
+        (Role::Escalated(root), State::Stopped) => format!("gave up on {}", leaf(root)),
         (Role::Escalated(root), State::Parked) => {
             let next = row.next.as_deref().and_then(format::from_rfc3339);
             let retry = next.map(|at| format!(", retry in {}", remaining(at.saturating_sub(now))));
-            format!("parked{}: gave up because of {}", retry.unwrap_or_default(), leaf(root))
+            format!("parked{}: gave up on {}", retry.unwrap_or_default(), leaf(root))
         }
         (Role::Victim(root), State::Stopped) => format!("down with {}", leaf(root)),
         _ => return None,

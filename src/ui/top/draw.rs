@@ -107,8 +107,11 @@ fn pinned(board: &Board, most: usize, area: Rect) -> Vec<Line<'static>> {
         let wrap =
             |text: &str| style::wrap(&printable(text), usize::from(area.width).saturating_sub(2).max(1));
         let mut details = wrap(&problem.cause);
-        details.extend(problem.last_lines.iter().map(|text| format!("> {}", text.replace('\t', "    "))));
         details.extend(problems::escalation(problem).iter().flat_map(|way| wrap(way)));
+        let output: Vec<String> =
+            problem.last_lines.iter().flat_map(|text| wrap(&format!("> {text}"))).collect();
+        let room = (1 + spare).saturating_sub(details.len());
+        details.extend_from_slice(&output[output.len().saturating_sub(room)..]);
         details.truncate(1 + spare);
         spare -= details.len().saturating_sub(1);
         lines.extend(details.iter().map(|text| line(format!("  {text}"))));

@@ -22,7 +22,8 @@ export function describeBriefly(row) {
   if (role === "escalated") return describe({ ...row, condition_reason: `${row.state === "parked" ? "parked" : "gave up"} because of ${culprit}` });
   if (row.state !== "stopped") return describe(row);
   if (role === "victim") return describe({ ...row, condition_reason: `down with ${culprit}` });
-  return describe(role === "culprit" && row.reason ? { ...row, condition_reason: row.reason } : row);
+  // The cell is cut at its end, so the failure comes before its consequence.
+  return role === "culprit" ? describe(row).replace(/^its failure made .*? give up: (.*)/, "$1 · its supervisor gave up") : describe(row);
 }
 
 /** Returns the restart budget of a row. A supervisor that gave up no longer has a count of its own. @param {Row} row */

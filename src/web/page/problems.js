@@ -5,7 +5,7 @@ import { command, hasRole, hostOf } from "./api.js";
 import { confirm, toast } from "./dialog.js";
 import { el, put, redraw, setText } from "./dom.js";
 import { escalationSteps } from "./escalation.js";
-import { basename, dateTime, duration, localTimes, plural } from "./format.js";
+import { dateTime, duration, localTimes, plural } from "./format.js";
 import { isFromHistory, now, on, status } from "./status.js";
 import { button, conditionPill, outputLines, runbookLink, serviceLink } from "./widgets.js";
 
@@ -76,6 +76,16 @@ function isLeftDown(problem) {
   return canAct(problem) && row?.condition === "failed" && (row.state === "parked" || (row.state === "stopped" && row.path.includes("/")));
 }
 
+/** Renders the cause, with a prominent link to the culprit. @param {OpenProblem} problem */
+function describeCause({ path, root, cause }) {
+  const text = localTimes(cause);
+  if (root === path) return [text];
+
+  const culprit = el("strong", { class: "culprit" }, linkTo(root));
+  const at = text.indexOf(root);
+  return at < 0 ? ["Root cause: ", culprit, ". ", text] : [text.slice(0, at), culprit, text.slice(at + root.length)];
+}
+
 /** @param {OpenProblem} problem */
 function renderProblem(problem) {
   const { path, tree, root, severity, affected, silence, last_lines: lines = [] } = problem;
@@ -90,7 +100,7 @@ function renderProblem(problem) {
       el("p", {}, el("strong", {}, host && `${host}: `, linkTo(path, problem.summary)), " ",
         el("span", { class: "muted" }, el("time", { "data-since": problem.since, title: `Since ${dateTime(problem.since)}` }),
           problem.failures > 1 && ` · ${plural(problem.failures, "failure")}`, problem.recovering && " · recovering")),
-      el("p", {}, root !== path && el("strong", { class: "culprit" }, "Root cause: ", linkTo(root, basename(root)), ". "), localTimes(problem.cause)),
+      el("p", {}, describeCause(problem)),
       lines.length > 0 && outputLines(lines.map((text) => ({ text }))),
       escalationSteps(problem),
       el("p", { class: "details" },

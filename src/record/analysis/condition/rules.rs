@@ -424,10 +424,13 @@ impl<'a> Forest<'a> {
 
         Some(match self.condition_of(above) {
             Failed if is_blamed || has_exceeded_limit(row) || give_up_cause(row).is_some() => {
-                RowCondition::new(
-                    Failed,
-                    sentence(&format!("Its failure made its supervisor {path} give up"), cause(row)),
-                )
+                // The count in the cause covers only the last run of a supervisor.
+                let failure = match row.cause() {
+                    Some(cause) if supervisor.restarts > 0 => cause.innermost().to_string(),
+                    _ => cause(row).to_owned(),
+                };
+                let text = format!("Its failure made its supervisor {path} give up");
+                RowCondition::new(Failed, sentence(&text, &failure))
             }
             Failed => {
                 RowCondition::new(Failed, format!("It is down because its supervisor {path} has failed."))
