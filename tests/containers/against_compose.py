@@ -238,12 +238,14 @@ def compare_file(file: Path, config: Table) -> tuple[str, list[str]]:
     ours = run(arguments.woodward, "import", "compose", str(file), "--engine", "docker")
     if ours.returncode > 1:
         return "refused", [ours.stdout + ours.stderr]
+    # Keys that Compose ignores too are only comments in the tree.
+    report = ours.stderr + "\n".join(line for line in ours.stdout.splitlines() if line.lstrip().startswith("# note: "))
     project, tree = unescape(config, "$$", "$"), unescape(tomllib.loads(ours.stdout), "$${", "${")
     children = {child["id"]: child for child in tree["child"]}
     differences = []
     for name in project["services"]:
         child = children.get(name) or children[f"{name}-1"]
-        differences += Comparison(project, name, child, ours.stderr).compare()
+        differences += Comparison(project, name, child, report).compare()
     for section in ("networks", "volumes"):
         commands = [shlex.split(line) for line in children.get(section, {}).get("command", ["", "", ""])[2].splitlines()]
         for name, given in project.get(section, {}).items():
