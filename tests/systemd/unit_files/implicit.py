@@ -100,6 +100,8 @@ def system() -> None:
 
 def user() -> None:
     os.environ.update(HOME="/root", XDG_RUNTIME_DIR="/run/user/0")
+    # The import only reports environment.d, whose contents depend on the installed packages.
+    shutil.rmtree("/usr/lib/systemd/user-environment-generators")
     write("/etc/systemd/user/probe.service", unit("own", "RuntimeDirectory=probe\nCacheDirectory=probe"))
 
     run("systemctl", "start", "user@0.service")
@@ -132,6 +134,7 @@ def cron() -> None:
 
 
 if __name__ == "__main__":
+    assert os.uname().nodename.startswith("bed-"), "this script changes system files, so it runs only in systemd-bed"
     shutil.copy(HERE / "process-probe", "/usr/bin")
     OUT.mkdir()
     OUT.chmod(0o777)
