@@ -19,7 +19,7 @@ export function roleOf({ path, kind, state, condition, root_cause: root }) {
 export function describeBriefly(row) {
   const role = roleOf(row);
   const culprit = basename(row.root_cause?.path ?? "");
-  if (role === "escalated") return describe({ ...row, condition_reason: `${row.state === "parked" ? "parked" : "gave up"} because of ${culprit}` });
+  if (role === "escalated") return describe({ ...row, condition_reason: row.state === "parked" ? "gave up and is parked" : `gave up on ${culprit}` });
   if (row.state !== "stopped") return describe(row);
   if (role === "victim") return describe({ ...row, condition_reason: `down with ${culprit}` });
   // The cell is cut at its end, so the failure comes before its consequence.

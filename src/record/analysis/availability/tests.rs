@@ -141,7 +141,7 @@ fn a_manual_stop_is_planned_downtime_until_the_service_is_up() {
         true,
     );
     check(&all, "t/a", [55, 0, 45, 0], 0);
-    check(&all, "t", [55, 0, 45, 0], 0);
+    check(&all, "t", [90, 0, 10, 0], 0);
     assert!(row(&all, "t").planned.iter().any(|share| share.text == "stopped by ana"));
 }
 
@@ -448,7 +448,7 @@ fn a_child_counts_from_its_first_event_until_it_is_removed() {
     );
     check(&all, "t/new", [65, 0, 5, 0], 0);
     check(&all, "t/b", [40, 0, 0, 0], 0);
-    check(&all, "t", [85, 0, 15, 0], 0);
+    check(&all, "t", [90, 0, 10, 0], 0);
 }
 
 #[test]
@@ -484,7 +484,7 @@ fn an_apply_is_planned_and_removed_children_stop_counting() {
     );
     check(&all, "t/a", [85, 0, 15, 0], 0);
     check(&all, "t/b", [20, 0, 0, 0], 0);
-    check(&all, "t", [85, 0, 15, 0], 0);
+    check(&all, "t", [90, 0, 10, 0], 0);
     assert!(row(&all, "t/a").planned.iter().any(|share| share.text == "restarted by apply"));
 }
 

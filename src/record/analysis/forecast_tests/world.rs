@@ -7,6 +7,7 @@ use woodward_engine::spec::{Kind, Tree};
 use woodward_engine::{Effect, Engine, Event, Exit, Gen, ReqId, Time, Verb, What};
 
 use super::trees::Random;
+use crate::plan::WorkerPlan;
 use crate::plan::outline::children_by_path;
 use crate::record::analysis::tally::Tally;
 use crate::record::events::fact::{Extras, FactContext, FactLine};
@@ -122,7 +123,10 @@ impl World {
             }
             Effect::Fact(fact) => {
                 let context = FactContext { at: self.now.0, now: self.now, path: &|id| self.engine.path(id) };
-                let line = FactLine::of(&fact, &context, &Extras::default());
+                let plan = WorkerPlan::default();
+                let is_worker = self.engine.row(fact.path).is_none_or(|row| row.key.is_some());
+                let extras = Extras { worker: is_worker.then_some(&plan), ..Extras::default() };
+                let line = FactLine::of(&fact, &context, &extras);
                 let restarts = self.tally.count_restarts(&line);
 
                 if let Some(service) = self.services.get_mut(&line.path) {
