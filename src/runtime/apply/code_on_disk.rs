@@ -114,7 +114,9 @@ impl<'a> Disk<'a> {
         let has_worked = self.ledger.served().any(|it| it.number == number);
         let hint = match recorded.command_to_restore(&changed) {
             Some(command) if is_untouched && has_worked => {
-                format!("restore the files with `{command}`, and run woodward rollback {id} --to {number}")
+                format!(
+                    "restore the files with `{command}`, rebuild if needed, and run woodward rollback {id} --to {number}"
+                )
             }
             _ => {
                 let apply = ["woodward".to_owned(), "apply".to_owned(), file.display().to_string()];

@@ -51,7 +51,9 @@ impl FailedRelease {
     fn new(cause: String, restore: Option<String>, tree: &str, file: &Path) -> FailedRelease {
         let apply = shell_quote(&["woodward".to_owned(), "apply".to_owned(), file.display().to_string()]);
         let advice = match &restore {
-            Some(command) => format!("restore the files with `{command}`, or apply a fix"),
+            Some(command) => {
+                format!("restore the files with `{command}` and rebuild if needed, or apply a fix")
+            }
             None => format!("restore or fix the files, and run {apply}"),
         };
         // An apply alone would fail again, so the next step is then the list that has the whole instruction.
