@@ -125,7 +125,7 @@ const PLANNED: &[Planned] = &[
     Planned {
         name: "weaker-after",
         weight: Weight::Notable,
-        means: "the `after` of a running supervisor, or a one-shot that is due to run again, delays a restart by at most a minute; woodward would wait, so use --mode supervised if that matters",
+        means: "the `after` of a running supervisor, or a one-shot that is due to run again, delays a restart by at most a minute; woodward would wait",
         paths: |plan| {
             with_child(plan, |child| match &child.kind {
                 Kind::Supervisor(below) => below.contains_failures && !child.after.is_empty(),
