@@ -367,7 +367,7 @@ fn a_variable_of_an_included_file_is_masked_in_the_output_of_its_service() {
         "part.toml",
         &format!("id = 'part'\nvars.db_password = 'hush-part'\n[[child]]\nid = 'a'\n{command}"),
     );
-    let bed = bed.start("id = 't'\n[[child]]\ninclude = 'part.toml'");
+    let bed = bed.start("id = 't'\n[[child]]\nid = 'part'\ninclude = 'part.toml'");
     bed.wait_until_up();
 
     assert_masked(&bed, &["status", "a"], "tried (not shown)\n");
