@@ -266,6 +266,10 @@ impl Engine {
         }
         self.nodes[node_index].gave_up = Some(self.nodes[node_index].sup.exhausted);
         self.nodes[node_index].culprit = Some(child_index);
+        // Otherwise the rest of the escalation would pass as a part of the supervisor's start.
+        if let Some(supervisor) = self.nodes[node_index].child {
+            self.child[supervisor].incident = self.current_incident;
+        }
         self.stop_supervisor(node_index, Reason::Shutdown);
     }
 
