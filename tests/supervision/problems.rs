@@ -202,7 +202,7 @@ fn the_next_step_for_a_parked_pool_leads_to_its_repair() {
 
     assert_eq!(list(&bed)["problems"][0]["next_step"], "woodward why t/pool");
     let why = bed.client_ok(&["why", "t/pool"]);
-    assert!(why.contains("woodward start t/pool"), "{why}");
+    assert!(why.contains("woodward restart t/pool"), "{why}");
     bed.stop();
 }
 
