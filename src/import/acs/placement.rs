@@ -112,7 +112,10 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
     }
 
     for (host, placed) in &mut hosts {
-        if let Some(project) = &deployment.project {
+        // A project without containers describes only the services.
+        if let Some(project) = &deployment.project
+            && !project.containers.is_empty()
+        {
             mark_omitted(report, project, options, host, placed);
         }
         check_unique_ids(report, deployment, host, placed);
