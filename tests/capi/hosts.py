@@ -3,7 +3,7 @@
 
     hosts.py DIRECTORY [UNITTEST ARGUMENTS]
 
-DIRECTORY contains the files that `make library` builds. For AddressSanitizer, set CFLAGS and CXXFLAGS.
+DIRECTORY contains the files that `make library` builds.
 """
 
 from __future__ import annotations
