@@ -11,7 +11,7 @@
 
 mod digest;
 mod evidence;
-mod git;
+pub(crate) mod git;
 mod index;
 mod origin;
 mod presumed_data;

@@ -4,6 +4,11 @@
 //! own. gitrepository-layout(5) and gitformat-index(5) describe the files. Whatever cannot be read, such as the
 //! references of a reftable repository, is unknown.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+#[cfg(test)]
+mod tests;
+
 use std::ffi::OsStr;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;

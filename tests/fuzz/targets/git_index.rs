@@ -1,0 +1,3 @@
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| woodward_fuzz::run(woodward::fuzz::git_index, data));
