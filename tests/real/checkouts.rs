@@ -161,6 +161,22 @@ fn going_back_builds_again_after_a_restart_has_deployed() {
 }
 
 #[test]
+fn a_build_that_was_skipped_for_its_matching_output_is_named_by_the_next_apply() {
+    let build = step("build", "cp src/other ../installed; sh build");
+    let site = Site::start(INIT, &format!("{build}{WEB}files = ['dist', 'src']\nafter = ['build']"));
+    site.sh("echo dependency >src/other; git commit -qam update");
+    site.expect("apply", 0);
+
+    site.sh("git checkout -q v1");
+    for command in ["rollback", "apply"] {
+        let text = site.expect(command, 0);
+        assert!(text.contains("woodward restart t/build"), "{command}: {text}");
+    }
+    site.expect("restart t/build", 0);
+    assert_eq!(site.0.read("installed"), "");
+}
+
+#[test]
 fn no_rollback_runs_a_migration() {
     let with_dump = step("migrate", "cat src/app >>../migrated; cp src/app lock");
     let plain = step("prepare", "true").replace("apply_first = true\n", "");

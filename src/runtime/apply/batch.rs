@@ -383,8 +383,11 @@ impl Applier<'_> {
             let running_files = earlier.as_ref().map(Snapshot::named).unwrap_or_default();
             let in_place = proposal.steps_replaced_in_place(&running_files);
             let mut skipped_steps = proposal.skipped_steps.clone();
+            // Later applies name these steps again, because what they wrote outside the named files is still there.
             skipped_steps.retain(|step| {
-                in_place.iter().any(|it| it.path == *step) || proposal.steps_of_other_release.contains(step)
+                in_place.iter().any(|it| it.path == *step)
+                    || proposal.builds.contains_key(step)
+                    || proposal.steps_of_other_release.contains(step)
             });
 
             let configuration = Configuration {

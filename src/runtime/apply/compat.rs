@@ -189,7 +189,7 @@ impl Applier<'_> {
 
         if proposal.is_from_disk && !outputs.is_empty() {
             let text = format!(
-                "{step} counts as a build because it rewrites {}, so a rollback will run it unless that output is restored; if it is a migration, remove its output from `files`",
+                "{step} counts as a build because it rewrites {}, so a rollback will run it unless that output already matches the revision; if it is a migration, remove its output from `files`",
                 outputs.join(", ")
             );
             proposal.warnings.push(hide(&proposal.plan.secrets, &text));
