@@ -126,7 +126,9 @@
 //! program.
 //!
 //! The library's own threads block asynchronous signals, and services start with an empty signal mask. Relative
-//! paths in the tree refer to the working directory at the time of [`Builder::start`].
+//! paths in the tree refer to the working directory at the time of [`Builder::start`]. That needs the system
+//! call `unshare`, which Docker's default seccomp profile forbids, so use absolute paths if your program changes
+//! its directory there. Tasks, checks and destructors share the program's current directory and umask.
 
 /// Expands to the hidden lines of a documentation example that define the actor shown at [`Task::actor`].
 macro_rules! example_actor {

@@ -146,6 +146,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     prepared.options.history =
         prepared.options.history.map(|path| std::path::absolute(&path).unwrap_or(path));
     let forwarder = Forwarder::start(subscribers).map_err(io_error("start a thread"))?;
+    let spawner = prepared.tasks.start_spawner().map_err(io_error("start a thread"))?;
 
     prepared.tasks.set_runtime(tokio::runtime::Handle::current());
     prepared.tasks.isolate_functions();
@@ -161,6 +162,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let dropped = NoteOnDrop { tree: root.clone(), thread: thread_exited };
     let thread = spawn_library_thread("woodward", move || {
         let _going = going;
+        let _spawner = spawner;
         // Services start in the keeper's working directory, so their relative paths must be resolved there.
         pin_working_directory();
 

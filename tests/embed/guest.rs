@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, raise};
+use nix::sys::stat::{Mode, umask};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, fork};
 use tempfile::TempDir;
@@ -23,6 +24,7 @@ multi_thread_tests![
     sighup_stops_the_tree_unless_the_program_has_a_use_for_it,
     the_two_signals_that_end_a_login_session_stop_the_tree_in_order,
     services_do_not_inherit_what_is_addressed_to_the_program,
+    tasks_and_destructors_share_the_programs_directory_and_umask,
     the_run_state_survives_cleaners_of_the_temporary_directory,
     a_killed_program_leaves_nothing_in_the_temporary_directory,
     a_directory_in_use_is_refused_unless_its_tree_is_stopping,
@@ -31,6 +33,10 @@ multi_thread_tests![
 
 /// The embedding program of these tests.
 pub async fn program(way: &str) -> Outcome {
+    if way == "chdir" {
+        return change_directory_and_umask().await;
+    }
+
     let script = "trap 'sleep 0.3; echo close >>log; exit 0' TERM; env >environment; echo open >>log; echo up; \
                   while :; do sleep 1 & wait; done";
     let driver = Service::new("driver", shell(script)).ready(Probe::Log("up".to_owned()), HOUR);
@@ -76,6 +82,32 @@ pub async fn program(way: &str) -> Outcome {
     Ok(running.finish().await?)
 }
 
+struct WriteOnDrop(&'static str);
+
+impl Drop for WriteOnDrop {
+    fn drop(&mut self) {
+        fs::write(self.0, "").expect("a file");
+    }
+}
+
+async fn change_directory_and_umask() -> Outcome {
+    let owned = WriteOnDrop("destructor");
+    let writer = Task::thread("writer", move |task| {
+        let _guards = (&owned, WriteOnDrop("task"));
+        task.ready();
+        task.wait_for_stop(Duration::MAX);
+        Ok(())
+    });
+    umask(Mode::from_bits_truncate(0o022));
+    let running = Builder::new(Supervisor::new("t").child(writer.notifies(HOUR))).start().await?;
+    assert!(running.ready().await);
+
+    std::env::set_current_dir("tmp")?;
+    umask(Mode::from_bits_truncate(0o077));
+    running.shut_down();
+    Ok(running.finish().await?)
+}
+
 /// The log of a run, and that of a run whose mount is restarted.
 const RUN: &str = "open home park close";
 const RUN_WITH_RESTART: &str = "open home park home park close";
@@ -106,6 +138,16 @@ fn spawn_until_ready(command: Command, directory: &TempDir) -> Program {
     let program = spawn(command);
     wait::until("the mount", || log(directory).matches("home").count() > runs);
     program
+}
+
+async fn tasks_and_destructors_share_the_programs_directory_and_umask() {
+    let directory = tempfile::tempdir().expect("a directory");
+    assert_eq!(spawn(command("chdir", &directory)).exit_code(), Some(0));
+
+    for name in ["task", "destructor"] {
+        let file = fs::metadata(temporary(&directory).join(name)).expect(name);
+        assert_eq!(file.permissions().mode() & 0o777, 0o600, "{name}");
+    }
 }
 
 fn log_of(way: &str) -> String {

@@ -1,6 +1,8 @@
 //! Keeps woodward's threads independent of the signals and the working directory of a program that embeds it.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc;
 use std::thread;
 
 use nix::sched::{CloneFlags, unshare};
@@ -34,17 +36,43 @@ pub fn spawn_library_thread(name: &str, body: impl FnOnce() + Send + 'static) ->
 }
 
 /// Keeps this thread, and the threads that it starts, in the current working directory when the program calls
-/// `chdir`. Returns `false` if a seccomp filter forbids that.
-pub(crate) fn pin_working_directory() -> bool {
-    unshare(CloneFlags::CLONE_FS).is_ok()
+/// `chdir`. They keep the umask and the root directory too, so they must not run the program's code.
+pub(crate) fn pin_working_directory() {
+    // If a seccomp filter forbids the call, only a program that changes its directory is affected.
+    let _ = unshare(CloneFlags::CLONE_FS);
 }
 
-/// Prepares a thread of the library for running the program's code, by giving it this signal mask and the
-/// program's current working directory.
-pub(crate) fn prepare_for_program(mask: &SigSet) {
-    let _ = mask.thread_set_mask();
-    if pin_working_directory() {
-        // The link is that of the main thread. Without `/proc`, the thread stays where the tree was started.
-        let _ = std::env::set_current_dir("/proc/self/cwd");
+type Body = Box<dyn FnOnce() + Send>;
+
+/// Starts threads for the program's code on behalf of a thread that has pinned its working directory. They get
+/// the signal mask of the spawner's creator, and share its working directory and umask.
+pub(crate) struct ThreadSpawner(mpsc::Sender<Body>);
+
+impl ThreadSpawner {
+    /// Starts the spawner's own thread, which exits when the spawner is dropped. All threads get this name.
+    pub(crate) fn start(name: &'static str) -> io::Result<ThreadSpawner> {
+        let mask = SigSet::thread_get_mask()?;
+        let (sender, bodies) = mpsc::channel::<Body>();
+
+        spawn_library_thread(name, move || {
+            for body in bodies {
+                spawn_or_drop(name, move || {
+                    let _ = mask.thread_set_mask();
+                    body();
+                });
+            }
+        })?;
+        Ok(ThreadSpawner(sender))
     }
+
+    pub(crate) fn spawn(&self, body: impl FnOnce() + Send + 'static) {
+        // This cannot fail, because the thread receives until the sender is dropped.
+        let _ = self.0.send(Box::new(body));
+    }
+}
+
+/// Starts a detached thread. If that fails, `body` is dropped here, and a panic of its destructor is ignored.
+pub(crate) fn spawn_or_drop(name: &str, body: impl FnOnce() + Send + 'static) {
+    let thread = thread::Builder::new().name(name.to_owned());
+    let _ = catch_unwind(AssertUnwindSafe(|| thread.spawn(body)));
 }

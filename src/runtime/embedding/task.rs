@@ -18,11 +18,11 @@ use std::fmt::{self, Debug};
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use nix::sys::signal::SigSet;
 use tokio::task::JoinHandle;
 
+use crate::os::own_process::library_thread::ThreadSpawner;
 pub(crate) use crate::plan::CHECK_PREFIX;
 use crate::plan::ChildPath;
 use crate::util::sync::Locked;
@@ -52,8 +52,8 @@ pub struct Tasks(Arc<Registry>);
 struct Registry {
     /// The runtime for tasks and checks. If it is not set, they run on the dispatcher's runtime.
     runtime: OnceLock<tokio::runtime::Handle>,
-    /// The signal mask of the thread that started the tree.
-    signal_mask: OnceLock<SigSet>,
+    /// Starts the threads for destructors. The supervision thread owns it.
+    spawner: OnceLock<Weak<ThreadSpawner>>,
     /// The program's run state, where its services leave instructions for a stop without the program.
     directory: OnceLock<PathBuf>,
     /// The value that each task gets as [`Context::host`].
@@ -114,12 +114,9 @@ impl Tasks {
         self.0.bodies.locked().contains_key(path)
     }
 
-    /// Sets the runtime on which all tasks and checks run. Their destructors get the signal mask of the caller.
+    /// Sets the runtime on which all tasks and checks run.
     pub(crate) fn set_runtime(&self, runtime: tokio::runtime::Handle) {
         let _ = self.0.runtime.set(runtime);
-        if let Ok(mask) = SigSet::thread_get_mask() {
-            let _ = self.0.signal_mask.set(mask);
-        }
     }
 
     pub(crate) fn set_host(&self, host: Host) {

@@ -4,17 +4,18 @@
 //! is therefore wrapped in a value that hands it to a new thread when it is dropped.
 
 use std::any::Any;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::io;
+use std::sync::{Arc, Weak};
 
-use nix::sys::signal::SigSet;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::{Body, CHECK_PREFIX, CheckFn, Tasks, describe_panic};
-use crate::os::own_process::library_thread::prepare_for_program;
+use crate::os::own_process::library_thread::{ThreadSpawner, spawn_or_drop};
 use crate::record::format::is_within;
 use crate::util::sync::Locked;
+
+const THREAD_NAME: &str = "woodward-drop";
 
 /// The path of the child of each value that is being dropped.
 #[derive(Clone, Default)]
@@ -44,7 +45,7 @@ struct Disposer {
     path: Arc<str>,
     disposals: Disposals,
     runtime: Option<Handle>,
-    signal_mask: Option<SigSet>,
+    spawner: Weak<ThreadSpawner>,
 }
 
 impl Drop for Isolated {
@@ -66,29 +67,34 @@ impl Disposer {
         self.disposals.0.send_modify(|paths| paths.push(self.path.clone()));
         let pending = Pending(self.disposals.clone(), self.path.clone());
         let runtime = self.runtime.clone();
-        let signal_mask = self.signal_mask;
 
         let dispose = move || {
             let _pending = pending;
-            if let Some(mask) = &signal_mask {
-                prepare_for_program(mask);
-            }
             // A destructor may spawn a task.
             let _runtime = runtime.as_ref().map(Handle::enter);
             drop(value);
         };
 
-        // If no thread can be created, `spawn` drops the value here.
-        let thread = std::thread::Builder::new().name("woodward-drop".to_owned());
-        let _ = catch_unwind(AssertUnwindSafe(|| thread.spawn(dispose)));
+        match self.spawner.upgrade() {
+            Some(spawner) => spawner.spawn(dispose),
+            // The supervision thread has exited, so the caller is a thread of the program.
+            None => spawn_or_drop(THREAD_NAME, dispose),
+        }
     }
 }
 
 impl Tasks {
+    /// Gives destructors the caller's signal mask, working directory and umask, until the result is dropped.
+    pub(crate) fn start_spawner(&self) -> io::Result<Arc<ThreadSpawner>> {
+        let spawner = Arc::new(ThreadSpawner::start(THREAD_NAME)?);
+        let _ = self.0.spawner.set(Arc::downgrade(&spawner));
+        Ok(spawner)
+    }
+
     fn disposer(&self, path: &str) -> Disposer {
         let runtime = self.0.runtime.get().cloned();
-        let signal_mask = self.0.signal_mask.get().copied();
-        Disposer { path: path.into(), disposals: self.0.disposals.clone(), runtime, signal_mask }
+        let spawner = self.0.spawner.get().cloned().unwrap_or_default();
+        Disposer { path: path.into(), disposals: self.0.disposals.clone(), runtime, spawner }
     }
 
     pub(in crate::runtime) fn isolate_body(&self, path: &str, body: &mut Body) {
