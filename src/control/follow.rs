@@ -4,13 +4,14 @@
 //! buffers only a few batches. If the follower does not read, only its own task waits, until the broadcast
 //! overtakes it. The missed items are then counted in its stream ([`Dropped`]) and in the daemon's total.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 use tokio::sync::mpsc;
@@ -28,7 +29,9 @@ use crate::record::events::history_tail;
 use crate::record::format::is_within;
 use crate::record::output::stores::StoredFile;
 use crate::record::{Line, Record};
+use crate::util::input::hang;
 use crate::util::report::Code;
+use crate::util::sort::StableSort;
 use crate::util::task::{spawn, spawn_blocking};
 
 /// The size in bytes at which a batch is sent.
@@ -36,6 +39,9 @@ const BATCH_SIZE: usize = 64 * 1024;
 
 /// How long a query waits for the disk of the history. Clients consider a daemon hung after ten seconds.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The response header that gives the reason why events may be missing.
+const INCOMPLETE: &str = "woodward-incomplete";
 
 /// `GET /v1/events?path=&since=&n=&follow=`. `since` is in milliseconds since the Unix epoch.
 pub(super) async fn events<H: DaemonApi>(
@@ -54,51 +60,76 @@ pub(super) async fn events<H: DaemonApi>(
     // Without `follow`, times are not corrected for changes of the clock. A client that merges these events
     // with the history identifies them by their times, and corrects those itself.
     let mut facts = if follow { record.steady_facts(&top) } else { record.facts(&top) };
-    let oldest = facts.first().map(|fact| fact.at);
     let n = n.unwrap_or(usize::MAX);
     facts.retain(|fact| since.is_none_or(|since| fact.at >= since));
     facts.drain(..facts.len().saturating_sub(n));
     // The numbers of an earlier run say nothing about the events to come.
     let last = facts.last().map(|fact| fact.seq);
 
-    if let Some(since) = since
-        && oldest.is_none_or(|oldest| since <= oldest)
-        && facts.len() < n
-        && let Ok(runtime) = server.daemon.handle()
-    {
-        let earlier = earlier_events(runtime.record(), top.clone(), since, n - facts.len()).await;
-        facts.splice(..0, earlier);
-    }
-
-    if !follow {
-        return Ok(json(StatusCode::OK, &without_arcs(&facts)));
-    }
-    let wanted =
-        move |fact: &FactLine| is_within(&fact.path, &top) && last.is_none_or(|last| fact.seq > last);
-    Ok(stream(facts, receiver, wanted, server.dropped))
-}
-
-/// Returns the last `n` events about `top` from `since` on that precede those in memory, such as the events of
-/// an earlier run. A history that cannot be read adds nothing, so that the recent events stay available.
-async fn earlier_events(record: &Record, top: String, since: u64, n: usize) -> Vec<Arc<FactLine>> {
-    let Some(directory) = record.history_directory() else { return Vec::new() };
-    let oldest = record.facts(&top).first().map_or((clock::wall(), 0), |fact| (fact.at, fact.seq));
-    let is_wanted = move |fact: &FactLine| {
-        fact.at >= since && (fact.at, fact.seq) < oldest && is_within(&fact.path, &top)
+    let completed = match (since, server.daemon.handle()) {
+        (Some(since), Ok(runtime)) => add_from_history(&mut facts, runtime.record(), &top, since, n).await,
+        _ => Ok(()),
     };
 
-    let reading = spawn_blocking(move || {
-        let mut count = 0;
-        let facts = history_tail::read_back_to(Some(&directory), None, &mut |fact| {
-            count += usize::from(is_wanted(fact));
-            count == n || fact.at < since
-        });
-        facts.unwrap_or_default().into_iter().filter(is_wanted).map(Arc::new).collect::<Vec<_>>()
-    });
-    match tokio::time::timeout(HISTORY_TIMEOUT, reading).await {
-        Ok(Ok(facts)) => facts,
-        _ => Vec::new(),
+    let mut response = if follow {
+        let wanted =
+            move |fact: &FactLine| is_within(&fact.path, &top) && last.is_none_or(|last| fact.seq > last);
+        stream(facts, receiver, wanted, server.dropped)
+    } else {
+        json(StatusCode::OK, &without_arcs(&facts))
+    };
+    // An error response would withhold the recent and the new events just when a disk fails.
+    if let Err(error) = completed
+        && let Ok(reason) = HeaderValue::try_from(format!("cannot read the history: {}", error.kind()))
+    {
+        response.headers_mut().insert(INCOMPLETE, reason);
     }
+    Ok(response)
+}
+
+/// Adds the events about `top` from `since` on that are not in memory, because they were evicted or belong to an
+/// earlier run. It keeps the last `n` events, and reads the history only if some of those can be missing.
+async fn add_from_history(
+    facts: &mut Vec<Arc<FactLine>>,
+    record: &Record,
+    top: &str,
+    since: u64,
+    n: usize,
+) -> io::Result<()> {
+    let Some(directory) = record.history_directory() else { return Ok(()) };
+    let (complete_at, complete_seq) =
+        record.complete_from().map_or((clock::wall(), 0), |fact| (fact.at, fact.seq));
+    let complete = facts.iter().filter(|fact| fact.seq >= complete_seq).count();
+    if since > complete_at || complete >= n {
+        return Ok(());
+    }
+
+    // The times in `facts` may have been corrected, whereas the history has them as they were recorded.
+    let in_memory: HashSet<(u64, u64)> = record.facts(top).iter().map(|fact| (fact.at, fact.seq)).collect();
+    let top = top.to_owned();
+    let is_missing = move |fact: &FactLine| {
+        let key = (fact.at, fact.seq);
+        fact.at >= since
+            && key < (complete_at, complete_seq)
+            && is_within(&fact.path, &top)
+            && !in_memory.contains(&key)
+    };
+    let reading = spawn_blocking(move || -> io::Result<Vec<Arc<FactLine>>> {
+        let mut count = complete;
+        let stored = history_tail::read_back_to(Some(&directory), None, &mut |fact| {
+            count += usize::from(is_missing(fact));
+            count == n || fact.at < since
+        })?;
+        Ok(stored.into_iter().filter(is_missing).map(Arc::new).collect())
+    });
+    let joined = tokio::time::timeout(HISTORY_TIMEOUT, reading).await.map_err(|_| hang::timed_out())?;
+    let mut earlier = joined.map_err(io::Error::other)??;
+
+    earlier.extend(facts.drain(..facts.len() - complete));
+    earlier.stable_sort_by_key(|fact| (fact.at, fact.seq));
+    facts.splice(..0, earlier);
+    facts.drain(..facts.len().saturating_sub(n));
+    Ok(())
 }
 
 /// `GET /v1/logs?path=A,B&n=&follow=&file=`. The default for `n` is 10.

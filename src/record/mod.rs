@@ -364,6 +364,11 @@ impl Record {
         self.0.store.locked().within(path).into_iter().map(Arc::new).collect()
     }
 
+    /// Returns the oldest event from which the events in memory have no gap.
+    pub(crate) fn complete_from(&self) -> Option<FactLine> {
+        self.0.store.locked().complete_from()
+    }
+
     /// Returns the latest events of exactly this path, oldest first.
     #[cfg(feature = "full")]
     pub(crate) fn latest_facts(&self, path: &str) -> Vec<FactLine> {

@@ -118,6 +118,13 @@ impl EventStore {
         decode_sorted(self.entries(path))
     }
 
+    /// Returns the oldest event after which no event has been evicted.
+    pub(in crate::record) fn complete_from(&self) -> Option<FactLine> {
+        let stored: HashSet<u64> = self.all().map(|entry| entry.seq).collect();
+        let first = (1..=self.last_seq).rev().take_while(|seq| stored.contains(seq)).last()?;
+        self.all().find(|entry| entry.seq == first)?.decode()
+    }
+
     /// Returns the last `count` events of exactly this path, oldest first.
     #[cfg(feature = "full")]
     pub(in crate::record) fn latest(&self, path: &str, count: usize) -> Vec<FactLine> {

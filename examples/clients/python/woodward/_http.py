@@ -10,6 +10,7 @@ import asyncio
 import json
 import socket
 import time
+import warnings
 from collections.abc import Awaitable, Coroutine, Mapping
 from contextlib import suppress
 from typing import Any, Callable, Optional, Protocol, TypeVar, Union
@@ -142,6 +143,10 @@ class Answer:
         head = await self.until(b"\r\n\r\n")
         if head is not None and head.split(b" ", 2)[1] != b"200":
             raise of_problem(await self.whole())
+        for header in (head or b"").decode("latin-1").split("\r\n"):
+            name, _, reason = header.partition(": ")
+            if name.lower() == "woodward-incomplete":
+                warnings.warn(f"events may be missing: {reason}", RuntimeWarning, stacklevel=1)
         return head is not None
 
     async def line(self) -> Any | None:

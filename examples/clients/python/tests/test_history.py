@@ -1,0 +1,37 @@
+"""Events that the daemon no longer has in memory."""
+
+from __future__ import annotations
+
+import time
+from datetime import datetime, timezone
+
+import pytest
+
+from woodward.testing import Tree
+
+SITE = 'id = "site"\n[[child]]\nid = "mount"\ncommand = "sleep 1000"'
+EPOCH = datetime.fromtimestamp(0, timezone.utc)
+
+
+def test_since_includes_evicted_events_or_warns() -> None:
+    with Tree(SITE, environment={"WOODWARD_MEMORY_FACTS_PER_CHILD": "16"}) as site:
+        for _ in range(6):
+            site.restart("mount")
+        in_memory = list(site.events())
+        last = in_memory[-1].seq
+        assert len(in_memory) < last
+
+        # The history is written in the background.
+        deadline = time.monotonic() + site.within
+        while [event.seq for event in site.events(since=EPOCH)][:last] != list(range(1, last + 1)):
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+        assert list(site.events("mount", since=EPOCH, n=20)) == list(site.events("mount", since=EPOCH))[-20:]
+
+        # Even root cannot read a link to itself.
+        [history] = site.directory.rglob("history.jsonl")
+        history.unlink()
+        history.symlink_to(history)
+        for follow in (False, True):
+            with pytest.warns(RuntimeWarning, match="cannot read the history"), site.events(since=EPOCH, follow=follow) as events:
+                assert next(events) == in_memory[0]
