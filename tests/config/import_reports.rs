@@ -98,7 +98,10 @@ fn lines_that_change_nothing_are_not_reported() {
     let (code, tree, report) = import_units(&Bed::new(), &[("a.service", unit)]);
 
     assert!(code == 0 && !report.contains("a.service"), "{report}");
-    assert!(tree.contains("restart_prevent_exit_status = [1, 2, \"4-255\"]"), "{tree}");
+    assert!(
+        tree.contains("restart_prevent_exit_status = [1, 2, 4, 5, ") && tree.contains(", 255]"),
+        "{tree}"
+    );
 }
 
 #[test]

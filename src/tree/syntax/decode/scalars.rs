@@ -258,8 +258,6 @@ impl Decoder<'_, '_> {
         };
 
         let mut statuses = Vec::new();
-        // Repeated ranges must not multiply the size of the list.
-        let mut in_ranges = std::collections::BTreeSet::new();
         for element in list {
             if self.vars.report.is_stopped() {
                 return None;
@@ -271,14 +269,6 @@ impl Decoder<'_, '_> {
                     let Some(text) = self.vars.expand_to_string(element.span, text, self.context) else {
                         continue;
                     };
-                    if let Some((first, last)) = text.split_once('-')
-                        && let (Ok(first), Ok(last)) = (first.parse::<u8>(), last.parse::<u8>())
-                        && first <= last
-                    {
-                        let codes = (first..=last).filter(|code| in_ranges.insert(*code));
-                        statuses.extend(codes.flat_map(|code| quantities::exit_code(code.into())));
-                        continue;
-                    }
                     match text.parse::<i64>() {
                         Ok(number) => quantities::exit_code(number),
                         Err(_) => match self.signal_named(element.span, &text) {

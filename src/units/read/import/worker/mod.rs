@@ -366,7 +366,10 @@ impl<'s> ServiceImporter<'s> {
         let mut force = self.take_parsed_words("RestartForceExitStatus", values::status);
         let mut prevent = self.take_parsed_words("RestartPreventExitStatus", values::status);
         if service.restart == "on-abnormal" {
-            // Only a signal or a timeout restarts such a service.
+            // Only a signal or a timeout restarts such a service. A temporary service with a list of
+            // signals would be shorter, but it would not restart after a timeout or with its restart group.
+            let text = "Restart=on-abnormal: an exit code does not cause a restart, so `restart_prevent_exit_status` lists the codes";
+            self.ledger.comments.push(text.to_owned());
             let codes = (1..=255).map(Status::Code);
             prevent.extend(codes.filter(|code| !success.contains(code) && !force.contains(code)));
         }
@@ -402,7 +405,11 @@ impl<'s> ServiceImporter<'s> {
                 }
             });
             if !statuses.is_empty() {
-                self.set(key, format_statuses(&statuses));
+                let shown = statuses.iter().map(|status| match status {
+                    Status::Code(code) => code.to_string(),
+                    Status::Signal(number) => string(&signal_name(*number)),
+                });
+                self.set(key, format!("[{}]", shown.collect::<Vec<_>>().join(", ")));
             }
         }
     }
@@ -592,24 +599,6 @@ fn restart_limit(service: &Service) -> (u32, u64) {
             (restarts, period.as_secs().saturating_sub(1).max(1))
         }
     }
-}
-
-/// Formats exit statuses as a TOML array, with a range for each long run of codes.
-fn format_statuses(statuses: &[Status]) -> String {
-    let mut items = Vec::new();
-    for run in statuses
-        .chunk_by(|a, b| matches!((a, b), (Status::Code(a), Status::Code(b)) if a.checked_add(1) == Some(*b)))
-    {
-        if let [Status::Code(first), _, _, .., Status::Code(last)] = run {
-            items.push(format!("\"{first}-{last}\""));
-        } else {
-            items.extend(run.iter().map(|status| match status {
-                Status::Code(code) => code.to_string(),
-                Status::Signal(number) => string(&signal_name(*number)),
-            }));
-        }
-    }
-    format!("[{}]", items.join(", "))
 }
 
 /// Formats a delay as a TOML string of at least one millisecond.
