@@ -140,6 +140,14 @@ fn values_that_are_copied_from_an_environment_file_stay_private() {
     assert_eq!(tree.matches("hidden").count(), 1, "{tree}");
     let mode = fs::metadata(bed.path().join("t.toml")).expect("it was written").permissions().mode();
     assert_eq!((mode & 0o777, run(&bed, "check t.toml").0), (0o600, 0));
+
+    // An earlier import has left a world-readable file, or an operator has given a group access.
+    let output = bed.path().join("t.toml");
+    for (before, after) in [(0o644, 0o600), (0o640, 0o640)] {
+        fs::set_permissions(&output, fs::Permissions::from_mode(before)).expect("the test owns it");
+        import_units(&bed, &[("a.service", &unit)]);
+        assert_eq!(fs::metadata(&output).expect("it was written").permissions().mode() & 0o777, after);
+    }
 }
 
 #[test]
