@@ -158,6 +158,7 @@ fn the_format_of_a_crontab_follows_from_its_lines_or_is_named() {
         ("etc/crontab", "nice /srv/nightly", false, true),
         ("etc/crontab", "root /srv/nightly", true, false),
         ("etc/crontab", "no-such /srv/nightly", true, true),
+        ("etc/crontab", "nice /srv/nightly\n@daily nobody /srv/poll", true, true),
         ("cron.d/app", "no-such /srv/nightly", true, true),
         ("cron.d/app", "/srv/nightly now", false, false),
         ("jobs", "no-such /srv/nightly", false, true),

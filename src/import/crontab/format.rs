@@ -30,7 +30,9 @@ pub(super) fn detect(asked: &Asked, lines: &[Line<'_>]) -> (Owner, Option<Remark
     let is_system = if !jobs.iter().all(|(word, rest)| can_be_user(word, rest)) {
         false
     } else if directory.ends_with("etc") && name == "crontab" {
-        jobs.iter().all(|(word, _)| home_of(word).is_some() || !is_program(asked, word))
+        // A user of the other host, such as `git`, may be only a program here.
+        jobs.iter().any(|(word, _)| home_of(word).is_some() && !is_program(asked, word))
+            || jobs.iter().all(|(word, _)| home_of(word).is_some() || !is_program(asked, word))
     } else {
         directory.ends_with("cron.d")
     };
