@@ -105,6 +105,17 @@ fn lines_that_change_nothing_are_not_reported() {
 }
 
 #[test]
+fn a_private_tmp_is_reported_only_for_the_units_own_hooks() {
+    for (lines, is_reported) in
+        [("ExecStartPre=/bin/true", true), ("RuntimeDirectory=a\nRuntimeDirectoryMode=2755", false)]
+    {
+        let unit = format!("{ONE_SHOT}PrivateTmp=yes\n{lines}\n");
+        let (_, _, report) = import_units(&Bed::new(), &[("a.service", &unit)]);
+        assert_eq!(report.contains("an empty /tmp"), is_reported, "{report}");
+    }
+}
+
+#[test]
 fn a_first_run_that_moves_by_days_is_reported() {
     let timer = "[Timer]\nOnBootSec=15min\nOnUnitActiveSec=1w\n";
     let (code, tree, report) = import_units(&Bed::new(), &[("a.service", ONE_SHOT), ("a.timer", timer)]);

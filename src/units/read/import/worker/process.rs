@@ -277,8 +277,17 @@ impl ServiceImporter<'_> {
                 self.set(ours, "true");
             }
         }
-        let hooks = ["before_start", "after_ready", "after_stop"];
-        if !self.generated && self.has_key("private_tmp") && hooks.iter().any(|key| self.has_key(key)) {
+
+        // The hooks that the import adds, such as a `chmod` of a directory, do not use /tmp.
+        let hooks = [
+            ("ExecStartPre", "before_start"),
+            ("ExecStartPost", "after_ready"),
+            ("ExecStopPost", "after_stop"),
+        ];
+        let has_own_hook = hooks
+            .iter()
+            .any(|(line, key)| self.has_key(key) && !self.unit().loaded.many("Service", line).is_empty());
+        if !self.generated && self.has_key("private_tmp") && has_own_hook {
             let text = "each hook gets an empty /tmp of its own; use another directory to share files with the service";
             self.ledger.note("Service", "PrivateTmp", text);
         }
