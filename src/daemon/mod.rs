@@ -104,8 +104,7 @@ pub fn run(args: Args) -> ExitCode {
 
     // Other users must reach some of the daemon's directories and cgroups. Services get their umask and their
     // limits from the keeper, so these changes do not affect them.
-    let inherited = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
-    crate::import::supervisord::own::note_inherited(inherited.bits());
+    crate::import::supervisord::own::note_inherited(os::own_process::umask::set_own());
 
     // If the limit cannot be raised, the daemon works with the current one.
     let _ = woodward_keeper::raise_descriptors();

@@ -131,3 +131,21 @@ fn a_numeric_socket_group_admits_a_process_with_that_supplementary_group_as_root
     }
     bed.stop();
 }
+
+#[test]
+fn log_files_and_saved_layers_follow_the_umask_as_root() {
+    for (mask, expected) in [(0o077, [0o600, 0o700, 0o600]), (0o002, [0o640, 0o775, 0o664])] {
+        let mut bed = Bed::new();
+        bed.set_umask(mask);
+        let keys = "command = ['sh', '-c', 'echo hello; exec sleep 1000']\noutput.file = '${dir}/a.log'";
+        let bed = bed.start(&format!("id = 't'\n[[child]]\nid = 'a'\n{keys}"));
+        bed.wait_until_up();
+        bed.wait("the log", |bed| bed.read("a.log").contains("hello"));
+        bed.client_ok(&["set", "t/a", "memory_max=64M", "--save"]);
+
+        let modes = ["a.log", "tree.d", "tree.d/99-set.toml"]
+            .map(|name| bed.path().join(name).metadata().expect("it exists").permissions().mode() & 0o777);
+        assert_eq!(modes, expected);
+        bed.stop();
+    }
+}

@@ -8,4 +8,5 @@ pub(crate) mod run_state;
 pub(crate) mod runtime;
 pub(crate) mod signal_pipe;
 pub(crate) mod stop_signals;
+pub(crate) mod umask;
 pub(crate) mod watches;

@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
+use crate::os::own_process::umask;
 use crate::os::{group_number, user_numbers};
 use crate::plan::WorkerPlan;
 use crate::safe_path::{self, Entry, NewDirectories};
@@ -125,7 +126,7 @@ impl LogPermissions {
         // Set a chosen mode explicitly, so that the umask does not affect it.
         match self.chosen_mode(before) {
             Some(mode) => file.set_permissions(Permissions::from_mode(mode)),
-            None => Ok(()),
+            None => umask::apply_inherited(file, DEFAULT_MODE),
         }
     }
 

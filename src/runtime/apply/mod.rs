@@ -26,7 +26,7 @@ mod step_output;
 mod unnamed_code;
 mod unusable_paths;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +43,6 @@ use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed;
 use crate::tree::{self, Options};
-use crate::util::atomic_file;
 use crate::util::input::{READ_TIMEOUT, hang};
 use crate::util::task::{spawn, spawn_blocking};
 pub(super) use batch::Batch;
@@ -377,10 +376,7 @@ impl Applier<'_> {
         // Write atomically, because a partial file on a full disk would make the tree unreadable.
         let file = layer.clone();
         let text = applied.override_layer(&source.file);
-        let write = move || {
-            atomic_file::create_directory(file.parent().unwrap_or(Path::new("/")), 0o777)
-                .and_then(|()| atomic_file::replace(&file, &text, atomic_file::ORDINARY))
-        };
+        let write = move || set::write_layer(&file, text.as_bytes());
         let written = tokio::time::timeout(READ_TIMEOUT, hang::in_background("save", &[&layer], write)).await;
         let written = written.unwrap_or_else(|_| Err(hang::timed_out()));
         written.map_err(|error| Refused::NotSet {

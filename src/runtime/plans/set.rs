@@ -4,10 +4,13 @@
 //! `NAME.d/99-set.toml`. The layer is part of the applied configuration, so it survives daemon restarts and
 //! later applies until it is reset.
 
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
+use crate::os::own_process::umask;
 use crate::plan::resources::LIMITS;
 use crate::plan::{Plan, diff};
 use crate::util::atomic_file;
@@ -28,6 +31,22 @@ pub struct Set {
 /// Returns the path of the override layer of a tree file.
 pub fn layer_of(file: &Path) -> PathBuf {
     file.with_extension("d").join(crate::tree::OVERRIDE_LAYER)
+}
+
+/// Writes a layer. It is one of the user's tree files, so it follows the umask that woodward was started with.
+pub(in crate::runtime) fn write_layer(file: &Path, text: &[u8]) -> std::io::Result<()> {
+    let directory = file.parent().unwrap_or(Path::new("/"));
+    if !directory.is_dir() {
+        atomic_file::create_directory(directory, 0o777)?;
+        let new =
+            File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(directory)?;
+        // Here and below, a file system without modes will do.
+        let _ = umask::apply_inherited(&new, 0o777);
+    }
+
+    let new = atomic_file::replace_via(&file.with_extension("new"), file, text, atomic_file::ORDINARY)?;
+    let _ = umask::apply_inherited(&new, atomic_file::ORDINARY);
+    Ok(())
 }
 
 /// Fails if `text` could not be saved now as the override layer of a tree file. It blocks on the file system.
