@@ -162,6 +162,17 @@ pub(crate) fn in_arguments(arguments: &[impl AsRef<str>]) -> Vec<String> {
     find(&text).into_iter().map(|range| text[range].to_owned()).collect()
 }
 
+/// Like [`in_arguments`], but leaves out a secret that the command also has as ordinary text, as in
+/// `postgres://postgres:postgres@db`. Masking such a word everywhere would give it away.
+pub(crate) fn distinct_in_arguments(arguments: &[String]) -> Vec<String> {
+    let mut secrets = in_arguments(arguments);
+    if !secrets.is_empty() {
+        let shown = hide(&[], &quote_arguments(arguments));
+        secrets.retain(|secret| !shown.contains(secret.as_str()));
+    }
+    secrets
+}
+
 /// Returns the secrets inside a value, such as the password of a URL, which a service may print on their own.
 /// The mask of a very short one would give it away, and so would that of one which the value repeats.
 pub(crate) fn in_value(value: &str) -> Vec<String> {

@@ -297,8 +297,8 @@ fn a_secret_from_any_source_is_masked_in_alerts_and_in_the_history() {
     bed.write("step.sh", "echo SESSION=hush-written >written.env");
     bed.write(
         "app.sh",
-        "echo \"$SIGNING\"; cat $CREDENTIALS_DIRECTORY/key; echo $DB_PASSWORD $API_TOKEN $SESSION hush-url
-         echo see $DB_PASSWORD_FILE $ALLOW_EMPTY_PASSWORD $REGION; exit 1",
+        "echo \"$SIGNING\"; cat $CREDENTIALS_DIRECTORY/key; echo $DB_PASSWORD $API_TOKEN $SESSION hush-url hush-arg
+         echo see $DB_PASSWORD_FILE $ALLOW_EMPTY_PASSWORD $REGION $TOKEN_URL postgresql; exit 1",
     );
     let tree = r#"id = "t"
         [[child]]
@@ -310,7 +310,7 @@ fn a_secret_from_any_source_is_masked_in_alerts_and_in_the_history() {
         command = "sh step.sh"
         [[child]]
         id = "app"
-        command = "sh app.sh"
+        command = "sh app.sh postgres://postgres:postgres@db redis://:hush-arg@a redis://:hush-arg@b"
         limit = { intensity = 0, exhausted = "park" }
         environment_file = ["env", "written.env"]
         environment.API_TOKEN = "hush-table"
@@ -319,13 +319,14 @@ fn a_secret_from_any_source_is_masked_in_alerts_and_in_the_history() {
         ("DB_PASSWORD", "hush-own"),
         ("BROKER", "amqp://app:hush-url@mq"),
         ("DB_PASSWORD_FILE", "/run/secrets/db"),
-        ("ALLOW_EMPTY_PASSWORD", "true"),
+        ("ALLOW_EMPTY_PASSWORD", "True"),
+        ("TOKEN_URL", "http://sso:8080"),
         ("REGION", "north-4417"),
     ];
     let file = bed.write("tree.toml", tree);
     bed.run_with(&[file], |command| command.envs(own));
 
-    let public = "see /run/secrets/db true north-4417";
+    let public = "see /run/secrets/db True north-4417 http://sso:8080 postgresql";
     for file in ["alarm.log", "state/t/history/history.jsonl"] {
         bed.wait(file, |bed| bed.read(file).contains(public));
         assert!(!bed.read(file).contains("hush"), "{}", bed.read(file));

@@ -7,7 +7,7 @@ use crate::os::own_environment;
 use crate::plan::{Plan, WorkerPlan};
 use crate::tree::named_secrets;
 use crate::util::secrets::collection::remember;
-use crate::util::secrets::in_arguments;
+use crate::util::secrets::distinct_in_arguments;
 
 /// Remembers the secrets that the services and commands of a plan can print.
 pub(in crate::runtime) fn remember_plan(source: &str, plan: &Plan) {
@@ -25,7 +25,7 @@ fn of_workers(workers: &[WorkerPlan]) -> Vec<String> {
     let mut variables = HashSet::new();
 
     for worker in workers {
-        secrets.extend(in_arguments(&worker.command));
+        secrets.extend(distinct_in_arguments(&worker.command));
         if environments.insert(Arc::as_ptr(&worker.environment)) {
             variables.extend(worker.environment.iter());
         }

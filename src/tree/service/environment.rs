@@ -492,8 +492,9 @@ pub(crate) fn secrets_among(pairs: &[(String, String)]) -> Vec<String> {
 /// `DB_PASSWORD_FILE=/run/secrets/db` and `ALLOW_EMPTY_PASSWORD=true` have none.
 pub(crate) fn named_secrets(name: &str, value: &str) -> Vec<String> {
     let mut secrets = in_value(value);
-    if is_secret_name(name) && may_be_secret(name, value) && !is_path(name, value) && !is_ordinary_word(value)
-    {
+    let is_public =
+        || is_path(name, value) || is_address(name, value) || is_ordinary_word(&value.to_ascii_lowercase());
+    if is_secret_name(name) && may_be_secret(name, value) && !is_public() {
         secrets.push(value.to_owned());
     }
     secrets
