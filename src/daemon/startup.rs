@@ -179,14 +179,19 @@ pub(super) async fn load_initial_trees(
     Ok(InitialTrees { plans, warnings, applied, is_successor: running, saved })
 }
 
-/// Gives a run that this daemon continues its environment, and warns about the variables that are lost.
+/// Gives a run that this daemon continues its environment, and warns about lost or changed variables.
 fn resume_environment(applied: &mut Applied, args: &Args) {
-    let lost = applied.resume_environment(trees::options(&args.trees).environment);
-    if !lost.is_empty() {
+    let unrecovered = applied.resume_environment(&trees::options(&args.trees).environment);
+    let problems = [
+        ("lack these variables of the previous woodward", unrecovered.lost),
+        ("inherit other values than the running services have", unrecovered.changed),
+    ];
+
+    for (problem, names) in problems.iter().filter(|(_, names)| !names.is_empty()) {
         print_stderr(format_args!(
-            "warning: services that start from now on lack these variables of the previous woodward: {}\n\
+            "warning: services that start from now on {problem}: {}\n\
              hint: if a service needs one of them, set it in the tree file and apply that",
-            lost.join(", ")
+            names.join(", ")
         ));
     }
 }

@@ -34,10 +34,12 @@ fn an_inherited_variable_is_never_stored_and_survives_every_takeover() {
     let mut bed = Bed::up_with(&format!("{SERVICE}{other}"), "X_TOKEN", "hush-build");
     assert_not_stored(&bed, "hush");
 
-    let takeovers: [fn(&mut Bed); 4] = [
+    let takeovers: [fn(&mut Bed); 6] = [
         |bed| kill_the_daemon(bed),
         |bed| drop(bed.client_ok(&["upgrade"])),
         |bed| replace_keeper(bed, &[("X_OF_ANOTHER_LOGIN", "hush-login")]),
+        |bed| kill_the_daemon(bed),
+        |bed| replace_keeper(bed, &[("X_TOKEN", "hush-other")]),
         |bed| kill_the_daemon(bed),
     ];
     for take_over in takeovers {
@@ -81,5 +83,17 @@ fn a_variable_is_not_recovered_from_the_service_of_another_user_as_root() {
     replace_keeper(&mut bed, &[]);
     bed.wait("the warning", |bed| bed.output().contains("of the previous woodward: X_MODE"));
     assert_eq!(next_variables(&bed), "");
+    bed.stop();
+}
+
+#[test]
+fn the_value_of_a_wrapper_does_not_replace_that_of_a_new_keeper() {
+    let tree = SERVICE.replace("'sleep 1000'", "['sh', '-c', 'export X_LIB=$X_LIB:b; exec sleep 1000']");
+    let mut bed = Bed::up_with(&tree, "X_LIB", "a");
+    bed.wait("the exec", |bed| bed.is_sleeping("t/a"));
+    replace_keeper(&mut bed, &[("X_LIB", "a")]);
+
+    bed.wait("the warning", |bed| bed.output().contains("than the running services have: X_LIB"));
+    assert_eq!(next_variables(&bed), "X_LIB=a:b");
     bed.stop();
 }

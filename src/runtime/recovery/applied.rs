@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::boot::InvalidTree;
-use super::environment::RunEnvironment;
+use super::environment::{RunEnvironment, Unrecovered};
 use crate::import::supervisord::direct::Programs;
 use crate::os::{clock, environment_of};
 use crate::plan::{ChildPath, Passes, Plan, WorkerPlan, diff};
@@ -221,14 +221,19 @@ impl Applied {
     }
 
     /// Completes the environment of a run that this daemon continues, from its `own` and from the running
-    /// services. Returns the names of the variables that later starts will lack.
-    pub(crate) fn resume_environment(&mut self, own: BTreeMap<String, String>) -> Vec<String> {
-        self.environment.inherit(own);
-        self.narrow_environment();
-        if self.environment.missing().is_empty() {
-            return Vec::new();
+    /// services.
+    pub(crate) fn resume_environment(&mut self, own: &BTreeMap<String, String>) -> Unrecovered {
+        if self.environment.is_stored_whole() {
+            self.narrow_environment();
+            return Unrecovered::default();
+        }
+        self.environment.inherit(own.clone());
+        if self.is_ours() && !self.environment.differs_from_keeper && self.environment.missing().is_empty() {
+            return Unrecovered::default();
         }
 
+        // Plans without the inherited variables show which ones the trees set themselves.
+        self.environment.inherit(BTreeMap::new());
         let plans = self.workers();
         let mut services = Vec::new();
         for process in self.run.as_deref().map(woodward_keeper::noted).unwrap_or_default() {
@@ -239,8 +244,12 @@ impl Applied {
             }
         }
 
-        let lost = self.environment.recover(&services);
-        if plans.values().any(|plan| plan.passes == Passes::All) { lost } else { Vec::new() }
+        let unrecovered = self.environment.recover(own, &services);
+        if plans.values().any(|plan| plan.passes == Passes::All) {
+            unrecovered
+        } else {
+            Unrecovered::default()
+        }
     }
 
     /// Returns whether a daemon of the current keeper wrote this configuration, in which case it is still in

@@ -2,15 +2,17 @@
 //!
 //! The run state may be on a disk or become a layer of an image, so it has only the values of the variables
 //! that the trees refer to. Of the other variables it has the names. A new daemon inherits their values from
-//! its keeper. If that is a new keeper which lacks a variable, the value comes from the running services.
+//! its keeper. A new keeper may have been started from another shell, so its variables are then compared with
+//! those of the running services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::os::environment_of;
+use crate::os::{environment_of, own_environment};
 use crate::plan::{Passes, Sandbox, WorkerPlan};
 use crate::tree::is_private_variable;
+use crate::util::sort::CollectMap;
 
 type Variables = BTreeMap<String, String>;
 
@@ -25,16 +27,39 @@ pub(super) struct RunEnvironment {
     /// The values for `inherited`, as far as they are known.
     #[serde(skip)]
     unstored: Variables,
+    /// Whether the keeper may lack some of these values, or have other ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) differs_from_keeper: bool,
 }
+
+/// The names of the variables that later starts may not get as earlier starts did.
+#[derive(Default)]
+pub(crate) struct Unrecovered {
+    /// The variables that have no value.
+    pub(crate) lost: Vec<String>,
+    /// The variables that have the keeper's value, although the running services have other values.
+    pub(crate) changed: Vec<String>,
+}
+
+/// The values that the running services have for one variable.
+#[derive(Default)]
+struct Observed {
+    all: BTreeSet<String>,
+    /// The values that no wrapper script can have changed.
+    original: BTreeSet<String>,
+}
+
+/// Every shell sets these variables for itself, so a difference means nothing.
+const SET_BY_SHELLS: [&str; 4] = ["_", "OLDPWD", "PWD", "SHLVL"];
 
 impl RunEnvironment {
     pub(super) fn new(all: Variables, referenced: &BTreeSet<String>) -> RunEnvironment {
         let mut names = BTreeSet::new();
         names.extend(all.keys().cloned());
 
-        let mut environment =
-            RunEnvironment { stored: Variables::new(), inherited: Some(names), unstored: all };
+        let mut environment = RunEnvironment { inherited: Some(names), unstored: all, ..Self::default() };
         environment.store(referenced);
+        environment.compare_with(&own_environment().collect_map());
         environment
     }
 
@@ -65,10 +90,16 @@ impl RunEnvironment {
         self.inherited.iter().flatten().filter(is_missing).cloned().collect()
     }
 
-    /// Takes each missing value from the running `services`, if all that have inherited it agree. Their plans
-    /// must have been made without the missing variables. Returns the names of the variables that are lost.
-    pub(super) fn recover(&mut self, services: &[(i32, &WorkerPlan)]) -> Vec<String> {
-        let mut candidates: Vec<_> = self.missing().into_iter().map(|name| (name, BTreeSet::new())).collect();
+    fn compare_with(&mut self, keeper: &Variables) {
+        self.differs_from_keeper = self.unstored.iter().any(|(name, value)| keeper.get(name) != Some(value));
+    }
+
+    /// Takes the values that are not stored from the running `services` and from the `keeper`. The plans of the
+    /// services must have been made with only the stored variables.
+    pub(super) fn recover(&mut self, keeper: &Variables, services: &[(i32, &WorkerPlan)]) -> Unrecovered {
+        let mut candidates: Vec<_> =
+            self.missing().into_iter().map(|name| (name, Observed::default())).collect();
+        self.inherit(keeper.clone());
 
         for (pid, plan) in services.iter().filter(|(_, plan)| inherits_everything(plan)) {
             let mut variables = environment_of(*pid);
@@ -79,24 +110,48 @@ impl RunEnvironment {
             for (overridden, _) in plan.environment.iter() {
                 variables.remove(overridden);
             }
-            for (name, values) in &mut candidates {
-                values.extend(variables.remove(name.as_str()));
+
+            let is_original = has_original_environment(*pid, plan);
+            for (name, observed) in &mut candidates {
+                let Some(value) = variables.remove(name.as_str()) else { continue };
+                if is_original {
+                    observed.original.insert(value.clone());
+                }
+                observed.all.insert(value);
             }
         }
 
-        let mut lost = Vec::new();
-        for (name, mut values) in candidates {
-            if let Some(value) = values.pop_first()
-                && values.is_empty()
-            {
-                self.unstored.insert(name, value);
+        let mut unrecovered = Unrecovered::default();
+        for (name, Observed { all, original }) in candidates {
+            if let Some(value) = agreed(&original).or(keeper.get(&name)).or(agreed(&all)) {
+                if !all.is_empty() && !all.contains(value) && !SET_BY_SHELLS.contains(&name.as_str()) {
+                    unrecovered.changed.push(name.clone());
+                }
+                self.unstored.insert(name, value.clone());
             } else if let Some(inherited) = &mut self.inherited {
                 inherited.remove(&name);
-                lost.push(name);
+                unrecovered.lost.push(name);
             }
         }
-        lost
+        self.compare_with(keeper);
+        unrecovered
     }
+}
+
+fn agreed(values: &BTreeSet<String>) -> Option<&String> {
+    values.first().filter(|_| values.len() == 1)
+}
+
+/// Returns whether a process has woodward's variables unchanged. It must still run the command of its plan,
+/// directly or in the interpreter of a script. A `user` brings its own `HOME`.
+fn has_original_environment(pid: i32, plan: &WorkerPlan) -> bool {
+    let running = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let planned = format!("{}\0", plan.command.join("\0"));
+
+    plan.identity.user.is_none()
+        && running
+            .strip_suffix(planned.as_str())
+            .is_some_and(|before| before.is_empty() || before.contains('\0'))
 }
 
 /// Returns whether a service gets woodward's environment and privileges, and no variables beyond its plan.

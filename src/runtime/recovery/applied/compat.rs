@@ -7,12 +7,8 @@ use crate::runtime::Handle;
 use crate::tree::{self, Options};
 
 impl Applied {
-    /// Stops storing the variables that no tree refers to, if such a release has stored them.
+    /// Stops storing the variables that no tree refers to, after such a release has stored them.
     pub(super) fn narrow_environment(&mut self) {
-        if !self.environment.is_stored_whole() {
-            return;
-        }
-
         let options = self.options_as_seen();
         for source in &self.sources {
             drop(tree::load(&source.file, &Options { vars: source.vars.clone(), ..options.clone() }));
