@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn escape_sequences_in_wrapped_text_are_neutralized() {
-        assert_eq!(wrap("\"\x1b[31mred \x1b[0m \x1b]0;title\x07\n up\"", 20), ["\"red up\""]);
+        assert_eq!(wrap("\"\x1b[31mred \x1b[0m \x1b]0;title\x07\n up\"", 20), ["\"red ?]0;title? up\""]);
     }
 
     #[test]

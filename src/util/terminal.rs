@@ -51,14 +51,12 @@ fn split_colour(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns the text after the escape sequence that `text` begins with, if that sequence is complete (ECMA-48).
+/// A sequence that carries text, such as a window title, is not skipped, so that it cannot hide that text.
 fn skip_sequence(text: &str) -> Option<&str> {
     let sequence = text.strip_prefix('\x1b')?;
 
     if let Some(control) = sequence.strip_prefix('[') {
         control.trim_start_matches(|c| matches!(c, ' '..='?')).strip_prefix(|c| matches!(c, '@'..='~'))
-    } else if let Some(command) = sequence.strip_prefix(']') {
-        let end = command.trim_start_matches(|c: char| !c.is_control());
-        end.strip_prefix('\x07').or_else(|| end.strip_prefix("\x1b\\"))
     } else if let Some(character_set) = sequence.strip_prefix(['(', ')']) {
         character_set.strip_prefix(|c: char| c.is_ascii_alphanumeric())
     } else {
@@ -91,7 +89,7 @@ mod tests {
     #[test]
     fn only_text_and_the_listed_colours_remain() {
         assert_eq!(inert("5 °C\t€\r\nnext\n"), "5 °C\t€\nnext\n");
-        assert_eq!(inert("\x1b]0;title\x07\x1b[2J\u{9b}1m\r\x7f\x1b["), "?1m???[");
+        assert_eq!(inert("\x1b]0;title\x07\x1b[2J\u{9b}1m\r\x7f\x1b["), "?]0;title??1m???[");
         assert_eq!(inert("\x1b[2J\x1b[H\x1b[?25l\x1b(B\x1bcready\x1b]0;open\n"), "ready?]0;open\n");
         assert_eq!(inert_except("\x1b[32mup\x1b[8m!\x1b[0m", &["32", "0"]), "\x1b[32mup!\x1b[0m");
     }

@@ -430,7 +430,7 @@ fn the_activity_log_of_supervisord_has_no_control_sequences() {
     bed.wait("the output", |bed| bed.read("activity").contains("after"));
     kill(process.id().cast_signed(), libc::SIGTERM);
     process.wait().expect("it exits");
-    assert!(bed.read("activity").contains("beforeafter"), "{}", bed.read("activity"));
+    assert!(bed.read("activity").contains("before?]0;title?after"), "{}", bed.read("activity"));
 }
 
 #[test]
