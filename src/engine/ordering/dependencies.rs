@@ -148,7 +148,13 @@ impl Engine {
         let mut seen = HashSet::new();
         let mut open = vec![child_index];
         while let Some(other) = open.pop() {
-            for &dependency in self.edges(other, |edges| &edges.after) {
+            // The children that the command itself starts pass over their inherited dependencies.
+            let is_requested = other == child_index || with_siblings;
+            for wait in self.declared_outages(other) {
+                let dependency = wait.cause;
+                if self.is_inherited(other, wait) && (is_requested || self.child[dependency].summary.job) {
+                    continue;
+                }
                 match self.child[dependency].state {
                     ChildStatus::Parked => return true,
                     ChildStatus::Down if !with_siblings || self.is_held(dependency) => return true,
