@@ -159,7 +159,6 @@ impl Engine {
 
         let extensions = self.child[child_index].extensions();
         extensions.checking_since = None;
-        extensions.last_checked = generation;
         let was_failing = extensions.failing_since.is_some();
         extensions.failing_since = if has_passed { None } else { extensions.failing_since.or(Some(now)) };
 

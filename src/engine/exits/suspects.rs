@@ -100,7 +100,7 @@ impl Engine {
 
     /// Returns whether an indirect dependency is worth waiting for. It is not if it has exited for good, or
     /// if another instance of its pool does its work.
-    pub(crate) fn is_missing(&self, dependency: ChildIndex) -> bool {
+    pub(super) fn is_missing(&self, dependency: ChildIndex) -> bool {
         let child = &self.child[dependency];
         let has_finished = child.state == ChildStatus::Down
             && child.desired == DesiredState::Down

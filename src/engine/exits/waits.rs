@@ -10,8 +10,8 @@
 //! A declared dependency that is not up holds back the start itself. In all other cases the child's retry stays
 //! pending. A new engine repeats pending retries, so these waits need not be saved.
 //!
-//! A child that has run for [`INDEPENDENCE`] without an inferred dependency does not wait for it. Neither does a
-//! hung child that has passed its checks for that long beside an unhealthy declared dependency.
+//! A child that has run for [`INDEPENDENCE`] without an inferred dependency, or beside an unhealthy declared one,
+//! does not wait for it.
 
 use super::blame::INDEPENDENCE;
 use crate::interface::spec::Strategy;
@@ -36,12 +36,9 @@ impl Engine {
             child.extensions.as_ref().is_some_and(|it| it.independent == Some(child.generation));
 
         match self.declared_cause(child_index) {
+            _ if is_independent => {}
             Some(wait) if !wait.outage.awaits_check() => {}
-            Some(_) if is_independent && child.is_sick() => {
-                self.tolerate_outages_with(child_index, &self.restart_group_of(node_index, child_index));
-            }
             Some(wait) => return self.wait_for_dependency(child_index, wait.cause, None),
-            None if is_independent => {}
             None => {
                 if let Some(dependency) = self.missing_dependency(child_index) {
                     let due = self.next_attempt(child_index, dependency);
@@ -159,18 +156,13 @@ impl Engine {
         self.paths[path].child.is_some_and(|dependency| self.is_missing(dependency))
     }
 
-    /// Returns the children whose health check must pass before a dependent starts again.
+    /// Returns the children whose health check must pass before a failed dependent starts again.
     #[doc(hidden)]
     pub fn awaited_checks(&self) -> Vec<PathId> {
         let awaited = self.suspicions.waiting.iter().filter(|&(&path, dependents)| {
             self.failing_since(path).is_some() && dependents.iter().any(|&it| self.awaits(it, path))
         });
-        let holding = self.suspicions.held_back.iter().filter(|(wait, dependents)| {
-            wait.outage.awaits_check() && dependents.iter().any(|&it| self.child[it].is_held_back())
-        });
-
-        let holding = holding.map(|(wait, _)| self.child[wait.cause].path);
-        awaited.map(|(&path, _)| path).chain(holding).collect()
+        awaited.map(|(&path, _)| path).collect()
     }
 
     /// Returns whether a failure of the child at this path would be charged to an inferred dependency, so that

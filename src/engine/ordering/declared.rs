@@ -7,14 +7,16 @@
 //! | The start | Does not wait for |
 //! |---|---|
 //! | is requested for this very child | inherited dependencies |
-//! | is the first one, or is part of a request or an apply | health checks |
-//! | brings back a [follower](super::followers) | the health checks of siblings, and other siblings that stay down |
+//! | is not the scheduled run of a job | health checks |
+//! | brings back a [follower](super::followers) | other siblings that stay down |
 //! | belongs to the start of a supervisor or to a restart group | the outages that it [tolerates](Engine::tolerate_outages) |
+//!
+//! The check of a dependency may pass only while its clients run, as that of a queue does. So it keeps a service
+//! down only after a failure that is charged to it, which `exits/waits.rs` decides.
 //!
 //! A child that is held back is `Waiting`. In listed order it leaves its operation, so that its supervisor
 //! stays responsive. It is saved as a pending start, which a new engine holds back again.
 
-use crate::changes::trial::Trial;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{Msg, NodeIndex, WaitKind};
 use crate::{Engine, PathId};
@@ -34,14 +36,12 @@ pub(crate) enum Outage {
     Leaving,
     /// It is up, and has failed its last health check.
     Unhealthy,
-    /// It has been restarted since its last health check, which failed.
-    Unchecked,
 }
 
 impl Outage {
     /// Returns whether the dependency is up, and only has to pass a health check.
     pub fn awaits_check(self) -> bool {
-        matches!(self, Outage::Unhealthy | Outage::Unchecked)
+        self == Outage::Unhealthy
     }
 }
 
@@ -101,8 +101,7 @@ impl Engine {
                 return Some(Wait { dependency, outage: Outage::DueAgain, cause });
             }
             _ if child.failing_since().is_none() => return None,
-            _ if child.extensions.as_ref()?.last_checked == child.generation => Outage::Unhealthy,
-            _ => Outage::Unchecked,
+            _ => Outage::Unhealthy,
         };
         Some(Wait { dependency, outage, cause: dependency })
     }
@@ -135,37 +134,18 @@ impl Engine {
     fn passes_over(&self, child_index: ChildIndex, wait: Wait) -> bool {
         let child = &self.child[child_index];
         let is_inherited = self.is_inherited(child_index, wait);
-        let is_returning = child.history.is_outdated && !is_inherited;
         let outage = (self.child[wait.cause].path, self.child[wait.cause].last_worked(self.now));
         let is_tolerated = child.extensions.as_ref().is_some_and(|it| it.tolerated.contains(&outage));
 
         if self.child[wait.dependency].summary.job && (is_inherited || child.summary.job) {
             true
         } else if wait.outage.awaits_check() {
-            is_tolerated || is_returning || !self.waits_for_check(child_index, wait)
+            !child.summary.job || self.has_start_request(child_index)
         } else if is_inherited {
             is_tolerated || self.is_started_by_name(child_index)
         } else {
-            is_returning && self.returns_without(child_index, wait.dependency)
+            child.history.is_outdated && self.returns_without(child_index, wait.dependency)
         }
-    }
-
-    fn waits_for_check(&self, child_index: ChildIndex, wait: Wait) -> bool {
-        let child = &self.child[child_index];
-        if self.has_start_request(child_index) {
-            return false;
-        }
-        if child.summary.job {
-            return true;
-        }
-
-        // The check of a dependency that has just started may pass only once its clients are there.
-        wait.outage == Outage::Unhealthy
-            && child.history.started
-            && !matches!(child.history.trial, Trial::Next | Trial::AlreadyRun)
-            && self.node_of(child_index).sup.contains_failures
-            && !self.is_external(child_index)
-            && self.is_missing(wait.dependency)
     }
 
     /// Returns whether a request starts this child itself, as opposed to everything below a supervisor.
@@ -177,10 +157,11 @@ impl Engine {
         })
     }
 
-    /// Lets the next start of a child go ahead despite the present outages of its inherited or unhealthy
-    /// dependencies, because it completes a start that has already passed over them. A later outage holds it back.
+    /// Lets the next start of a child go ahead despite the present outages of its inherited dependencies,
+    /// because it completes a start that has already passed over them. A later outage holds it back.
     pub(crate) fn tolerate_outages(&mut self, child_index: ChildIndex) {
-        let causes = self.declared_outages(child_index).map(|wait| &self.child[wait.cause]);
+        let waits = self.declared_outages(child_index).filter(|wait| !wait.outage.awaits_check());
+        let causes = waits.map(|wait| &self.child[wait.cause]);
         let outages: Vec<_> = causes.map(|cause| (cause.path, cause.last_worked(self.now))).collect();
 
         if !outages.is_empty() && !self.sits_out(child_index) {

@@ -215,8 +215,6 @@ pub(crate) struct Extensions {
     pub attempt: Option<Attempt>,
     /// Since when the child's health checks have failed. It outlasts a restart of the child.
     pub failing_since: Option<Time>,
-    /// The generation to which the latest result of a health check belongs.
-    pub last_checked: Gen,
     /// Since when the result of a health check is awaited, because a dependent has failed.
     pub checking_since: Option<Time>,
     /// The generation whose failed health check the supervisor has acted on. It is considered hung until it

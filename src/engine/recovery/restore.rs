@@ -82,8 +82,6 @@ impl Engine {
         }
         if let Some(since) = saved_path.as_ref().and_then(|saved_path| saved_path.failing_since) {
             self.child[child_index].extensions().failing_since = Some(since);
-            // The generation that has failed is not saved, and a start that was held back must stay so.
-            self.child[child_index].extensions().last_checked = self.child[child_index].generation;
         }
 
         let sup = self.child[child_index].item.supervisor().filter(|sup| sup.valid).cloned();

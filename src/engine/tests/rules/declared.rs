@@ -42,7 +42,7 @@ fn row(stage: &ScriptRunner, name: &str) -> Row {
 
 #[test]
 fn no_member_starts_while_a_dependency_of_its_group_is_down() {
-    let outages = [(STOP, START), ("lock exit 1", "lock ready"), ("lock check fails", "lock check passes")];
+    let outages = [(STOP, START), ("lock exit 1", "lock ready")];
     let occasions = [
         ("at 20000", "g/driver exit 1", "g/driver"),
         ("at 20000", "at 200000, g/driver exit 1", "g/driver"),
@@ -136,6 +136,60 @@ fn a_hung_member_that_has_worked_beside_an_unhealthy_dependency_is_restarted() {
         starts(&mut stage, "lock check fails, at 90000");
         assert_eq!(starts(&mut stage, "g/driver sick, g/driver exit 0, g/driver ready"), "g/driver g/homing");
     }
+}
+
+#[test]
+fn a_member_that_fails_with_an_unhealthy_dependency_waits_for_its_check() {
+    for tree in trees("", "") {
+        for daemon_dies in [false, true] {
+            let mut stage = booted(&tree);
+            assert_eq!(starts(&mut stage, "lock check fails, at 70000, g/driver exit 1"), "");
+            if daemon_dies {
+                stage = stage.succeed(&tree);
+            }
+
+            assert_eq!(starts(&mut stage, "at 900000, g/job due"), "");
+            assert_eq!(starts(&mut stage, "lock check passes, g/driver ready"), "g/driver g/homing");
+        }
+    }
+}
+
+#[test]
+fn an_unhealthy_dependency_keeps_no_member_down_whose_failure_it_has_not_caused() {
+    for tree in trees("", "limit=1,600,park,60000") {
+        for (before, occasion) in [
+            ("lock check fails, at 90000", "g/driver exit 1"),
+            ("g/driver exit 1, g/driver exit 1, at 25000, lock check fails", "at 90000"),
+        ] {
+            let mut stage = booted(&tree);
+            starts(&mut stage, before);
+            assert_eq!(starts(&mut stage, occasion), "g/driver", "{before}");
+            assert_eq!(starts(&mut stage, "g/driver exit 1, at 900000"), "", "{before}");
+        }
+    }
+}
+
+#[test]
+fn a_restart_is_refused_if_the_service_would_wait_for_a_stopped_dependency() {
+    let mut stage = ScriptRunner::new(&format!(
+        "supervisor t order=dependencies {RULES}
+         worker t/lock probe
+         worker t/restore oneshot restart=transient after=lock restart_with=lock
+         worker t/w after=restore
+         supervisor t/g after=lock order=dependencies {RULES}
+         worker t/g/driver
+         worker t/g/gui after=driver"
+    ));
+    let refused = |stage: &ScriptRunner| {
+        ["w", "g/gui"].map(|name| stage.engine.refuses_restart(row(stage, name).path, false))
+    };
+
+    starts(&mut stage, &format!("boot, lock ready, restore exit 0, at 20000, {STOP}"));
+    assert_eq!(refused(&stage), [true, false]);
+    starts(&mut stage, "g/driver exit 1");
+    assert_eq!(refused(&stage), [true, true]);
+    starts(&mut stage, START);
+    assert_eq!(refused(&stage), [false, false]);
 }
 
 #[test]

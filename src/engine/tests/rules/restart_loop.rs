@@ -178,9 +178,8 @@ impl World {
 
         for other in service.named.iter().chain(inherited) {
             let dependency = &self.services[*other];
-            let is_followed = service.kind == Kind::OneShot && service.named.contains(other);
             assert!(
-                dependency.is_up && (!dependency.has_failed_check || service.is_requested || is_followed),
+                dependency.is_up && !(dependency.has_failed_check && service.kind == Kind::Job),
                 "{} has started while {} is down\n{}{}",
                 service.name,
                 dependency.name,

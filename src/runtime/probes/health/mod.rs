@@ -279,7 +279,7 @@ impl HealthMonitor {
         let running: Vec<(PathId, bool)> =
             failing.into_iter().filter(|(id, _)| !self.down.contains_key(id)).collect();
         let is_unhealthy = running.iter().any(|&(id, _)| !is_held(engine, id));
-        let would_wait = engine.waits_for(watched.path).is_some_and(|id| running.iter().all(|it| it.0 != id));
+        let would_wait = engine.waits_for(watched.path).is_some();
         // Failed starts that are counted would make a supervisor give up during the outage.
         let would_count =
             down.iter().any(|&(_, is_direct)| is_direct) && !engine.is_retried_uncounted(watched.path);
