@@ -167,7 +167,6 @@ const URGENT: &[&str] = &[
     "stop-takes-along",
     "no-waiting",
     "not-retried",
-    "needs-dbus",
     "no-limit",
     "harden-extras",
     "no-dev-stdout",

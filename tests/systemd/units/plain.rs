@@ -67,7 +67,7 @@ fn a_web_stack_runs_without_woodward() {
     let report = bed.sh("woodward units generate --plain /srv/site/site.toml -o /run/units");
     assert_eq!(
         bed.sh("ls -A /run/units | wc -l; ! grep -r -e woodward -e teapot /run/units"),
-        "10",
+        "11",
         "{report}"
     );
 
@@ -184,6 +184,29 @@ fn a_site_recovers_whenever_its_migration_succeeds_and_keeps_its_start_limit() {
     bed.sh("touch /run/fixed; systemctl start t-migrate");
     bed.sh("systemctl kill --kill-whom=main -s KILL t-app0");
     bed.wait("systemctl -q is-failed t-app0");
+}
+
+#[test]
+fn a_service_with_a_user_checks_its_dependencies_without_dbus() {
+    let mut bed = started(
+        "systemctl mask --now dbus.socket dbus.service; rm -f /run/dbus/system_bus_socket",
+        "defaults = { backoff = false, user = 'games', harden = 'strict' }\nintensity = 1
+        [[child]]\nid = 'migrate-db'\nkind = 'init'\ncommand = 'test -e /run/fixed'
+        [[child]]\nid = 'app'\ncommand = 'sleep infinity'
+        [[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'true'\nafter = ['app']\nschedule = '2099-01-01'",
+    );
+    bed.wait("[ $(journalctl -u t-app | grep -c status=255) -gt 2 ]");
+    assert_eq!(bed.sh("systemctl show -P ExecMainPID t-app"), "0");
+
+    bed.sh("touch /run/fixed; systemctl start t.target");
+    bed.wait("systemctl -q is-active t-app");
+    bed.sh("systemctl start t-job");
+
+    bed.sh("systemctl stop t-app");
+    bed.sh("! systemctl start t-job");
+
+    bed.sh("rm /run/fixed; ! systemctl restart 't-migrate*'");
+    bed.sh("! systemctl start t-app");
 }
 
 #[test]

@@ -59,6 +59,37 @@ fn systemctl(options: &Options) -> &'static str {
     if options.scope == Scope::System { "/bin/systemctl" } else { "/bin/systemctl --user" }
 }
 
+/// Returns the [`commands`] for a service with a user, whose systemctl exits with 1 on a host without D-Bus. They
+/// then read what the [`state_unit`] has recorded, which each start of the service pulls in.
+pub(super) fn unprivileged_commands(
+    layout: &Layout<'_>,
+    required: &[NodeIndex],
+    options: &Options,
+    service: &mut Unit,
+) -> Vec<String> {
+    let tree = &layout.nodes[0].stem;
+    let mut commands = Vec::new();
+
+    for node in required.iter().map(|&other| &layout.nodes[other]) {
+        for key in ["Wants", "After"] {
+            set(service, Section::Unit, key, format!("{tree}.state@{}", node.unit));
+        }
+        let marker = escape::shell(&format!("/run/{}.active", node.unit));
+        commands.push(format!("{} 2>/dev/null || [ $? = 1 -a -e {marker} ]", is_active(node, options)));
+    }
+    commands
+}
+
+/// Returns the template that records in `/run` whether a unit is active. Root's systemctl needs no D-Bus.
+pub(super) fn state_unit(root: &Node<'_>, target: &str) -> Unit {
+    let script =
+        "if /bin/systemctl -q is-active $0; then touch /run/$0.active; else rm -f /run/$0.active; fi";
+
+    let mut unit = helper(root, "state", "Records whether %i is active", script, target);
+    set(&mut unit, Section::Unit, "After", "%i.service");
+    unit
+}
+
 /// Makes the start fail unless all `commands` succeed.
 pub(super) fn add_lines(commands: &[String], service: &mut Unit) {
     for command in commands.iter().rev() {
@@ -83,17 +114,17 @@ pub(super) fn wait_unit(root: &Node<'_>, target: &str, options: &Options) -> Uni
         "{systemctl} show -P ExecStartPre $0 | grep -q 'is-active.*status=255' && {systemctl} reset-failed $0"
     );
 
-    let mut unit = Unit::new(format!("{}.wait@.service", root.stem), root.path.clone());
-    set(
-        &mut unit,
-        Section::Unit,
-        "Description",
-        "Resets the start limit of %i while it waits for a one-shot",
-    );
+    helper(root, "wait", "Resets the start limit of %i while it waits for a one-shot", &script, target)
+}
+
+/// Returns a template that runs a script, whose `$0` is the service that the instance is named after.
+fn helper(root: &Node<'_>, name: &str, description: &str, script: &str, target: &str) -> Unit {
+    let mut unit = Unit::new(format!("{}.{name}@.service", root.stem), root.path.clone());
+    set(&mut unit, Section::Unit, "Description", description);
     set(&mut unit, Section::Unit, "PartOf", target);
     set(&mut unit, Section::Unit, "StartLimitIntervalSec", "0");
     set(&mut unit, Section::Service, "Type", "oneshot");
-    set(&mut unit, Section::Service, "ExecStart", format!("-{} %i.service", shell(&script)));
+    set(&mut unit, Section::Service, "ExecStart", format!("-{} %i.service", shell(script)));
     set(&mut unit, Section::Service, "LogLevelMax", "notice");
     unit
 }

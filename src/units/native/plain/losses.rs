@@ -12,7 +12,7 @@ use crate::tree::ExportedKey;
 use crate::tree::keys::Plain;
 use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::native::{followers, gate};
-use crate::units::{Deviation, Options, Rendering, Scope, service};
+use crate::units::{Deviation, Options, Rendering, service};
 
 /// Something that the tree asks for, and that its plain units do not do.
 #[derive(Debug, PartialEq)]
@@ -61,10 +61,6 @@ const NOTABLE: &[(&str, &str)] = &[
     (
         "not-retried",
         "an init step or a `temporary` service stays failed if an earlier one-shot fails at first; start the target again",
-    ),
-    (
-        "needs-dbus",
-        "the service checks its dependencies with systemctl as its own user, so it cannot start on a host without D-Bus",
     ),
     ("socket-starts", "a connection starts a service that you have stopped, so stop its sockets too"),
     (
@@ -166,9 +162,7 @@ pub(super) fn find(
         if let NodeKind::Worker(spec) | NodeKind::Template(spec) = node.kind
             && let Some(worker) = plan.workers.get(spec.key.0 as usize)
         {
-            let rules = of_supervision(plan, layout, at, spec)
-                .into_iter()
-                .chain(of_process(layout, at, worker, options));
+            let rules = of_supervision(plan, layout, at, spec).into_iter().chain(of_process(worker, options));
             own.extend(rules.filter(|(_, applies)| *applies).map(|(name, _)| Loss::named(path, name)));
         }
 
@@ -229,18 +223,11 @@ fn of_supervision(
 }
 
 /// Returns the losses in what a service runs, each with whether it applies.
-fn of_process(
-    layout: &Layout<'_>,
-    at: NodeIndex,
-    worker: &WorkerPlan,
-    options: &Options,
-) -> Vec<(&'static str, bool)> {
+fn of_process(worker: &WorkerPlan, options: &Options) -> Vec<(&'static str, bool)> {
     let has_log_file = !service::files_opened_by_systemd(worker).is_empty();
-    let has_user = options.scope == Scope::System && worker.identity.user.is_some();
     let mut files = worker.environment_files.iter();
 
     vec![
-        ("needs-dbus", has_user && !checks::required(layout, at).is_empty()),
         ("log-file", has_log_file),
         ("follows-links", has_log_file),
         ("file-wins", files.any(|file| file.there && !file.plain || !file.overridden.is_empty())),

@@ -56,6 +56,7 @@ pub(crate) fn render(
     let mut wanted = Vec::new();
     let mut rendering = Rendering::default();
     let mut needs_wait_unit = false;
+    let mut needs_state_unit = false;
 
     for (at, node) in layout.nodes.iter().enumerate() {
         let (NodeKind::Worker(spec) | NodeKind::Template(spec), Some(child)) = (node.kind, node.child) else {
@@ -69,8 +70,13 @@ pub(crate) fn render(
         add_relations(&layout, at, &target.name, options, &mut service);
         add_restarts(&layout, at, (&sockets::restarted(&described, child), spec), options, &mut service);
 
-        let conditions = checks::commands(&layout, &checks::required(&layout, at), options);
+        let required = checks::required(&layout, at);
+        let mut conditions = checks::commands(&layout, &required, options);
         let creator = directories::unit(&mut service, &described, &conditions, &target.name, options);
+        if options.scope == Scope::System && described.identity.user.is_some() && !required.is_empty() {
+            conditions = checks::unprivileged_commands(&layout, &required, options, &mut service);
+            needs_state_unit = true;
+        }
         checks::add_lines(&conditions, &mut service);
         if !conditions.is_empty() && start_limit(&layout, at).is_some() {
             checks::spare_start_limit(root, &mut service);
@@ -96,6 +102,9 @@ pub(crate) fn render(
             timer.lines.retain(|line| line.key != "SourcePath" && (has_calendar || line.key != "Persistent"));
             rendering.units.push(timer);
         }
+    }
+    if needs_state_unit {
+        rendering.units.push(checks::state_unit(root, &target.name));
     }
     if needs_wait_unit {
         rendering.units.push(checks::wait_unit(root, &target.name, options));
