@@ -48,9 +48,8 @@ fn is_mount(command: &[String]) -> bool {
 }
 
 fn is_unmount(word: &str) -> bool {
-    ["umount", "unmount", "fusermount", ".mount"]
-        .iter()
-        .any(|it| word.rsplit('/').take(1).any(|name| name.contains(it)))
+    let name = word.rsplit('/').next().unwrap_or(word);
+    ["umount", "unmount", "fusermount", ".mount"].iter().any(|it| name.contains(it))
 }
 
 impl Words {
@@ -69,13 +68,8 @@ impl Words {
                 || hang::cached_stat(path).is_ok_and(|it| it.st_mode & 0o100 != 0 && !hang::is_directory(&it))
         };
         let named = commands.concat().into_iter().map(|word| base.join(word)).enumerate().filter(is_script);
-        let found = programs::search_with(
-            program,
-            variable("PATH").unwrap_or(DEFAULT_PATH),
-            base,
-            None,
-            hang::cached_stat,
-        );
+        let search_path = variable("PATH").unwrap_or(DEFAULT_PATH);
+        let found = programs::search_with(program, search_path, base, None, hang::cached_stat);
         commands.extend(named.map(|it| it.1).chain(found.into_iter().flatten()).flat_map(read_script));
 
         for word in commands.iter_mut().flatten() {
