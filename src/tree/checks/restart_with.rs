@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use woodward_engine::spec::{Child, Restart};
 
+use crate::plan::{ChildPath, WorkerPlan};
 use crate::tree::expansion::expand::{PlannedChild, Reader};
 
 /// Fills in `restart_with` in each child's specification, whose `after` must be complete. `left_out` has the
@@ -49,5 +50,29 @@ pub(super) fn check(reader: &mut Reader, made: &mut [PlannedChild], left_out: &B
 
         let ids = made.child.after.iter().filter(|id| followed.contains(&***id)).cloned().collect();
         made.child.set_restart_with(ids);
+    }
+}
+
+/// Adds each `mount` child in a child's `after` to its `restart_with`, so that the child stops before the disk does.
+/// `workers` ends with the services below the supervisor `parent`.
+pub(super) fn follow_disks(workers: &[WorkerPlan], parent: &str, made: &mut [PlannedChild]) {
+    let below = || workers.iter().rev().take_while(|worker| ChildPath::new(&worker.path).is_within(parent));
+    let mounts: HashSet<&str> = below().filter(|it| it.mount.is_some()).map(|it| &*it.path).collect();
+    if mounts.is_empty() {
+        return;
+    }
+
+    let external: HashSet<&str> = below().filter(|it| it.external.is_some()).map(|it| &*it.path).collect();
+    let can_restart = |it: &PlannedChild| {
+        it.child.restart != Restart::Temporary && !it.child.is_job() && !external.contains(it.path.as_str())
+    };
+    let disks = made.iter().filter(|it| can_restart(it) && mounts.contains(it.path.as_str()));
+    let disks: HashSet<Box<str>> = disks.map(|it| it.child.id.clone()).collect();
+
+    for PlannedChild { child, .. } in made.iter_mut().filter(|it| can_restart(it)) {
+        let followed =
+            child.after.iter().filter(|&id| disks.contains(id) || child.restart_with().contains(id));
+        let ids = followed.cloned().collect();
+        child.set_restart_with(ids);
     }
 }

@@ -340,6 +340,7 @@ pub fn check_siblings(
 
     report_cycles(reader, made);
     restart_with::check(reader, made, &left_out);
+    restart_with::follow_disks(&reader.workers, parent, made);
 }
 
 /// Makes each child depend on the last init step that is listed before it.
