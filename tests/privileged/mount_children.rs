@@ -21,6 +21,29 @@ fn wait_for_event(bed: &Bed, text: &str) {
     bed.wait(text, |bed| run(bed, &["events"]).1.contains(text));
 }
 
+fn assert_fails(bed: &Bed, command: &[&str], expected: &str) {
+    let (has_passed, text) = run(bed, command);
+    assert!(!has_passed && text.contains(expected), "{command:?}: {text}");
+}
+
+#[test]
+fn a_stop_of_a_disk_follows_its_dependents_and_fails_while_the_disk_stays_mounted() {
+    let share = Share::new("noauto");
+    let bed =
+        Bed::up(&share.fill(&format!("id = 't'\norder = 'dependencies'\n{DISK}{SERVICE}after = ['disk']")));
+
+    bed.client_ok(&["stop", "t/disk"]);
+    assert!(share.is_untouched() && bed.state("t/a") == "waiting");
+    bed.client_ok(&["start", "t/disk"]);
+    assert_eq!(bed.state("t/a"), "up");
+
+    let _busy = File::open(share.join("share")).unwrap();
+    assert_fails(&bed, &["stop", "t/disk"], "target is busy");
+    assert_fails(&bed, &["stop", "t/disk"], "is still mounted");
+    bed.client_ok(&["start", "t/disk"]);
+    assert_fails(&bed, &["shutdown"], "target is busy");
+}
+
 #[test]
 fn a_disk_is_mounted_between_its_hooks_and_outlasts_the_daemon_and_its_proxy() {
     let share = Share::new("noauto");
@@ -39,10 +62,12 @@ fn a_disk_is_mounted_between_its_hooks_and_outlasts_the_daemon_and_its_proxy() {
     bed.wait("a new proxy", |bed| bed.row("t/disk")["pid"] != before[0] && bed.state("t/disk") == "up");
     assert!(!run(&bed, &["events"]).1.contains("cannot unmount"));
 
-    bed.client(&["stop", "t/disk"]);
+    assert_fails(&bed, &["stop", "--dry-run", "t/disk"], "first run woodward stop t/a");
+    assert_fails(&bed, &["stop", "t/disk"], "first run woodward stop t/a");
+    assert_eq!(bed.state("t/disk"), "up");
+    bed.client(&["restart", "t/disk"]);
     wait_for_event(&bed, "t/a is still running on it");
     assert!(!share.is_untouched());
-    bed.client_ok(&["start", "t/disk"]);
 
     bed.stop();
     assert!(share.is_untouched() && share.join("disk/db").exists());

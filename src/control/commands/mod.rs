@@ -2,6 +2,7 @@
 //! events are streamed to the client, and the outcome comes last. If the client disconnects, the work
 //! continues. Only a wait for busy services is cancelled, unless the client has asked to keep it.
 
+mod disks;
 #[cfg(feature = "full")]
 mod group;
 mod instance;
@@ -118,10 +119,20 @@ impl ChildCommand {
     }
 
     /// Returns why the command is not even sent to the engine. `plan` is that of the tree of `path`.
-    fn refusal(&self, daemon: &Backend<impl DaemonApi>, path: &str, plan: Option<&Plan>) -> Option<Problem> {
+    fn refusal(
+        &self,
+        daemon: &Backend<impl DaemonApi>,
+        path: &str,
+        plan: Option<&Plan>,
+        impact: &Impact,
+    ) -> Option<Problem> {
         let Some(plan) = plan else {
             return refusal::of_invalid_tree(self.name(), &daemon.states_around(path));
         };
+
+        if self.name() == "stop" {
+            return disks::in_use(plan, path, &impact.stops, || daemon.states_around(""));
+        }
 
         let starts = matches!(self, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
         let is_job = || plan.workers.iter().any(|worker| worker.schedule.is_some() && *worker.path == *path);
@@ -134,6 +145,13 @@ impl ChildCommand {
             ChildCommand::Engine(_, verb) => Some(verb.clone()),
             ChildCommand::SavedStop => Some(Verb::Stop { with_dependents: false }),
             ChildCommand::Instance(_) | ChildCommand::ServiceAction(..) => None,
+        }
+    }
+
+    async fn impact(&self, daemon: &Backend<impl DaemonApi>, path: &str) -> Impact {
+        match self.engine_verb() {
+            Some(verb) => daemon.impact(path, verb).await,
+            None => Impact::default(),
         }
     }
 
@@ -374,13 +392,10 @@ impl<H: DaemonApi> CommandTask<H> {
     async fn serve(self, command: ChildCommand, execution: Execution, wait: bool) {
         let verb = command.name();
         let plan = self.daemon.plan_of(&self.path);
-        let impact = match command.engine_verb() {
-            Some(verb) => self.daemon.impact(&self.path, verb).await,
-            None => Impact::default(),
-        };
+        let impact = command.impact(&self.daemon, &self.path).await;
         let goes_along = if verb == "stop" { impact.stops.clone() } else { impact.starts.clone() };
         let stays_up = impact.stays_up.clone();
-        let refused = command.refusal(&self.daemon, &self.path, plan.as_deref());
+        let refused = command.refusal(&self.daemon, &self.path, plan.as_deref(), &impact);
         let announced =
             if refused.is_some() || impact.refusal.is_some() { Vec::new() } else { goes_along.clone() };
         self.send(&Step::Plan { path: self.path.clone(), goes_along: announced, stays_up }).await;

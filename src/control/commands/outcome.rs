@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
-use super::{CommandError, CommandTask, refusal};
+use super::{CommandError, CommandTask, disks, refusal};
 use crate::control::api::DaemonApi;
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
@@ -42,6 +42,8 @@ enum Ending {
     Done,
     /// The client has disconnected.
     Abandoned,
+    /// The processes have stopped, but a disk has not been released.
+    DiskKept(Box<Problem>),
     NotCarriedOut(CommandError),
     Refused(ErrorKind),
     Unmet(Box<Unmet>),
@@ -133,8 +135,17 @@ impl<H: DaemonApi> Follower<'_, H> {
         mut judge: Judge,
         top: &str,
     ) -> Option<Step> {
-        let ending = self.follow_judge(request, &mut judge, top).await;
+        let mut ending = self.follow_judge(request, &mut judge, top).await;
         self.forward_queued().await;
+
+        let CommandTask { daemon, path, .. } = self.task;
+        if self.verb == "stop"
+            && matches!(ending, Ending::Done)
+            && let Some(plan) = daemon.plan_of(path)
+            && let Some(problem) = disks::not_released(&plan, path, self.seen.failed_unmount.take())
+        {
+            ending = Ending::DiskKept(Box::new(problem));
+        }
         self.outcome(ending).await
     }
 
@@ -228,6 +239,7 @@ impl<H: DaemonApi> Follower<'_, H> {
                 refusal::of_release(about, &task.daemon.states_around(about))
             }
             Ending::Done => None,
+            Ending::DiskKept(problem) => Some(*problem),
             Ending::NotCarriedOut(error) => Some(error.into_problem(verb, about, &task.path)),
             Ending::Refused(ErrorKind::StartFailed) if seen.has_failed_job && failure.is_none() => {
                 Some(refusal::of_failed_run(about, &task.daemon.states_around(about)))
@@ -312,10 +324,16 @@ pub(super) struct SeenEvents {
     failure: Option<(String, String)>,
     /// Whether the run of a job has failed.
     has_failed_job: bool,
+    /// The message of the first unmount that has failed.
+    failed_unmount: Option<String>,
 }
 
 impl SeenEvents {
     fn record(&mut self, fact: &FactLine) {
+        if fact.marks().unmount {
+            self.failed_unmount.get_or_insert_with(|| fact.text.clone());
+        }
+
         match fact.event() {
             Event::Starting { .. } if self.instance.is_none() && fact.path.contains('#') => {
                 self.instance = Some(fact.path.clone());

@@ -41,7 +41,8 @@ async fn predict<H: DaemonApi>(
     path: &str,
     who: &Who,
 ) -> Option<Problem> {
-    if let Some(problem) = command.refusal(daemon, path, daemon.plan_of(path).as_deref()) {
+    let impact = command.impact(daemon, path).await;
+    if let Some(problem) = command.refusal(daemon, path, daemon.plan_of(path).as_deref(), &impact) {
         return Some(problem);
     }
 
@@ -50,8 +51,7 @@ async fn predict<H: DaemonApi>(
             Ok(runtime) => runtime.check_saving_stop(path, who).await.err().map(revisions::problem),
             Err(problem) => Some(problem),
         },
-        ChildCommand::Engine(name, verb @ Verb::Restart { .. }) => {
-            let impact = daemon.impact(path, verb.clone()).await;
+        ChildCommand::Engine(name, Verb::Restart { .. }) => {
             let rows = daemon.states_around("");
             match impact.refusal {
                 Some(kind) => Some(refusal::of_engine(name, path, kind, None, &rows)),

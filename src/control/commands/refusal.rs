@@ -101,7 +101,7 @@ pub(super) fn of_release(path: &str, rows: &[ChildState]) -> Option<Problem> {
     Some(cannot("release", path, &format!("{held} is still held")).hint(format!("woodward release {held}")))
 }
 
-fn is_running(row: &Row) -> bool {
+pub(super) fn is_running(row: &Row) -> bool {
     matches!(row.state, State::Up | State::Starting)
 }
 

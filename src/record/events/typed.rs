@@ -144,6 +144,8 @@ parts! {
         removed: bool,
         /// Whether woodward exits although that data is not written.
         at_exit: bool,
+        /// Whether a failed hook is the unmount of a `mount` child.
+        unmount: bool,
         /// For a loss, the time at which its problem closes.
         open_until: Option<u64>,
     }

@@ -13,6 +13,7 @@ use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
+use crate::record::events::typed::Marks;
 use crate::runtime::Who;
 use crate::runtime::dispatcher::inbox::Input;
 use crate::runtime::embedding::task::panic_message;
@@ -223,6 +224,12 @@ impl Dispatcher {
                 let incident = live.incident.0;
                 let path = &live.worker.child.path;
                 self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, kind, text));
+            }
+            WorkerEvent::UnmountFailed(text) => {
+                let path = &live.worker.child.path;
+                let fact =
+                    FactLine::note(clock::wall(), live.incident.0, path, generation.0, "hook_failed", text);
+                self.record.fact(fact.with_part(Marks { unmount: true, ..Marks::default() }));
             }
             WorkerEvent::MainProcess(text) => {
                 let path = &live.worker.child.path;

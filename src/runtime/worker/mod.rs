@@ -89,6 +89,8 @@ pub(super) enum WorkerEvent {
     OutOfMemory(String),
     /// An event to record, with its kind and text.
     Note(&'static str, String),
+    /// Why a `mount` child has not released its disk.
+    UnmountFailed(String),
     /// A description of how a `MAINPID=` message was handled.
     MainProcess(String),
     /// A description of the processes that remained after an unrequested exit. They are being killed.

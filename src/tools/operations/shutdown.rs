@@ -39,6 +39,8 @@ pub(crate) struct Request<'a> {
     pub(crate) no_wait: bool,
     pub(crate) when_idle: bool,
     pub(crate) json: bool,
+    /// Whether a failed unmount is an error. Other commands only need woodward to exit.
+    pub(crate) requires_unmount: bool,
     /// Collects the work that the shutdown cuts short.
     pub(crate) cut: CutWork,
 }
@@ -86,6 +88,7 @@ pub(crate) fn shut_down_with_progress(
     let route = routes::shutdown().optional("text", request.message).flag("when_idle", request.when_idle);
     let mut begun = false;
     let mut unwritten = Vec::new();
+    let mut failed_unmount = None;
     wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
     let streamed = own_wait::send(client, endpoint, route, |text| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
@@ -109,6 +112,9 @@ pub(crate) fn shut_down_with_progress(
         if let Step::Fact(fact) = &step {
             request.cut.note(fact);
             services.note(fact);
+            if request.requires_unmount && fact.marks().unmount {
+                failed_unmount.get_or_insert_with(|| printable(&fact.text).into_owned());
+            }
         }
         if let Step::Fact(fact) = &step
             && fact.marks().at_exit
@@ -172,7 +178,10 @@ pub(crate) fn shut_down_with_progress(
     if let Some(unit) = stopped_unit {
         request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
     }
-    Ok(())
+    match failed_unmount {
+        Some(why) => Err(Failure::new(Code::Failed, why).hint("free the disk, and unmount it with umount")),
+        None => Ok(()),
+    }
 }
 
 /// Says which work is under way, and is about to be cut short.

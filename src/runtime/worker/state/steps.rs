@@ -453,7 +453,7 @@ impl WorkerState {
             // In a failover group the unmount stays on record, and runs when the whole group has stopped.
             let text =
                 format!("{}: {user} is still running on it, and has to stop first", cleanup_label(command));
-            self.report(WorkerEvent::Note("hook_failed", text));
+            self.report(WorkerEvent::UnmountFailed(text));
             return Some(Step::KillingLeftovers);
         }
 
@@ -526,7 +526,10 @@ impl WorkerState {
             let disks = disks_released_by(command, &self.plan());
             failed_hooks::record_failure(run, &self.child.path, hook, &why, disks);
         }
-        self.report(WorkerEvent::Note("hook_failed", why));
+        self.report(match unmount_target(command) {
+            Some(_) => WorkerEvent::UnmountFailed(why),
+            None => WorkerEvent::Note("hook_failed", why),
+        });
     }
 
     /// Records that the `after_stop` hooks from index `first` on have yet to run, if the service depends on a
