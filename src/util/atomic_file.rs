@@ -88,14 +88,18 @@ pub(crate) fn create_public_directory(directory: &Path) -> io::Result<()> {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => continue,
             made => made?,
         }
-        let made =
-            File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
+        let made = open_new_directory(path)?;
         let mode = made.metadata()?.mode();
         if mode & 0o755 != 0o755 {
             made.set_permissions(Permissions::from_mode(mode | 0o755))?;
         }
     }
     Ok(())
+}
+
+/// Opens a directory that was just created, to set its mode. Fails if a link has taken its place.
+pub(crate) fn open_new_directory(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)
 }
 
 /// Returns an unused name for a damaged file: `NAME.damaged`, with a number if that is taken.

@@ -4,8 +4,6 @@
 //! `NAME.d/99-set.toml`. The layer is part of the applied configuration, so it survives daemon restarts and
 //! later applies until it is reset.
 
-use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
@@ -38,8 +36,7 @@ pub(in crate::runtime) fn write_layer(file: &Path, text: &[u8]) -> std::io::Resu
     let directory = file.parent().unwrap_or(Path::new("/"));
     if !directory.is_dir() {
         atomic_file::create_directory(directory, 0o777)?;
-        let new =
-            File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(directory)?;
+        let new = atomic_file::open_new_directory(directory)?;
         // Here and below, a file system without modes will do.
         let _ = umask::apply_inherited(&new, 0o777);
     }
