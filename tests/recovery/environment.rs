@@ -93,7 +93,7 @@ fn the_value_of_a_wrapper_does_not_replace_that_of_a_new_keeper() {
     bed.wait("the exec", |bed| bed.is_sleeping("t/a"));
     replace_keeper(&mut bed, &[("X_LIB", "a")]);
 
-    bed.wait("the warning", |bed| bed.output().contains("than the running services have: X_LIB"));
+    bed.wait("the warning", |bed| bed.output().contains("than the running services have: SSH_TTY, X_LIB"));
     assert_eq!(next_variables(&bed), "X_LIB=a:b");
     bed.stop();
 }
