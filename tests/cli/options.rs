@@ -130,7 +130,7 @@ fn a_dry_run_reports_the_refusal_of_its_command() {
         assert_eq!(String::from_utf8_lossy(&preview.stderr), String::from_utf8_lossy(&real.stderr));
     }
 
-    assert!(!check(&bed, &["restart", "w0"], 1, &["it is stopped"]).contains("also restarts"));
+    assert!(!check(&bed, &["restart", "w0"], 1, &["it is stopped"]).contains("also affects"));
     let lines = json_lines(&bed, &["restart", "db", "--dry-run", "--json"], 1);
     assert_eq!(lines[0]["problem"]["error"], "cannot restart t/db: it is stopped");
     bed.stop();

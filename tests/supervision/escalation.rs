@@ -124,6 +124,8 @@ fn plan_dry_runs_and_chaos_know_which_siblings_stay_down() {
     bed.client_ok(&["stop", "db"]);
     let preview = bed.client_ok(&["restart", "a", "--dry-run"]);
     assert_eq!(preview, "would restart t/a\n  would stop and not start again: t/client, t/once\n");
+    let preview = parse(&bed.client_ok(&["restart", "a", "--dry-run", "--json"]));
+    assert_eq!(preview["stops"], json!(["t/client", "t/once"]));
     assert_eq!(bed.client_ok(&["restart", "a", "--only", "--dry-run"]), "would restart t/a\n");
 
     let chaos =
@@ -131,6 +133,10 @@ fn plan_dry_runs_and_chaos_know_which_siblings_stay_down() {
     let report = bed.client_ok(&chaos);
     assert!(report.lines().last().is_some_and(|line| line.starts_with("all checks passed")), "{report}");
     assert_eq!(bed.state("t/client"), "waiting");
+
+    let announced = bed.client_ok(&["restart", "a", "client", "--no-wait"]);
+    assert!(announced.starts_with("restarting t/a also affects: client\n"), "{announced}");
+    assert_eq!(announced.matches("restart requested").count(), 1, "{announced}");
     bed.stop();
 }
 

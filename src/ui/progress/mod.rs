@@ -102,7 +102,8 @@ impl ProgressPrinter {
                 let (doing, does) = match self.verb {
                     "start" => ("starting", "starts"),
                     "stop" => ("stopping", "stops"),
-                    _ => ("restarting", "restarts"),
+                    // The list includes siblings that cannot start again, because a dependency is stopped.
+                    _ => ("restarting", "affects"),
                 };
 
                 let mut text = String::new();
