@@ -92,6 +92,8 @@ fn an_escalation_is_predicted_shown_and_repaired() {
 
     assert_eq!(next(), "fix the cause, then run woodward restart t/mount");
     bed.client_ok(&["restart", "t/mount"]);
+    let status = bed.client_ok(&["status"]);
+    assert!(!status.contains("failing: started with"), "{status}");
     assert_eq!([ENCODER, "t/mount/axes/motor"].map(|path| bed.state(path)), ["up", "stopped"]);
     bed.stop();
 }

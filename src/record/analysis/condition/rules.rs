@@ -234,8 +234,13 @@ impl<'a> Forest<'a> {
     pub(super) fn frequent_restarts(&self, at: usize) -> Option<RowCondition> {
         let Node { row, parent, .. } = &self.nodes[at];
         let failing = || {
+            let failure = match row.cause() {
+                // The start of its supervisor is not the reason why a service fails.
+                Some(Cause::StartedWith { .. }) => row.exit.as_deref().unwrap_or_default(),
+                _ => cause(row),
+            };
             row.keeps_failing(self.now)
-                .then(|| RowCondition::new(Degraded, sentence("It keeps failing", cause(row))))
+                .then(|| RowCondition::new(Degraded, sentence("It keeps failing", failure)))
         };
 
         // The `limit` of a supervisor counts the restarts of its children, not its own.
