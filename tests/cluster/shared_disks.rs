@@ -333,6 +333,8 @@ fn the_guides_redis_on_a_busy_disk_stays_in_a_move_and_is_fenced_in_a_failover()
         // The first node's mounts are visible only through its processes.
         let disk = format!("/proc/{}/root{}", first.keeper_pid(), share.join("share").display());
         let _also_busy = File::open(disk).expect("the first node has mounted it");
-        assert!(first.client_ok(&["shutdown"]).contains("will power off this host"));
+        let shutdown = first.client(&["shutdown"]);
+        assert_eq!(shutdown.status.code(), Some(1), "{shutdown:?}");
+        assert!(String::from_utf8_lossy(&shutdown.stdout).contains("will power off this host"));
     });
 }
