@@ -136,7 +136,8 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
         let is_idle_job = is_job && row.state == State::Done;
         let is_down = matches!(row.state, State::Stopped | State::Parked | State::Done);
         let is_stopped = row.state == State::Stopped && !(row.has_given_up() && parent(path).is_some());
-        let can_restart = !is_stopped && !is_idle_job && !(is_frozen && is_running(row));
+        let must_keep_running = is_frozen && is_running(row);
+        let can_restart = !is_stopped && !is_idle_job && !must_keep_running;
 
         // A stop tells woodward that a service which has failed is no longer wanted.
         let is_left_down =

@@ -4,9 +4,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, Tree, Worker, after};
+use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, Tree, after};
 #[cfg(feature = "full")]
-use woodward_engine::spec::{Restart, Strategy};
+use woodward_engine::spec::{Restart, Strategy, Worker};
 
 use super::{Plan, WorkerPlan};
 
@@ -32,6 +32,7 @@ pub(crate) fn children_by_path(tree: &Tree) -> HashMap<String, &Child> {
 }
 
 /// Returns all workers below a supervisor, in the order of the tree.
+#[cfg(feature = "full")]
 pub(crate) fn workers(supervisor: &Supervisor) -> Vec<&Worker> {
     let mut found = Vec::new();
     for child in supervisor.list() {

@@ -37,6 +37,7 @@ pub enum Restarted {
 
 impl Restarted {
     /// Returns the name that is used in JSON and in metric labels.
+    #[cfg(feature = "full")]
     pub fn name(self) -> &'static str {
         match self {
             Restarted::Exit => "exit",

@@ -96,7 +96,7 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = (&'a [Span], bo
 
     // The current spans, from the worst state to the best and then in the order in which they were entered.
     // `places` has the key of each child.
-    let mut present: BTreeMap<(Reverse<(Condition, bool)>, usize), &Span> = BTreeMap::new();
+    let mut present: BTreeMap<_, &Span> = BTreeMap::new();
     let mut merged: Vec<Span> = Vec::new();
     for (step, (at, child, after)) in steps.into_iter().enumerate() {
         if let Some(place) = places[child].take() {

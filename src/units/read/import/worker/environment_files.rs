@@ -63,7 +63,8 @@ impl ServiceImporter<'_> {
         let mut is_missing = false;
         match self.manager.read_file.map(|read| read(path)) {
             Some(Ok(bytes)) => {
-                if !self.compare_parsers(line, &bytes, files) {
+                let is_usable = self.compare_parsers(line, &bytes, files);
+                if !is_usable {
                     return self.report_writers(line, path, false);
                 }
             }
