@@ -237,18 +237,14 @@ impl Response {
     async fn status(&mut self) -> io::Result<u16> {
         let line = loop {
             match memchr::memchr(b'\n', &self.bytes) {
-                Some(end) => break &self.bytes[..=end],
+                Some(end) => break normalized(&self.bytes[..=end]),
                 None => self.read_more(MAX_HEAD).await?,
             }
         };
 
         let mut response = httparse::Response::new(&mut []);
-        let is_valid = parse_leniently(&mut response, line).is_ok();
-
-        // The text after the code does not matter, but the parser also takes the first digits of a longer number.
-        let is_whole =
-            |code: &u16| line.split(u8::is_ascii_whitespace).any(|word| word == code.to_string().as_bytes());
-        response.code.filter(|code| is_valid || is_whole(code)).ok_or_else(not_http)
+        parse_leniently(&mut response, &line).map_err(|_| not_http())?;
+        response.code.ok_or_else(not_http)
     }
 
     /// Reads the whole head.
@@ -284,6 +280,7 @@ struct Head {
 impl Head {
     /// Returns `None` if the head is incomplete.
     fn parse(bytes: &[u8]) -> io::Result<Option<Head>> {
+        let bytes = &normalized(bytes);
         let mut headers = vec![httparse::EMPTY_HEADER; memchr::memchr_iter(b'\n', bytes).count()];
         let mut response = httparse::Response::new(&mut headers);
         let parsed = parse_leniently(&mut response, bytes).map_err(|_| not_http())?;
@@ -296,6 +293,21 @@ impl Head {
         let content_length = header("content-length").and_then(|length| length.parse().ok());
         Ok(Some(Head { length, location: header("location"), content_length }))
     }
+}
+
+/// Replaces what even the lenient parser refuses: stray control characters and an unknown minor version. The
+/// length stays the same.
+fn normalized(bytes: &[u8]) -> Vec<u8> {
+    let mut copy = bytes.to_vec();
+    for (at, byte) in copy.iter_mut().enumerate() {
+        let ends_line = matches!(bytes[at..], [b'\n', ..] | [b'\r', b'\n', ..]);
+        if byte.is_ascii_control() && !ends_line {
+            *byte = b' ';
+        } else if bytes[..at] == *b"HTTP/1." {
+            *byte = b'1';
+        }
+    }
+    copy
 }
 
 /// The servers in instruments often bend the syntax, and that does not make them unhealthy.
@@ -350,10 +362,19 @@ mod tests {
     #[tokio::test]
     async fn only_the_status_code_has_to_be_well_formed() {
         check("HTTP/1.0 200\n\n", None, Ok(())).await;
+        check("HTTP/1.x\t200 OK\r\n\r\n", None, Ok(())).await;
         check("HTTP/1.1  200  OK\r\r\n", None, Ok(())).await;
         check("HTTP/1.1 200 OK\r\nthe body, without an empty line", None, Ok(())).await;
         check("HTTP/1.1 100 Continue\r\nno colon\r\n\r\nHTTP/1.1 200 OK\r\n", None, Ok(())).await;
         check("HTTP/1.1 2000 OK\r\n\r\n", None, Err("the response is not HTTP")).await;
+    }
+
+    #[test]
+    fn a_stray_carriage_return_does_not_hide_a_redirect() {
+        let text = b"HTTP/1.1 302 Found\r\r\nDate: now\r\r\nLocation: /down\r\r\n\r\n";
+
+        let head = Head::parse(text).unwrap().unwrap();
+        assert_eq!((head.length, head.location.as_deref()), (text.len(), Some("/down")));
     }
 
     #[test]
