@@ -91,7 +91,7 @@ woodward_host *woodward_host_parse_with(const char *text, const char *const *var
 void woodward_host_task(woodward_host *host, const char *child, woodward_body body, void *data);
 
 /* Registers the probe for every `ready = { exec = "@NAME" }` and `health = { exec = "@NAME" }` in the tree.
- * woodward_host_start() fails if the tree names a probe that is not registered. */
+ * woodward_host_start() fails if it would start a child whose probe is not registered. */
 void woodward_host_check(woodward_host *host, const char *name, woodward_probe probe, void *data);
 
 /* Sets the error message of a probe. Call it in the probe's own thread, before a nonzero return. */

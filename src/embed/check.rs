@@ -1,12 +1,15 @@
 //! Readiness probes and health checks, including those that are closures of the embedding program.
 
+use std::collections::HashSet;
 use std::fmt::{self, Debug, Display};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use woodward_engine::spec::{Children, Kind, Supervisor};
+
 use super::BuildError;
-use crate::plan::{Check, Health, Probe, WorkerPlan};
+use crate::plan::{Check, Health, Plan, Probe, WorkerPlan};
 use crate::runtime::embedding::task::{CHECK_PREFIX, CheckFn};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
@@ -196,6 +199,41 @@ fn closure_probe(name: &str) -> Probe {
     Probe::Exec(vec![format!("{CHECK_PREFIX}{name}")])
 }
 
+/// Like [`require_registered`] for a whole tree. A child that starts only on request gets a warning instead,
+/// because a program that never starts it works without its check.
+pub(super) fn require_registered_at_start(
+    plan: &Plan,
+    is_registered: impl Fn(&str) -> bool,
+) -> Result<(), BuildError> {
+    let started: HashSet<usize> = started_with(&plan.tree.root).into_iter().collect();
+
+    for (index, worker) in plan.workers.iter().enumerate() {
+        match require_registered(std::slice::from_ref(worker), &is_registered) {
+            Ok(()) => {}
+            Err(error) if started.contains(&index) => return Err(error),
+            Err(BuildError { path, why }) => tracing::warn!("{path}: {why}"),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the indices in the plan of the workers that start with a supervisor.
+fn started_with(supervisor: &Supervisor) -> Vec<usize> {
+    if matches!(supervisor.children, Children::Template(_)) {
+        return Vec::new();
+    }
+
+    let mut found = Vec::new();
+    for child in supervisor.list() {
+        match &child.kind {
+            Kind::Worker(worker) if !worker.manual => found.push(worker.key.0 as usize),
+            Kind::Supervisor(below) if !below.manual => found.extend(started_with(below)),
+            _ => {}
+        }
+    }
+    found
+}
+
 /// Fails if a child names a check that the program has not registered, and that could therefore never pass.
 pub(super) fn require_registered(
     workers: &[WorkerPlan],
@@ -242,5 +280,25 @@ impl Debug for OwnCheck {
 impl<T: Debug> Debug for CheckSpec<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.definition.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::embed::Builder;
+
+    #[test]
+    fn only_a_child_that_starts_with_the_tree_needs_its_check() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("t.toml");
+
+        for (autostart, refused) in [(true, Some("t/camera")), (false, None)] {
+            let child =
+                format!("id = 'camera'\ncommand = 'sleep 9'\nhealth.exec = '@cold'\nautostart = {autostart}");
+            std::fs::write(&file, format!("id = 't'\n[[child]]\n{child}")).unwrap();
+
+            let error = Builder::read(&file).unwrap().prepare().err();
+            assert_eq!(error.map(|error| error.path).as_deref(), refused);
+        }
     }
 }

@@ -517,7 +517,8 @@ impl Builder {
     /// `@`.
     ///
     /// The check passes if it returns `Ok`. Keep the error message to one short line, because it appears in
-    /// the status and in events. [`Builder::start`] fails if the tree names a check that is not registered.
+    /// the status and in events. [`Builder::start`] fails if it would start a child whose check is not
+    /// registered.
     ///
     /// # Examples
     /// ```
@@ -772,7 +773,7 @@ impl Builder {
         };
         unsupported::check(&plan)?;
         file::assign_tasks(&plan, bodies, &mut tasks)?;
-        check::require_registered(&plan.workers, |name| tasks.has_check(name))?;
+        check::require_registered_at_start(&plan, |name| tasks.has_check(name))?;
         Ok(Prepared { plan, tasks, options })
     }
 }
