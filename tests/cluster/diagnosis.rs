@@ -210,9 +210,8 @@ fn a_dead_node_is_not_reported_as_fenced_too_early() {
     assert!(String::from_utf8_lossy(&tried.stdout).contains("n1 cannot be fenced"));
     night.kill_node(one);
     let text = night.wait_for(two, "is known to be powered off");
-    assert_message(&text, "0 of 1 group up");
-    assert!(!text.contains("dead, power off"), "{text}");
-    night.wait_for(two, "dead, not fenced");
+    assert!(text.contains("0 of 1 group up") && !text.contains("dead, power off"), "{text}");
+    night.nodes[two].wait("the failed fencing", |_| night.status(two).contains("dead, not fenced"));
     let why = night.why(two);
     assert_message(&why, "is known to be powered off");
     assert!(!why.contains("up for") && why.contains("woodward cluster confirm n1"), "{why}");
