@@ -272,6 +272,7 @@ fn a_hook_that_does_not_mount_writes_nothing_before_the_mount() {
         ("nofail", "cd ROOT; mkdir share/db || echo 'is the mount there?'"),
         ("noauto", "mkdir ${BASE}/share/db"),
         ("noauto", "mkdir db"),
+        ("nofail", "mkdir $(dirname $0)/share/db # on the mount"),
     ] {
         let share = Share::new(options);
         write_program(&share.join("hook"), &share.fill(&format!("#!/bin/sh\n{script}\n")));
@@ -313,4 +314,20 @@ fn an_applied_stop_timeout_reaches_the_hooks_of_a_running_service() {
     bed.client_ok(&["apply"]);
     bed.client_ok(&["stop", "t/a"]);
     assert!(share.is_untouched());
+}
+
+#[test]
+fn a_mount_is_found_in_a_subcommand_and_in_the_scripts_of_a_script() {
+    for script in ["sh ROOT/storage mount", ". \"$(dirname \"$0\")/library\"; attach", "ROOT/helper"] {
+        let share = Share::new("nofail");
+        share.sh("echo '$1 ROOT/share' >storage && echo 'attach() { mount ROOT/share; }' >library");
+        write_program(&share.join("helper"), &share.fill("#!/bin/sh\nmount ROOT/share\n"));
+        write_program(
+            &share.join("hook"),
+            &share.fill(&format!("#!/bin/sh\n{script}\ntouch ROOT/share/x\n")),
+        );
+
+        let _bed = Bed::up(&tree(&share, "directories = ['ROOT/share/db']\nbefore_start = 'ROOT/hook'"));
+        assert!(share.join("disk/x").exists(), "{script}");
+    }
 }

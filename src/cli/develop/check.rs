@@ -197,15 +197,14 @@ fn mount_notes(plan: &Plan) -> Vec<String> {
     for worker in plan.workers.iter().filter(|worker| worker.supervisord.is_none()) {
         let mut commands =
             worker.setup_commands().map(|it| crate::plan::mounts::compat::Words::of(it, worker));
-        let Some(words) = commands.find(|it| it.mount_operand().is_some() || it.has_mounting_library())
-        else {
+        let Some(words) = commands.find(|it| it.may_reach_mount()) else {
             continue;
         };
 
-        let operand = words.mount_operand().map(PathBuf::from).filter(|it| it.is_absolute() && !it.is_file());
-        let mut named = operand.clone().into_iter().chain(words.paths());
-        let listed = named.find(|path| lines.iter().any(|line| line.path == *path));
-        let point = listed.or(operand).unwrap_or_else(|| "/MOUNT/POINT".into());
+        let listed = words.paths().find(|path| lines.iter().any(|line| line.path == *path));
+        let point = listed
+            .or_else(|| words.paths().filter(|path| !path.is_file() && !path.starts_with("/dev")).last());
+        let point = point.unwrap_or_else(|| "/MOUNT/POINT".into());
         let note = format!(
             "note: {} seems to mount a file system; declare it instead, before the services that use it:\n  \
              [[child]]\n  id    = \"disk\"\n  mount = {point:?}\n{fencing}",

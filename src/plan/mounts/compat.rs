@@ -10,77 +10,89 @@ use crate::util::input::{self, hang};
 
 /// How many bytes of a script are searched.
 const SCRIPT_SIZE: usize = 32 << 10;
+/// Programs that make a disk appear, or that mount it without `mount`.
+const STORAGE_TOOLS: &str =
+    "systemctl cryptsetup iscsiadm drbdadm vgchange lvchange mdadm losetup rbd zpool sshfs s3fs";
 
-/// The words of a command and of the scripts that it names, as one list for each simple command.
-pub(crate) struct Words(Vec<Vec<String>>);
+/// The words of a command and of the scripts that it names, with the values of the service's variables.
+pub(crate) struct Words(Vec<String>);
 
-/// Splits shell code, without its comments and the text of its messages.
-fn split(text: &str) -> Vec<Vec<String>> {
-    let text = format!(" {text}").replace("${", "$").replace("}/", "/").replace('=', " = ");
-    let text = text.replace('\t', " ").replace("\\\n", " ").replace('\n', "\n ");
-    let code = text.lines().filter_map(|line| line.split(" #").next());
-    let words = |command: &str| {
-        let all = command.split(|c: char| " \"'<)[]{},".contains(c)).filter(|word| !word.is_empty());
-        all.take_while(|word| !["echo", "printf", "logger"].contains(word)).map(str::to_owned).collect()
-    };
-    code.flat_map(|line| line.split([';', '&', '|', '(', '`', '>'])).map(words).collect()
+/// Returns a line without its comment, and without quoted text that has no path, variable or option.
+fn code_of(line: &str) -> String {
+    let mut code = String::new();
+    for (at, part) in format!(" {line}").replace('\t', " ").split(['"', '\'']).enumerate() {
+        match (at % 2 == 1, part.split_once(" #")) {
+            (false, Some((before, _))) => return code + before,
+            (true, _) if part.contains(' ') && !part.contains(['/', '$', '-', '=']) => {}
+            _ => code.extend([part, " "]),
+        }
+    }
+    code
 }
 
-fn read_script(path: PathBuf) -> Vec<Vec<String>> {
+/// Returns the words of shell code, without the text of messages. A variable keeps its `$` or `=`.
+fn split(text: &str) -> Vec<String> {
+    let code = text.lines().map(code_of).collect::<Vec<_>>().join(";").replace("mount | grep", "");
+    let code = code.replace("${", "$").replace("}/", "/").replace(" =", "=").replace('=', "= ");
+    let words = code.split([';', '&', '|', '(', '`', '>']).flat_map(|command| {
+        let all = command.split([' ', '<', ')', '[', ']', '{', '}', ',']).filter(|word| !word.is_empty());
+        all.take_while(|word| !["echo", "printf", "logger"].contains(word))
+    });
+    words.map(str::to_owned).collect()
+}
+
+fn read_script(path: PathBuf) -> Vec<String> {
     // The files in /proc have no size, and reading one of them can block.
     let has_size = path.is_absolute() && hang::stat(&path).is_ok_and(|file| file.st_size > 0);
     let start = if has_size { input::peek(&path, SCRIPT_SIZE).unwrap_or_default() } else { Vec::new() };
     if start.contains(&0) { Vec::new() } else { split(&String::from_utf8_lossy(&start)) }
 }
 
-/// Returns whether a simple command runs something like `mount /srv`, `mount-data` or `srv.mount`.
-fn is_mount(command: &[String]) -> bool {
-    command.iter().enumerate().any(|(at, word)| {
-        let (name, rest) = (word.rsplit('/').next().unwrap_or(word), &command[at + 1..]);
-        let is_program = at == 0 || ["sudo", "exec", "then", "if", "!", "start"].contains(&&*command[at - 1]);
-        let is_called = match rest.first().map(String::as_str) {
-            Some("=") => false,
-            Some(next) => is_program || next.contains(['/', '$', '-']) || ["LABEL", "UUID"].contains(&next),
-            None => is_program && name != "mount" || word.contains("bin/") || name.contains('.'),
-        };
-        is_called && !name.starts_with(['-', '$']) && name.split(['.', '-', '_']).any(|part| part == "mount")
-    })
+fn is_program(path: &Path) -> bool {
+    hang::cached_stat(path).is_ok_and(|file| file.st_mode & 0o100 != 0 && !hang::is_directory(&file))
+}
+
+fn file_name(word: &str) -> &str {
+    word.rsplit('/').next().unwrap_or(word)
+}
+
+/// Returns whether a word is like `mount`, `mount.nfs` or `srv.mount`, and is not a variable or a directory.
+fn is_mount(word: &str) -> bool {
+    let is_variable = file_name(word).starts_with('$') || word.ends_with('=');
+    let is_directory = || {
+        word.starts_with('/') && hang::cached_stat(Path::new(word)).is_ok_and(|it| hang::is_directory(&it))
+    };
+    file_name(word).split(['.', '-', '_']).any(|part| part == "mount") && !is_variable && !is_directory()
 }
 
 fn is_unmount(word: &str) -> bool {
-    let name = word.rsplit('/').next().unwrap_or(word);
-    ["umount", "unmount", "fusermount", ".mount"].iter().any(|it| name.contains(it))
+    ["umount", "unmount", "fusermount", ".mount"].iter().any(|it| file_name(word).contains(it))
 }
 
 impl Words {
     /// Reads a command of `worker`. A script with a relative path is looked for in `base`, unless that is empty.
     pub(super) fn read(command: &[String], worker: &WorkerPlan, base: &Path) -> Words {
-        let Some(program) = command.first().filter(|_| !worker.tree_has_mounts) else {
-            return Words(Vec::new());
-        };
+        let (false, [program, ..]) = (worker.tree_has_mounts, command) else { return Words(Vec::new()) };
         let variable = |name: &str| worker.environment.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
-        let mut commands = split(&command.join(" ").replace(" -c ", " -c;"));
+        let mut words = split(&command.join("\n"));
 
         // Any other argument may be a file on a share that hangs.
-        let is_script = |(at, path): &(usize, PathBuf)| {
-            *at <= usize::from(command_line::is_shell(program))
-                || hang::is_safe(path)
-                || hang::cached_stat(path).is_ok_and(|it| it.st_mode & 0o100 != 0 && !hang::is_directory(&it))
-        };
-        let named = commands.concat().into_iter().map(|word| base.join(word)).enumerate().filter(is_script);
+        let first = usize::from(command_line::is_shell(program));
+        let is_script = |(at, it): &(usize, PathBuf)| *at <= first || hang::is_safe(it) || is_program(it);
+        let named = words.clone().into_iter().map(|word| base.join(word)).enumerate().filter(is_script);
         let search_path = variable("PATH").unwrap_or(DEFAULT_PATH);
         let found = programs::search_with(program, search_path, base, None, hang::cached_stat);
-        commands.extend(named.map(|it| it.1).chain(found.into_iter().flatten()).flat_map(read_script));
+        words.extend(named.map(|it| it.1).chain(found.into_iter().flatten()).flat_map(read_script));
 
-        for word in commands.iter_mut().flatten() {
+        for word in &mut words {
             let (name, rest) = word.split_at(word.find('/').unwrap_or(word.len()));
-            if let Some(value) = variable(name.trim_start_matches('$')) {
+            if let Some(value) = variable(name.trim_matches(['$', '='])) {
                 *word = format!("{value}{rest}");
             }
         }
         // A path with spaces is an argument of its own.
-        commands.push(command.iter().filter(|it| it.starts_with('/') && it.contains(' ')).cloned().collect());
-        Words(commands)
+        words.extend(command.iter().filter(|argument| argument.starts_with('/')).cloned());
+        Words(words)
     }
 
     pub(crate) fn of(command: &[String], worker: &WorkerPlan) -> Words {
@@ -89,47 +101,51 @@ impl Words {
     }
 
     pub(crate) fn paths(&self) -> impl Iterator<Item = PathBuf> {
-        self.0.iter().flatten().map(Path::new).filter(|path| path.is_absolute()).map(fstab::resolve)
+        self.0.iter().map(Path::new).filter(|path| path.is_absolute()).map(fstab::resolve)
     }
 
-    /// Returns the last word of the first command that mounts something.
-    pub(crate) fn mount_operand(&self) -> Option<&String> {
-        self.0.iter().find(|command| is_mount(command))?.last()
+    pub(crate) fn may_mount(&self) -> bool {
+        self.0.iter().any(|word| is_mount(word))
     }
 
-    /// Returns whether the command names a path on the file system that belongs on `point`.
-    pub(crate) fn uses(&self, point: &MountPoint) -> bool {
-        let bases = self.0.iter().filter(|it| it.len() > 1 && it[0] == "cd").map(|it| Path::new(&it[1]));
-        let relative = bases.flat_map(|base| self.0.iter().flatten().map(move |word| base.join(word)));
-        self.paths().chain(relative).any(|path| path != point.path && path.starts_with(&point.path))
+    /// Like [`Words::may_mount`], but also reads the scripts that a script sources or runs.
+    pub(crate) fn may_reach_mount(&self) -> bool {
+        let mut scripts: Vec<PathBuf> = self.paths().filter(|path| is_program(path)).collect();
+        let own = self.paths().next().unwrap_or_default();
+        for pair in self.0.windows(2).filter(|pair| [".", "source", "$0"].contains(&&*pair[0])) {
+            scripts.extend([PathBuf::from(&pair[1]), own.with_file_name(file_name(&pair[1]))]);
+        }
+        self.may_mount() || scripts.into_iter().flat_map(read_script).any(|word| is_mount(&word))
     }
 
-    /// Returns whether a script loads a shell library that can mount.
-    pub(crate) fn has_mounting_library(&self) -> bool {
-        let loads = self.0.iter().filter(|it| it.len() > 1 && [".", "source"].contains(&&*it[0]));
-        loads.flat_map(|command| read_script(PathBuf::from(&command[1]))).any(|command| is_mount(&command))
+    /// Returns whether the command may prepare the mount on `point`, and names no path on that file system. The
+    /// system does not mount a `noauto` disk, so any command may be what does.
+    pub(crate) fn may_prepare(&self, point: &MountPoint) -> bool {
+        let has_tool = STORAGE_TOOLS.split(' ').any(|tool| self.0.iter().any(|word| file_name(word) == tool));
+        (point.is_noauto || has_tool)
+            && !self.paths().any(|it| it != point.path && it.starts_with(&point.path))
     }
 
     /// Returns those of these mount points, each given with its device, that the command unmounts.
     pub(super) fn unmounted(&self, all: impl Iterator<Item = (PathBuf, PathBuf)>) -> Vec<PathBuf> {
-        if !self.0.iter().flatten().any(|word| is_unmount(word)) {
+        if !self.0.iter().any(|word| is_unmount(word)) {
             return Vec::new();
         }
         let paths: Vec<PathBuf> = self.paths().filter(|path| path.parent().is_some()).collect();
         let is_named = |(point, device): &(PathBuf, PathBuf)| {
             let unit = point.to_string_lossy().trim_start_matches('/').replace('/', "-") + ".mount";
             let is_named_device = device.starts_with("/dev") && paths.contains(&fstab::resolve(device));
-            paths.contains(point) || is_named_device || self.0.iter().any(|command| command.contains(&unit))
+            paths.contains(point) || is_named_device || self.0.contains(&unit)
         };
         all.filter(is_named).map(|(point, _)| point).collect()
     }
 
     /// Returns whether the command can unmount its own working directory, by leaving it or by a lazy unmount.
     pub(super) fn can_stay(&self) -> bool {
-        let is_lazy =
-            |word: &String| word.starts_with('-') && !word.starts_with("--") && word.contains(['l', 'z']);
-        self.0.iter().flatten().any(|word| ["cd", "pushd", "-l", "--lazy"].contains(&word.as_str()))
-            || self.0.iter().any(|command| command.iter().skip_while(|word| !is_unmount(word)).any(is_lazy))
+        let calls = self.0.split(|word| is_unmount(word)).skip(1);
+        let mut options = calls.flat_map(|rest| rest.iter().take_while(|word| word.starts_with('-')));
+        options.any(|option| !option.starts_with("--") && option.contains(['l', 'z']))
+            || self.0.iter().any(|word| ["cd", "pushd", "-l", "--lazy"].contains(&word.as_str()))
     }
 }
 
@@ -153,18 +169,22 @@ mod tests {
             "systemctl start no.mount",
             "run(['mount', device])",
             "mount_data",
+            "sudo zfs mount tank",
+            "rclone mount remote: /no",
+            "storage --mount",
+            "echo 'try #1'; mount /no",
         ] {
-            assert!(script(text, false).mount_operand().is_some(), "{text}");
-            assert!(script(text, true).mount_operand().is_none(), "{text}");
+            assert!(script(text, false).may_mount(), "{text}");
+            assert!(!script(text, true).may_mount(), "{text}");
         }
         for text in [
             "a=1\t# mount /no",
             "mount_dir=/no",
             "die 'the mount is gone'",
             "mount | grep no",
-            "ls /no/mount",
+            "ls ${data_mount}",
         ] {
-            assert!(script(text, false).mount_operand().is_none(), "{text}");
+            assert!(!script(text, false).may_mount(), "{text}");
         }
     }
 

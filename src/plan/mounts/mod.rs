@@ -76,7 +76,7 @@ impl MountCheck {
             return Vec::new();
         }
         let commands = worker.setup_commands().map(|command| Words::of(command, worker));
-        self.mounters.extend(commands.filter(|it| it.mount_operand().is_some() || it.has_mounting_library()));
+        self.mounters.extend(commands.filter(Words::may_reach_mount));
 
         let mut found = Vec::new();
         let mut check = |key: &'static str, path: &Path, effect: &str| {

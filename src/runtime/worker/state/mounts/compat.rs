@@ -18,13 +18,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns whether a one-shot, or one of the `before_start` hooks from index `first` on, may mount `point`.
 fn may_mount(plan: &WorkerRef, first: usize, point: &MountPoint) -> bool {
-    let mounts = |command: &[String], trusts_library: bool| {
-        let words = Words::of(command, plan);
-        words.mount_operand().is_some() || trusts_library && words.has_mounting_library()
-    };
     // Unlike a hook, a one-shot that has run too early is not repeated.
-    plan.before_start.iter().skip(first).any(|hook| mounts(hook, true))
-        || plan.is_step() && mounts(&plan.command.to_argv(), point.is_noauto)
+    let step_mounts = if point.is_noauto { Words::may_reach_mount } else { Words::may_mount };
+    plan.before_start.iter().skip(first).any(|hook| Words::of(hook, plan).may_reach_mount())
+        || plan.is_step() && step_mounts(&Words::of(&plan.command.to_argv(), plan))
 }
 
 impl WorkerState {
@@ -33,10 +30,11 @@ impl WorkerState {
         let plan = &self.child.plan;
         let may_prepare_mount = match plan.before_start.get(next) {
             _ if plan.tree_has_mounts => return false,
-            Some(hook) => !Words::of(hook, plan).uses(point),
+            Some(hook) => Words::of(hook, plan).may_prepare(point),
             // A one-shot may unlock a disk that another child mounts, and have inherited directories on it.
             None if plan.is_step() && point.is_noauto => {
-                !Words::of(&plan.command.to_argv(), plan).uses(point) && self.may_other_child_mount(point)
+                Words::of(&plan.command.to_argv(), plan).may_prepare(point)
+                    && self.may_other_child_mount(point)
             }
             None => false,
         };
