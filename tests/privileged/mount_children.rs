@@ -130,6 +130,8 @@ fn check_names_what_is_wrong_with_a_disk_and_suggests_the_key() {
     );
     check(&format!("{SERVICE}{DISK}"), &[], true, "does not start after t/disk");
     check(&format!("{DISK}{SERVICE}working_directory = 'ROOT/share/app'"), &["--strict"], true, "no errors");
+    let step = format!("{DISK}{SERVICE}kind = 'oneshot'\nafter_ready = 'true'");
+    check(&step, &["--strict"], true, "does not run `after_ready` for a one-shot");
     check(&group, &[], true, "without `fencing`");
     check(&format!("{DISK}command = 'true'"), &[], false, "`command` does not apply");
     check(&DISK.replace("ROOT/", ""), &[], false, "must be an absolute path");

@@ -155,7 +155,9 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
 
     let summary = summary(&diagnostics);
     let note = plan.as_ref().and_then(|plan| escalation_note(plan, file));
-    let note = note.into_iter().chain(plan.iter().flat_map(mount_notes)).reduce(|all, next| all + &next);
+    let of_services =
+        plan.iter().flat_map(|plan| mount_notes(plan).into_iter().chain(unused_hook_note(plan)));
+    let note = note.into_iter().chain(of_services).reduce(|all, next| all + &next);
     match &plan {
         Some(plan) => {
             let mut services = pluralize(plan.workers.len() - tasks, "service");
@@ -185,6 +187,16 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
         "note": note.as_deref().map(|note| note.trim_start_matches("note: ").trim_end()),
     });
     Checked { text, json, ok, plan }
+}
+
+/// Returns a note if one-shots have `after_ready`. A warning would make `--strict` refuse trees that it has accepted.
+fn unused_hook_note(plan: &Plan) -> Option<String> {
+    let affected = plan.workers.iter().filter(|worker| worker.oneshot && !worker.after_ready.is_empty());
+    let paths = affected.map(|worker| &*worker.path).collect::<Vec<_>>().join(", ");
+
+    (!paths.is_empty()).then(|| {
+        format!("note: woodward does not run `after_ready` for a one-shot; move it into the `command` of {paths}\n")
+    })
 }
 
 /// Returns a note for each service that mounts a file system in a command, with the child to write instead.
