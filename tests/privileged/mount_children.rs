@@ -40,7 +40,9 @@ fn a_stop_of_a_disk_follows_its_dependents_and_fails_while_the_disk_stays_mounte
     let _busy = File::open(share.join("share")).unwrap();
     assert_fails(&bed, &["stop", "t/disk"], "target is busy");
     assert_fails(&bed, &["stop", "t/disk"], "is still mounted");
+    bed.wait("the row to show the failure", |bed| run(bed, &["status"]).1.contains("its unmount failed"));
     bed.client_ok(&["start", "t/disk"]);
+    assert!(!run(&bed, &["status"]).1.contains("its unmount failed"));
     assert_fails(&bed, &["shutdown"], "target is busy");
 }
 

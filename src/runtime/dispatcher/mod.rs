@@ -328,7 +328,7 @@ impl Dispatcher {
                 notify,
                 credentials,
                 step_runs,
-                disk_users: Default::default(),
+                disks: Default::default(),
                 inbox: inbox.clone(),
                 actor: me,
                 faults,

@@ -347,6 +347,7 @@ impl Dispatcher {
             jobs,
             saved,
             busy,
+            context,
             ..
         } = self;
         let plans = configuration.plans.load();
@@ -376,6 +377,7 @@ impl Dispatcher {
                 let mut built = annotations.build_row(engine, row, table, running, hide);
 
                 jobs.annotate(&mut built);
+                context.disks.annotate(&mut built);
                 busy.annotate(&mut built, row.generation);
                 saved.annotate(&mut built, applied.sources(), hide);
                 outdated::annotate(&mut built, row.generation, &applied);

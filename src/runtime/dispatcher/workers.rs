@@ -227,6 +227,7 @@ impl Dispatcher {
             }
             WorkerEvent::UnmountFailed(text) => {
                 let path = &live.worker.child.path;
+                self.context.disks.note_failed_unmount(path.clone());
                 let fact =
                     FactLine::note(clock::wall(), live.incident.0, path, generation.0, "hook_failed", text);
                 self.record.fact(fact.with_part(Marks { unmount: true, ..Marks::default() }));

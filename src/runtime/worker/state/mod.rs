@@ -72,7 +72,7 @@ pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) notify: Option<NotifyServer>,
     pub(in crate::runtime) credentials: CredentialStore,
     pub(in crate::runtime) step_runs: StepRuns,
-    pub(in crate::runtime) disk_users: mounts::DiskUsers,
+    pub(in crate::runtime) disks: mounts::Disks,
     pub(in crate::runtime) inbox: Inbox,
     /// The dispatcher's actor, to which the workers' actors are linked.
     pub(in crate::runtime) actor: ActorRef<Turn>,
@@ -370,7 +370,7 @@ impl WorkerState {
             step_variables: OnceLock::new(),
             progress,
         });
-        worker.context.disk_users.add(&worker);
+        worker.context.disks.add(&worker);
         worker
     }
 

@@ -448,7 +448,7 @@ impl WorkerState {
         }
 
         if let (Helper::Idle, Some(command)) = (&helper, hook)
-            && let Some(user) = self.context.disk_users.in_the_way_of(command)
+            && let Some(user) = self.context.disks.in_the_way_of(command)
         {
             // In a failover group the unmount stays on record, and runs when the whole group has stopped.
             let text =

@@ -3,6 +3,7 @@
 
 mod compat;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
 
@@ -11,6 +12,7 @@ use crate::os::clock;
 use crate::plan::container::PULL_NOTICE_INTERVAL;
 use crate::plan::mounts::proxy::unmount_target;
 use crate::plan::mounts::{first_bare, unmounted_by};
+use crate::runtime::status::compact_view::CompactRow;
 use crate::runtime::worker::WorkerEvent;
 use crate::util::fstab::{self, MountPoint};
 use crate::util::input::hang::Task;
@@ -32,22 +34,41 @@ pub(super) struct LogClosure {
     _holder: Task,
 }
 
-/// The generations that may have a directory on the disk of a `mount` child.
+/// What the workers share about the disks of `mount` children.
 #[derive(Default)]
-pub(in crate::runtime) struct DiskUsers(Mutex<Vec<Weak<WorkerState>>>);
+pub(in crate::runtime) struct Disks {
+    /// The generations that may have a directory on such a disk.
+    users: Mutex<Vec<Weak<WorkerState>>>,
+    /// The paths of the children whose latest generation has failed to unmount.
+    failed_unmounts: Mutex<BTreeSet<Arc<str>>>,
+}
 
-impl DiskUsers {
+impl Disks {
     pub(super) fn add(&self, worker: &Arc<WorkerState>) {
         let plan = &worker.child.plan;
+        self.failed_unmounts.locked().remove(&worker.child.path);
         if !plan.tree_has_mounts || plan.awaited_directories().next().is_none() {
             return;
         }
 
-        let mut users = self.0.locked();
+        let mut users = self.users.locked();
         if users.len() == users.capacity() {
             users.retain(|user| user.strong_count() > 0);
         }
         users.push(Arc::downgrade(worker));
+    }
+
+    pub(in crate::runtime) fn note_failed_unmount(&self, path: Arc<str>) {
+        self.failed_unmounts.locked().insert(path);
+    }
+
+    /// Adds a failed unmount to the row of its child, which is stopped although its disk is not free.
+    pub(in crate::runtime) fn annotate(&self, row: &mut CompactRow) {
+        if let CompactRow::Full(full) = row
+            && self.failed_unmounts.locked().contains(full.path.as_str())
+        {
+            Arc::make_mut(full).add_to_reason("its unmount failed");
+        }
     }
 
     /// Returns the path of a service that is meant to keep running on the disk that `hook` would unmount. It need
@@ -56,7 +77,7 @@ impl DiskUsers {
         let point = fstab::resolve(&unmount_target(hook)?);
         mounts::at(&mounts::read().ok()?, &point)?;
 
-        let users: Vec<Arc<WorkerState>> = self.0.locked().iter().filter_map(Weak::upgrade).collect();
+        let users: Vec<Arc<WorkerState>> = self.users.locked().iter().filter_map(Weak::upgrade).collect();
         let is_on_disk =
             |directory: &Path| directory.starts_with(&point) || fstab::resolve(directory).starts_with(&point);
         let mut running = users.iter().filter(|user| user.is_launched() && user.lock().goal == Goal::Run);
