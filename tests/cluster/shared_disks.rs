@@ -166,6 +166,8 @@ fn neither_the_share_of_a_job_nor_a_removed_hook_prevents_a_move() {
     let [owner, standby] = pair_with(&etcd, &share, &tree);
     wait_for_verdict(&owner, "yes", "n1 would take over");
 
+    assert_eq!(message(&owner, "n1 cannot run a job of g")["kind"], "failover_unavailable");
+
     owner.client(&["restart", "g/db"]);
     wait_for_text(&standby, &["cluster", "status"], "cleanup has failed on n0");
     owner.write("tree.toml", &tree.replace("after_stop = 'false'", ""));

@@ -47,6 +47,7 @@ fn classify(obstacle: &Obstacle) -> Option<(String, u64)> {
         Obstacle::Lacks { node, group, .. }
         | Obstacle::NoData { node, group, .. }
         | Obstacle::DiskMounted { node, group, .. } => of("lacks", &format!("{node} {group}"), BRIEF),
+        Obstacle::JobLacks { node, group, .. } => of("job", &format!("{node} {group}"), BRIEF),
         Obstacle::NoLink { node, .. } => of("link", node, BRIEF),
         Obstacle::CannotFence { victim, .. } => of("fence", victim, BRIEF),
         Obstacle::Ineligible { node, group, .. } => of("ineligible", &format!("{node} {group}"), GENERAL),
@@ -138,6 +139,13 @@ fn faults_without_a_group(evidence: Evidence<'_>, nodes: &[&Name]) -> Vec<Obstac
     let down: Vec<String> = down.map(|(member, _)| member).collect();
     found.extend((!down.is_empty()).then_some(Obstacle::MembersDown(down)));
 
+    for group in &view.groups {
+        let Some(owner) = node_of(view, &group.name) else { continue };
+        let standbys = group.nodes.iter().filter(|node| *node != owner && evidence.is_alive(node));
+        let lacks = standbys.filter_map(|node| lack_of(&view.register, &group.name, node));
+        found.extend(lacks.filter(Obstacle::is_for_job));
+    }
+
     found.extend(evidence.etcd_risks());
     found.extend(
         nodes.iter().filter(|node| evidence.is_alive(node)).find_map(|it| evidence.certificate_risk(it)),
@@ -152,6 +160,7 @@ fn is_announced_elsewhere(evidence: Evidence<'_>, obstacle: &Obstacle, affected:
         Obstacle::Ineligible { has_given_up: true, .. } => return true,
         Obstacle::Dead(node) if has_caused_a_failover(evidence, node) => return true,
         Obstacle::Dead(node) => register.member(node).iter().flat_map(|member| &member.groups).collect(),
+        Obstacle::JobLacks { group, .. } => vec![group],
         _ if affected.is_empty() => evidence.view.groups.iter().map(|group| &group.name).collect(),
         _ => affected.to_vec(),
     };

@@ -2,7 +2,7 @@
 //!
 //! A path on the disk of a `mount` child is not checked. In a tree without such a child, neither is a path below a
 //! `noauto` mount point once a hook or a one-shot has had the chance to mount it. The file systems that only
-//! scheduled jobs use are not needed.
+//! scheduled jobs use are reported separately, because the group can run without them.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -106,6 +106,8 @@ pub(super) struct Lacks {
     pub(super) storage: Option<String>,
     /// A mount point that does not respond.
     pub(super) hung: Option<String>,
+    /// The first fault of a file system that only scheduled jobs use.
+    pub(super) jobs: Option<String>,
 }
 
 impl<'a> Needs<'a> {
@@ -115,9 +117,19 @@ impl<'a> Needs<'a> {
         self.lacks.needs.extend(new);
     }
 
+    fn report_on_mount(&mut self, clause: Option<String>) {
+        if self.is_job {
+            self.lacks.jobs = self.lacks.jobs.take().or(clause);
+        } else {
+            self.report(clause);
+        }
+    }
+
     fn report_storage(&mut self, clause: String) {
-        self.lacks.storage.get_or_insert_with(|| clause.clone());
-        self.report(Some(clause));
+        if !self.is_job {
+            self.lacks.storage.get_or_insert_with(|| clause.clone());
+        }
+        self.report_on_mount(Some(clause));
     }
 
     /// Checks the file system that is mounted above a directory.
@@ -133,10 +145,12 @@ impl<'a> Needs<'a> {
             && self.may_unmount
             && self.host.noauto.contains(&mount.point);
         if is_hung(mount) {
-            self.lacks.hung = Some(point.to_string());
+            if !self.is_job {
+                self.lacks.hung = Some(point.to_string());
+            }
             self.report_storage(format!("the file system of {point} does not respond"));
         } else if is_exclusive && self.usage.has_mounted(directory) {
-            self.report(Some(format!("{point} is `noauto`, but is mounted on this standby too")));
+            self.report_on_mount(Some(format!("{point} is `noauto`, but is mounted on this standby too")));
         }
     }
 
@@ -154,10 +168,7 @@ impl<'a> Needs<'a> {
     }
 
     fn add(&mut self, need: Need) {
-        let is_on_a_share = |path: PathBuf| {
-            self.host.bare.above(&path).is_some() || self.host.own_mount(&path).is_some_and(has_server)
-        };
-        if self.is_job && need.path().is_some_and(is_on_a_share) || !self.checked.insert(need.clone()) {
+        if !self.checked.insert(need.clone()) {
             return;
         }
 
@@ -170,7 +181,12 @@ impl<'a> Needs<'a> {
             _ => false,
         };
 
-        if !is_exempt {
+        if is_exempt {
+            return;
+        }
+        if self.is_job && need.path().is_some_and(|path| self.host.own_mount(&path).is_some_and(has_server)) {
+            self.report_on_mount(need.check());
+        } else {
             self.report(need.check());
         }
     }
@@ -205,16 +221,15 @@ impl<'a> Needs<'a> {
     fn add_directories(&mut self, worker: &'a WorkerPlan) {
         self.created.extend(worker.directories.iter().map(PathBuf::as_path));
         for directory in worker.awaited_directories() {
-            let clause = if self.is_job {
-                None
-            } else if self.is_visible(directory) {
+            let clause = if self.is_visible(directory) {
                 self.add_mount(directory);
-                self.lacks.data = self.lacks.data.take().or_else(|| self.usage.check_data(directory));
+                let data = if self.is_job { &mut self.lacks.jobs } else { &mut self.lacks.data };
+                *data = data.take().or_else(|| self.usage.check_data(directory));
                 self.usage.check_directory(worker, directory, self.host)
             } else {
                 self.usage.check_user(worker)
             };
-            self.report(clause);
+            self.report_on_mount(clause);
         }
 
         if let Some(directory) = &worker.working_directory
@@ -322,7 +337,11 @@ pub(super) fn lacks(workers: &[WorkerPlan], host: &Host, usage: &Usage) -> Lacks
         mounts: HashSet::new(),
         lacks: Lacks::default(),
     };
-    workers.iter().filter(|worker| !worker.task && worker.unit.is_none()).for_each(|it| needs.add_worker(it));
+
+    // Each need is checked once, so a job must not come before a service with the same need.
+    let checked = workers.iter().filter(|worker| !worker.task && worker.unit.is_none());
+    let (jobs, services): (Vec<_>, Vec<_>) = checked.partition(|worker| worker.schedule.is_some());
+    services.into_iter().chain(jobs).for_each(|worker| needs.add_worker(worker));
 
     needs.lacks
 }

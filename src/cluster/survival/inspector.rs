@@ -197,7 +197,7 @@ fn check_groups(
         let other = owner.filter(|owner| **owner != view.me);
         let theirs = other.and_then(|owner| Published::of(&view.register, owner).usage(name));
         let parsed = theirs.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        let host::Lacks { needs: mut lacks, data, storage, hung } =
+        let host::Lacks { needs: mut lacks, data, storage, hung, jobs } =
             host::lacks(&plan.workers, &host, &parsed);
         lacks.extend(failover.addresses.iter().find_map(|it| match address::check(it) {
             Err(NetError::Taken { on, .. }) if other.is_some() => {
@@ -230,6 +230,7 @@ fn check_groups(
                 hung: hung.filter(|_| is_failing),
                 storage,
                 starts_empty,
+                jobs,
             },
         );
     }

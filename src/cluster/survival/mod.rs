@@ -155,7 +155,10 @@ pub(super) fn lack_of(register: &Register, group: &Name, node: &Name) -> Option<
     }
 
     let published = Published::of(register, node);
-    let what = published.lacks(group).filter(|what| !what.is_empty())?.to_owned();
+    let Some(what) = published.lacks(group).filter(|what| !what.is_empty()).map(str::to_owned) else {
+        let what = published.jobs_lack(group)?.to_owned();
+        return Some(Obstacle::JobLacks { node: node.clone(), group: group.clone(), what });
+    };
     let starts_empty = published.starts_empty(group);
     let (node, group) = (node.clone(), group.clone());
 
@@ -281,7 +284,7 @@ impl Evidence<'_> {
             Some("") if is_older => found.push(Obstacle::OlderWoodward(node())),
             Some("") if is_behind => found.push(Obstacle::Unchecked(node())),
             None => found.push(Obstacle::Unchecked(node())),
-            Some(_) => found.extend(lack_of(register, group, standby)),
+            Some(_) => found.extend(lack_of(register, group, standby).filter(|it| !it.is_for_job())),
         }
         if let Some(device) = self.view.register.lost_link(group, standby) {
             found.push(Obstacle::NoLink { node: node(), device: device.clone() });

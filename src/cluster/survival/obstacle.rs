@@ -45,6 +45,12 @@ pub(crate) enum Obstacle {
         group: Name,
         what: String,
     },
+    /// The group would run, but a scheduled job would lack its file system.
+    JobLacks {
+        node: Name,
+        group: Name,
+        what: String,
+    },
     /// The standby has mounted a disk of the group.
     DiskMounted {
         node: Name,
@@ -106,6 +112,10 @@ impl Obstacle {
         )
     }
 
+    pub(crate) fn is_for_job(&self) -> bool {
+        matches!(self, Obstacle::JobLacks { .. })
+    }
+
     pub(super) fn is_planned(&self) -> bool {
         match self {
             Obstacle::Suspended { .. } | Obstacle::Alone | Obstacle::Drained(_) | Obstacle::Left(_) => true,
@@ -130,6 +140,7 @@ impl Obstacle {
                 format!("the release on {node} has failed, and {other} has a different release")
             }
             Obstacle::Lacks { node, group, what } => format!("{node} cannot start {group}: {what}"),
+            Obstacle::JobLacks { node, group, what } => format!("{node} cannot run a job of {group}: {what}"),
             Obstacle::DiskMounted { node, group, point } => {
                 format!("{node} has the disk of {group}: {point} is mounted on this standby too")
             }
@@ -190,7 +201,9 @@ impl Obstacle {
             Obstacle::FailedRelease { node, group, .. } => format!(
                 "Run `woodward why {group}` on {node}. If the release is at fault, run `woodward rollback {group} -H {node}`."
             ),
-            Obstacle::Lacks { node, .. } => format!("On {node}, provide what is missing, or release what a standby must not use."),
+            Obstacle::Lacks { node, .. } | Obstacle::JobLacks { node, .. } => {
+                format!("On {node}, provide what is missing, or release what a standby must not use.")
+            }
             Obstacle::DiskMounted { node, point, .. } => format!(
                 "Unmount {point} on {node} at once. If both nodes could write to it, stop the group and check the file system."
             ),

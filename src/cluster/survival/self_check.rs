@@ -17,6 +17,7 @@ const UNMOUNTED: &str = "check/unmounted/";
 const HUNG: &str = "check/hung/";
 const STORAGE: &str = "check/storage/";
 const EMPTY: &str = "check/empty/";
+const JOBS: &str = "check/jobs/";
 const BASIS: &str = "check/basis/";
 const USAGE: &str = "check/usage/";
 const DEPLOYING: &str = "check/deploying/";
@@ -44,6 +45,8 @@ pub(in crate::cluster) struct GroupCheck {
     pub hung: Option<String>,
     /// The part of `lacks` that rules out a planned move: a file system that is not mounted, or that hangs.
     pub storage: Option<String>,
+    /// What only scheduled jobs lack. It has no effect on where the group runs.
+    pub jobs: Option<String>,
 }
 
 pub(super) fn digest(usage: Option<&str>) -> String {
@@ -94,6 +97,7 @@ impl SelfCheck {
             check.unmounted.iter().for_each(|point| add(&format!("{UNMOUNTED}{group}"), point));
             check.hung.iter().for_each(|point| add(&format!("{HUNG}{group}"), point));
             check.storage.iter().for_each(|what| add(&format!("{STORAGE}{group}"), what));
+            check.jobs.iter().for_each(|what| add(&format!("{JOBS}{group}"), what));
             if check.starts_empty {
                 add(&format!("{EMPTY}{group}"), "");
             }
@@ -133,6 +137,10 @@ impl<'r> Published<'r> {
 
     pub(super) fn lacks(self, group: &str) -> Option<&'r str> {
         self.find(LACKS, group)
+    }
+
+    pub(super) fn jobs_lack(self, group: &str) -> Option<&'r str> {
+        self.find(JOBS, group)
     }
 
     pub(super) fn starts_empty(self, group: &str) -> bool {
