@@ -20,7 +20,7 @@ use crate::os::own_process::run_state::watch_mount_table;
 use crate::plan::mounts::exclusive_disks;
 use crate::runtime::Handle;
 use crate::util::block_devices;
-use crate::util::fstab::MountPoint;
+use crate::util::fstab::{self, MountPoint};
 use crate::util::mounts::{self, Mount};
 use crate::util::task::spawn_blocking;
 
@@ -34,6 +34,19 @@ pub(super) type Reports = Vec<(Name, Option<DiskReport>)>;
 
 /// The devices that were seen mounted, and that have not been proved free since.
 type Claimed = BTreeSet<PathBuf>;
+
+/// Returns the entries that publish the UUIDs of this host's `noauto` lines. They are there from the moment that
+/// the node joins, so that a local disk never decides where a group starts.
+pub(super) fn uuid_entries() -> Vec<(Name, Name)> {
+    let mut entries = Vec::new();
+    for line in fstab::mount_points().iter().filter(|line| line.is_noauto) {
+        if let Some(("UUID", uuid)) = line.tag() {
+            let point = line.path.components().as_path().display();
+            entries.push((format!("check/uuid/{point}").into(), uuid.into()));
+        }
+    }
+    entries
+}
 
 /// Sends new reports whenever the mounts change or `outdated` is notified, forever.
 pub(super) async fn watch(
@@ -70,7 +83,7 @@ pub(super) async fn watch(
     }
 }
 
-fn check_groups(dispatcher: &Handle, view: &View, claimed: &mut BTreeMap<Name, Claimed>) -> Reports {
+fn check_groups(dispatcher: &Handle, view: &View, claimed: &mut BTreeMap<PathBuf, Claimed>) -> Reports {
     let Ok(table) = mounts::read() else { return Reports::new() };
     let mut reports = Reports::new();
 
@@ -81,22 +94,24 @@ fn check_groups(dispatcher: &Handle, view: &View, claimed: &mut BTreeMap<Name, C
             continue;
         }
 
-        let claimed = claimed.entry(name.clone()).or_default();
-        let mut mounted = None;
-        for disk in &disks {
-            mounted = find_mount(disk, &table, claimed).or(mounted);
-        }
-
         // The test claims the device for a moment, which must not disturb a mount by the group.
         let assignment = view.register.owner(name);
         let epoch = assignment.map(|(epoch, _)| epoch).unwrap_or_default();
         let may_be_running = assignment.is_some_and(|(_, owner)| owner.node.as_ref() == Some(&view.me))
             || view.register.state(name).is_some_and(|state| state.epoch == epoch);
-        if mounted.is_none() && !may_be_running {
-            claimed.retain(|device| block_devices::is_in_use(device).unwrap_or(false));
-            mounted = claimed.first().map(|device| format!("{} (without a mount point)", device.display()));
+
+        let mut lines = Vec::new();
+        for disk in &disks {
+            let claimed = claimed.entry(disk.path.clone()).or_default();
+            let mut place = find_mount(disk, &table, claimed);
+            if place.is_none() && !may_be_running {
+                claimed.retain(|device| block_devices::is_in_use(device).unwrap_or(false));
+                place = claimed.first().map(|device| format!("{} (without a mount point)", device.display()));
+            }
+            lines.extend(place.map(|place| format!("{}\t{place}", disk.path.display())));
         }
 
+        let mounted = (!lines.is_empty()).then(|| lines.join("\n"));
         reports.push((name.clone(), Some(DiskReport::new(epoch, mounted))));
     }
     reports

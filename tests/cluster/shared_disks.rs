@@ -137,6 +137,29 @@ fn a_group_starts_where_its_disk_is_mounted_but_a_network_share_can_be_anywhere(
 }
 
 #[test]
+fn a_standby_may_mount_a_disk_with_another_uuid() {
+    let etcd = Etcd::with_members(1);
+    let share = Share::new("noauto");
+    let hooks = "before_start = 'mount --bind ROOT/disk ROOT/share'\nafter_stop = 'umount ROOT/share'";
+    let tree = share.fill(&format!("{GROUP}{hooks}"));
+    let node = |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &tree);
+    share.sh("echo UUID=aa ROOT/share ext4 noauto >fstab");
+    let owner = node("n0");
+    wait_until_on(&owner, "n0");
+
+    share.enter_namespace();
+    share.sh(
+        "echo UUID=AA ROOT/share ext4 noauto >other && umount /etc/fstab && mount --bind other /etc/fstab",
+    );
+    let _standby = node("n1");
+    wait_for_verdict(&owner, "no", "n1 has the disk of g");
+
+    share.sh("echo UUID=bb ROOT/share ext4 noauto 1<>other");
+    wait_for_verdict(&owner, "no", "is `noauto`, but is mounted on this standby too");
+    owner.client_ok(&["cluster", "move", "g", "n1"]);
+}
+
+#[test]
 fn a_restore_of_etcd_does_not_hide_a_mount_on_the_standby() {
     let mut etcd = Etcd::with_members(1);
     let share = Share::new("noauto");

@@ -285,6 +285,7 @@ impl Task {
             }
         }
         config.versions.extend(self.self_check.entries());
+        config.versions.extend(disks::uuid_entries());
 
         config
     }

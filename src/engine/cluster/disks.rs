@@ -6,16 +6,20 @@
 //!
 //! A node that has the disk without running the group is a *holder*. Placement chooses no other node. A node of
 //! an earlier release publishes no report, and is not waited for. A dead node is left to fencing.
+//!
+//! The disks on the same mount point of two nodes count as one, unless their lines in fstab have different UUIDs.
 
 use super::machine::Cluster;
 use super::mounts::entry;
 use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
 use super::register::Why;
-use super::{Epoch, Group, Name, Register, View};
+use super::{Epoch, Group, Key, Name, Register, Value, View};
 use crate::interface::time::Time;
 
-/// The start of the name of a group's entry. Its text is the epoch, a space, and the mount point if there is one.
+/// The start of the name of a group's entry. Its text is the epoch, a space, and the mounts.
 const ENTRY: &str = "check/disk/";
+/// The same for the UUID that a node's fstab has for a mount point.
+const UUID: &str = "check/uuid/";
 
 /// What a node has found out about the disks of a group.
 #[doc(hidden)]
@@ -27,7 +31,8 @@ pub struct DiskReport {
 }
 
 impl DiskReport {
-    /// `mounted` is where the host has one of the disks. It must have been looked up after `epoch` was seen.
+    /// `mounted` has a line for each disk that the host has mounted, with its mount point in fstab. A tab and
+    /// another place follow if the disk is there instead. It must have been looked up after `epoch` was seen.
     pub fn new(epoch: Epoch, mounted: Option<String>) -> DiskReport {
         DiskReport { epoch, mounted }
     }
@@ -35,8 +40,31 @@ impl DiskReport {
 
 impl Register {
     fn disk_report(&self, group: &str, node: &Name) -> Option<DiskReport> {
-        let (epoch, point) = entry(&self.member(node)?.versions, ENTRY, group)?.split_once(' ')?;
-        Some(DiskReport::new(Epoch(epoch.parse().ok()?), (!point.is_empty()).then(|| point.to_owned())))
+        let (epoch, mounts) = entry(&self.member(node)?.versions, ENTRY, group)?.split_once(' ')?;
+        let mut mounts = mounts.lines().map(|line| line.split_once('\t').unwrap_or((line, line)));
+        let shared = mounts.find(|(point, _)| !self.is_local_disk(group, node, point));
+        Some(DiskReport::new(Epoch(epoch.parse().ok()?), shared.map(|(_, place)| place.to_owned())))
+    }
+
+    /// Returns whether the other nodes with the group's tree all declare another file system for a mount point.
+    fn is_local_disk(&self, group: &str, node: &Name, point: &str) -> bool {
+        let Some(own) = self.member(node).and_then(|it| entry(&it.versions, UUID, point)) else {
+            return false;
+        };
+
+        let mut others = Vec::new();
+        for (key, (_, value)) in &self.entries {
+            if let (Key::Epoch(other), Value::Epoch(member)) = (key, value)
+                && other != node
+            {
+                let uuid = entry(&member.versions, UUID, point);
+                // A node that is leaving announces that it has no trees.
+                if uuid.is_some() || member.groups.iter().any(|it| **it == *group) {
+                    others.push(uuid);
+                }
+            }
+        }
+        !others.is_empty() && others.iter().all(|uuid| uuid.is_some_and(|it| !it.eq_ignore_ascii_case(own)))
     }
 
     /// Returns where `node` has mounted a disk of a group that it does not run.
