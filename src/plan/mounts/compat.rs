@@ -45,7 +45,20 @@ fn read_script(path: PathBuf) -> Vec<String> {
     // The files in /proc have no size, and reading one of them can block.
     let has_size = path.is_absolute() && hang::stat(&path).is_ok_and(|file| file.st_size > 0);
     let start = if has_size { input::peek(&path, SCRIPT_SIZE).unwrap_or_default() } else { Vec::new() };
-    if start.contains(&0) { Vec::new() } else { split(&String::from_utf8_lossy(&start)) }
+    let mut words = if start.contains(&0) { Vec::new() } else { split(&String::from_utf8_lossy(&start)) };
+
+    // A library that is named as in `. $(dirname $0)/lib` or `. $DIR/lib` is usually beside its script.
+    for library in libraries(&words.clone()) {
+        words.extend([".".to_owned(), path.with_file_name(file_name(library)).display().to_string()]);
+    }
+    words
+}
+
+fn libraries(words: &[String]) -> impl Iterator<Item = &String> {
+    words
+        .windows(2)
+        .filter(|it| [".", "source", "$0"].contains(&&*it[0]) && it[1].contains('/'))
+        .map(|it| &it[1])
 }
 
 fn is_program(path: &Path) -> bool {
@@ -110,12 +123,8 @@ impl Words {
 
     /// Like [`Words::may_mount`], but also reads the scripts that a script sources or runs.
     pub(crate) fn may_reach_mount(&self) -> bool {
-        let mut scripts: Vec<PathBuf> = self.paths().filter(|path| is_program(path)).collect();
-        let own = self.paths().next().unwrap_or_default();
-        for pair in self.0.windows(2).filter(|pair| [".", "source", "$0"].contains(&&*pair[0])) {
-            scripts.extend([PathBuf::from(&pair[1]), own.with_file_name(file_name(&pair[1]))]);
-        }
-        self.may_mount() || scripts.into_iter().flat_map(read_script).any(|word| is_mount(&word))
+        let scripts = self.paths().filter(|it| is_program(it)).chain(libraries(&self.0).map(PathBuf::from));
+        self.may_mount() || scripts.flat_map(read_script).any(|word| is_mount(&word))
     }
 
     /// Returns whether the command may prepare the mount on `point`, and names no path on that file system. The
