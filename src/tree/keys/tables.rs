@@ -357,6 +357,7 @@ pub const STOP: &[Key] = &[
         "mixed",
         "Which processes receive the signal, and which are waited for.",
     )
+    .exported()
     .proved()
     .means(Apply::Restart, Unit::InFile, Container::Conflicts)
     .sample("'group'"),

@@ -298,3 +298,23 @@ fn the_exports_of_the_examples_have_no_lint_warning() {
     }
     assert!(count >= 6, "only {count} examples were exported");
 }
+
+#[test]
+fn a_stop_lets_a_job_finish_and_reaches_a_database_behind_a_launcher() {
+    let redis = "redis-server --dir /run/data --save 3600 1";
+    let mut bed = started(
+        "mkdir -m 777 /run/data",
+        &format!(
+            "defaults.user = 'games'
+            [[child]]\nid = 'wrapped'\ncommand = ['sh', '-c', '{redis} --port 7001 --dbfilename wrapped; true']
+            [[child]]\nid = 'forked'\nkind = 'oneshot'\ncommand = '{redis} --port 7002 --dbfilename forked --daemonize yes'
+            [[child]]\nid = 'worker'\nworking_directory = '/run/data'\ncommand = ['sh', '-c', '''
+                trap 'touch term' TERM
+                (touch begun; until [ -e term ]; do sleep 0.1; done; sleep 0.5; touch finished) & wait; wait''']"
+        ),
+    );
+    bed.wait("redis-cli -p 7001 set a b && redis-cli -p 7002 set a b && [ -e /run/data/begun ]");
+
+    bed.sh("systemctl kill --kill-whom=main -s STOP t-wrapped; systemctl stop 't-*.service'");
+    assert_eq!(bed.sh("ls /run/data | xargs"), "begun finished forked term wrapped");
+}

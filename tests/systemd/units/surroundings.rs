@@ -100,7 +100,7 @@ fn a_service_sees_the_same_in_every_mode_or_the_difference_is_reported() {
             }
         }
         assert_eq!(seen["bare:directory"], "/");
-        if flag != "--mode=supervised" {
+        if flag == "--mode=native" {
             assert_eq!(seen["bare:signals"], "main TERM", "{flag}: a worker's job must not be interrupted");
         }
     }

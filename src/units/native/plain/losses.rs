@@ -2,7 +2,7 @@
 //! from the tree's shape.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use woodward_engine::spec::{Exhausted, InitialStart, Restart, Worker};
 
@@ -12,7 +12,7 @@ use crate::tree::ExportedKey;
 use crate::tree::keys::Plain;
 use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::native::{followers, gate};
-use crate::units::{Deviation, Options, Rendering, service};
+use crate::units::{Deviation, Options, Rendering, Section, service};
 
 /// Something that the tree asks for, and that its plain units do not do.
 #[derive(Debug, PartialEq)]
@@ -82,6 +82,10 @@ const NOTABLE: &[(&str, &str)] = &[
         "only the main process gets the stop signal, and the others are killed when it exits; behind a launcher such as npm, set `stop.kill = \"group\"`",
     ),
     (
+        "signals-all",
+        "all processes get the stop signal at once in a one-shot, during a start and after a crash; to signal only the main process, set `stop.kill = \"mixed\"`",
+    ),
+    (
         "systemd-defaults",
         "SIGPIPE is ignored, an OOM kill of any process stops its service, and the timeouts, task limit and log rate that the tree does not set are systemd's",
     ),
@@ -139,9 +143,11 @@ pub(super) fn find(
         ["systemd-defaults", "fewer-alerts", "failed-after-stop"]
             .map(|name| Loss::named(&plan.tree.id, name)),
     );
-    if plan.workers.iter().any(WorkerPlan::signals_leftovers) {
-        found.push(Loss::named(&plan.tree.id, "leftovers-killed"));
-    }
+    let kill_modes: HashMap<&str, Option<&str>> = rendering
+        .units
+        .iter()
+        .map(|unit| (&*unit.name, unit.values(Section::Service, "KillMode").next()))
+        .collect();
 
     for (at, node) in layout.nodes.iter().enumerate() {
         let path = &*node.path;
@@ -164,6 +170,11 @@ pub(super) fn find(
         {
             let rules = of_supervision(plan, layout, at, spec).into_iter().chain(of_process(worker, options));
             own.extend(rules.filter(|(_, applies)| *applies).map(|(name, _)| Loss::named(path, name)));
+            match kill_modes.get(&*node.unit) {
+                Some(Some("mixed")) => own.push(Loss::named(path, "leftovers-killed")),
+                Some(None) => own.push(Loss { is_common: !spec.oneshot, ..Loss::named(path, "signals-all") }),
+                _ => {}
+            }
         }
 
         let first = found.len();

@@ -15,6 +15,9 @@ use crate::units::{self, Deviates, Line, Options, Section, Unit, escape, readine
 
 /// Ends a hung attempt of `ready.exec` after the same time as under `woodward run`.
 const ATTEMPT_TIMEOUT: &str = "/usr/bin/timeout -k 1 10";
+/// Stops the main process and waits for its exit. `MAINPID` is unset if it has already exited.
+const STOP_MAIN: &str =
+    "exec 2>&-; kill $MAINPID; kill -CONT $MAINPID; while kill -0 $MAINPID; do /bin/sleep 0.1; done";
 /// The lines that only repeat systemd's defaults.
 const REDUNDANT: [(&str, &str); 3] =
     [("StandardInput", "null"), ("StandardOutput", "journal"), ("StandardError", "inherit")];
@@ -54,6 +57,9 @@ pub(super) fn add_lines(
     // An external child waits without a limit, and `ready.within` also limits a one-shot.
     let has_timeout = is_external || keys.iter().any(|key| key.name == "ready.within");
     unit.lines.retain(|line| is_exported(line, keys) || has_timeout && line.key == "TimeoutStartSec");
+    if !keys.iter().any(|key| key.name == "stop.kill") {
+        signal_leftovers(&plan, unit);
+    }
 
     if let Some(Probe::Exec(command)) = probe {
         let script = format!(
@@ -68,6 +74,25 @@ pub(super) fn add_lines(
     }
     if let Some(link) = &plan.runbook {
         set(unit, Section::Unit, "Documentation", escape_url(link));
+    }
+}
+
+/// Replaces `KillMode=mixed`, which gives SIGKILL to an application behind a launcher. As under `woodward run`,
+/// the main process gets the stop signal first, and the other processes get it when that process has exited.
+fn signal_leftovers(plan: &WorkerPlan, unit: &mut Unit) {
+    // The helper of a probe must outlive the stop signal, and only SIGTERM means the same to every process.
+    let has_helper = plan.health.is_some() || matches!(plan.ready, Some(Probe::Log(_)));
+    if has_helper || unit.values(Section::Service, "KillSignal").next().is_some() {
+        return;
+    }
+
+    unit.lines.retain(|line| line.key != "KillMode");
+    // systemd runs no `ExecStop=` for a one-shot that is still running.
+    if !plan.oneshot && plan.external.is_none() {
+        set(unit, Section::Service, "ExecStop", format!("-{}", shell(STOP_MAIN)));
+        if plan.stop.command.is_none() {
+            set(unit, Section::Service, "TimeoutStopFailureMode", "kill");
+        }
     }
 }
 
