@@ -234,8 +234,8 @@ fn root_creates_directories_without_the_environment_umask_or_links_of_the_servic
 }
 
 #[test]
-fn a_hung_attempt_of_a_probe_is_repeated() {
-    let probe = "ready.exec = ['sh', '-c', '! mkdir /run/tried || sleep infinity']";
+fn a_hung_attempt_of_a_probe_is_repeated_with_more_time() {
+    let probe = "ready.exec = ['sh', '-c', 'mkdir /run/tried && sleep infinity; sleep 10.5']";
     let mut bed = started("", &format!("[[child]]\nid = 'a'\ncommand = 'sleep infinity'\n{probe}"));
 
     assert_eq!(bed.sh("systemctl is-active t-a; systemctl show -P NRestarts t-a"), "active\n0");

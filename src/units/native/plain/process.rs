@@ -13,8 +13,6 @@ use crate::units::native::external;
 use crate::units::native::layout::{Node, NodeKind};
 use crate::units::{self, Deviates, Line, Options, Section, Unit, escape, readiness, service, template};
 
-/// Ends a hung attempt of `ready.exec` after the same time as under `woodward run`.
-const ATTEMPT_TIMEOUT: &str = "/usr/bin/timeout -k 1 10";
 /// Stops the main process and waits for its exit. `MAINPID` is unset if it has already exited.
 const STOP_MAIN: &str =
     "exec 2>&-; kill $MAINPID; kill -CONT $MAINPID; while kill -0 $MAINPID; do /bin/sleep 0.1; done";
@@ -62,8 +60,10 @@ pub(super) fn add_lines(
     }
 
     if let Some(Probe::Exec(command)) = probe {
+        // The first attempt has as long as under `woodward run`. The limit doubles in case the probe is only slow.
         let script = format!(
-            "until {ATTEMPT_TIMEOUT} {}; do kill -0 $MAINPID && /bin/sleep 0.2 || exit 255; done",
+            "limit=10; until /usr/bin/timeout -k 1 $limit {}; do [ $? = 124 ] && limit=$((limit * 2)); \
+             kill -0 $MAINPID && /bin/sleep 0.2 || exit 255; done",
             escape::shell_words(&command)
         );
         unit.set_first(Section::Service, "ExecStartPost", shell(&script), "ready.exec", "");
