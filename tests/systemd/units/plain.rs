@@ -67,7 +67,7 @@ fn a_web_stack_runs_without_woodward() {
     let report = bed.sh("woodward units generate --plain /srv/site/site.toml -o /run/units");
     assert_eq!(
         bed.sh("ls -A /run/units | wc -l; ! grep -r -e woodward -e teapot /run/units"),
-        "11",
+        "12",
         "{report}"
     );
 
@@ -317,4 +317,25 @@ fn a_stop_lets_a_job_finish_and_reaches_a_database_behind_a_launcher() {
 
     bed.sh("systemctl kill --kill-whom=main -s STOP t-wrapped; systemctl stop 't-*.service'");
     assert_eq!(bed.sh("ls /run/data | xargs"), "begun finished forked term wrapped");
+}
+
+#[test]
+fn a_service_starts_a_one_shot_that_has_not_run_but_not_one_that_was_stopped_meanwhile() {
+    let mut bed = started(
+        "",
+        "[[child]]\nid = 'build'\nkind = 'oneshot'\nbackoff = { first = '1h', max = '1h' }
+        command = ['sh', '-c', 'echo run >>/run/runs; ! test -e /run/broken']
+        [[child]]\nid = 'web'\nafter = ['build']
+        [[child.child]]\nid = 'app'\nuser = 'games'\nbackoff = false\ncommand = 'sleep infinity'",
+    );
+    let stop = "systemctl stop 't-*'; ! systemctl -q is-active t.start@t-build";
+
+    bed.wait(stop);
+    assert_eq!(bed.sh("systemctl start t-web-app && systemctl restart t-web-app && wc -l </run/runs"), "2");
+
+    bed.wait(stop);
+    bed.sh("touch /run/broken; ! systemctl start t-web-app");
+    let before = bed.sh("systemctl stop t-build; journalctl -u t-web-app | grep status=255 | wc -l");
+    bed.wait(&format!("[ $(journalctl -u t-web-app | grep -c status=255) -gt $(({before} + 2)) ]"));
+    assert_eq!(bed.sh("wc -l </run/runs"), "3");
 }

@@ -6,7 +6,7 @@
 use woodward_engine::spec::Order;
 
 use super::process::shell;
-use super::{is_service, leaders, set, steps};
+use super::{is_service, leaders, pull_in, set, steps};
 use crate::units::native::layout::{Layout, Node, NodeIndex, NodeKind};
 use crate::units::native::waits::is_step;
 use crate::units::{Options, Scope, Section, Unit, escape};
@@ -71,9 +71,7 @@ pub(super) fn unprivileged_commands(
     let mut commands = Vec::new();
 
     for node in required.iter().map(|&other| &layout.nodes[other]) {
-        for key in ["Wants", "After"] {
-            set(service, Section::Unit, key, format!("{tree}.state@{}", node.unit));
-        }
+        pull_in(service, &format!("{tree}.state@{}", node.unit));
         let marker = escape::shell(&format!("/run/{}.active", node.unit));
         commands.push(format!("{} 2>/dev/null || [ $? = 1 -a -e {marker} ]", is_active(node, options)));
     }
@@ -86,7 +84,27 @@ pub(super) fn state_unit(root: &Node<'_>, target: &str) -> Unit {
         "if /bin/systemctl -q is-active $0; then touch /run/$0.active; else rm -f /run/$0.active; fi";
 
     let mut unit = helper(root, "state", "Records whether %i is active", script, target);
+    set(&mut unit, Section::Unit, "After", format!("%i.service {}.start@%i.service", root.stem));
+    unit
+}
+
+/// Makes a service pull in the [`start_unit`] for each of its `required` one-shots.
+pub(super) fn start_oneshots(layout: &Layout<'_>, required: &[NodeIndex], service: &mut Unit) {
+    for &other in required {
+        pull_in(service, &format!("{}.start@{}", layout.nodes[0].stem, layout.nodes[other].unit));
+    }
+}
+
+/// Returns the template that starts a one-shot which has not run. It stays active while a service needs it, because
+/// with a direct `Wants=`, each attempt of a waiting service would run a failed or stopped one-shot again.
+pub(super) fn start_unit(root: &Node<'_>, target: &str, options: &Options) -> Unit {
+    let systemctl = systemctl(options);
+    let script = format!("[ $({systemctl} is-active $0) = inactive ] && {systemctl} start --no-block $0");
+
+    let mut unit = helper(root, "start", "Starts %i unless it has run", &script, target);
     set(&mut unit, Section::Unit, "After", "%i.service");
+    set(&mut unit, Section::Unit, "StopWhenUnneeded", "yes");
+    set(&mut unit, Section::Service, "RemainAfterExit", "yes");
     unit
 }
 
@@ -101,9 +119,7 @@ pub(super) fn add_lines(commands: &[String], service: &mut Unit) {
 
 /// Makes each start of a service pull in the [`wait_unit`].
 pub(super) fn spare_start_limit(root: &Node<'_>, service: &mut Unit) {
-    for key in ["Wants", "After"] {
-        set(service, Section::Unit, key, format!("{}.wait@%N.service", root.stem));
-    }
+    pull_in(service, &format!("{}.wait@%N.service", root.stem));
 }
 
 /// Returns the template that clears the start count of a service whose last start has failed a check. Without it,

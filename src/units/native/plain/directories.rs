@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::process::shell;
-use super::set;
+use super::{pull_in, set};
 use crate::plan::files::normalize;
 use crate::plan::{Sandbox, WorkerPlan};
 use crate::units::{Options, Scope, Section, Unit, escape, template};
@@ -60,9 +60,7 @@ pub(super) fn unit(
     }
     template::fill(&mut unit);
 
-    for key in ["Wants", "After"] {
-        set(service, Section::Unit, key, unit.name.replace("@.", "@%i."));
-    }
+    pull_in(service, &unit.name.replace("@.", "@%i."));
     Some(unit)
 }
 

@@ -57,6 +57,7 @@ pub(crate) fn render(
     let mut rendering = Rendering::default();
     let mut needs_wait_unit = false;
     let mut needs_state_unit = false;
+    let mut needs_start_unit = false;
 
     for (at, node) in layout.nodes.iter().enumerate() {
         let (NodeKind::Worker(spec) | NodeKind::Template(spec), Some(child)) = (node.kind, node.child) else {
@@ -71,6 +72,10 @@ pub(crate) fn render(
         add_restarts(&layout, at, (&sockets::restarted(&described, child), spec), options, &mut service);
 
         let required = checks::required(&layout, at);
+        if !node.is_job() && !required.is_empty() {
+            checks::start_oneshots(&layout, &required, &mut service);
+            needs_start_unit = true;
+        }
         let mut conditions = checks::commands(&layout, &required, options);
         let creator = directories::unit(&mut service, &described, &conditions, &target.name, options);
         if options.scope == Scope::System && described.identity.user.is_some() && !required.is_empty() {
@@ -102,6 +107,9 @@ pub(crate) fn render(
             timer.lines.retain(|line| line.key != "SourcePath" && (has_calendar || line.key != "Persistent"));
             rendering.units.push(timer);
         }
+    }
+    if needs_start_unit {
+        rendering.units.push(checks::start_unit(root, &target.name, options));
     }
     if needs_state_unit {
         rendering.units.push(checks::state_unit(root, &target.name));
@@ -169,6 +177,12 @@ fn set(unit: &mut Unit, section: Section, key: &'static str, value: impl AsRef<s
     if !value.as_ref().is_empty() {
         unit.set(section, key, value.as_ref(), "", "");
     }
+}
+
+/// Makes each start of `unit` start a helper unit, and wait for it.
+fn pull_in(unit: &mut Unit, helper: &str) {
+    set(unit, Section::Unit, "Wants", helper);
+    set(unit, Section::Unit, "After", helper);
 }
 
 /// Returns a node's supervisors and the node itself. Their relations all apply to its unit.
