@@ -40,13 +40,13 @@ pub const SUPERVISOR: &[Key] = &[
         Kind::Choice(&["retry", "fail"]),
         "retry",
         "What happens when a child's first start fails: retry restarts the child as after a crash, and fail makes the supervisor fail.",
-    ).plain(Plain::Ignored).proved(),
+    ).plain(Plain::Differs("no-supervisor")).proved(),
     key(
         "auto_shutdown",
         Kind::Choice(&["never", "any_significant", "all_significant"]),
         "never",
         "Whether the supervisor shuts down when any or all of its children with significant = true have exited normally.",
-    ).plain(Plain::Ignored).proved(),
+    ).plain(Plain::Differs("no-supervisor")).proved(),
     key(
         "retry_after",
         Kind::Duration,
@@ -137,5 +137,5 @@ pub const INNER: &[Key] = &[
         .exported()
         .proof(Proof::Unneeded),
     key("backoff", Kind::Table(&[BACKOFF]), "", "Backoff between restarts of the whole supervisor.")
-        .plain(Plain::Ignored),
+        .plain(Plain::Differs("no-supervisor")),
 ];

@@ -142,6 +142,8 @@ fn an_export_refuses_to_lose_behaviour_or_files() {
     check("", &["--strict"], 78, "use --accept no-escalation\n");
     check("", &["--strict", "--dry-run", "--accept=no-escalation"], 0, "no-escalation, accepted");
     check("defaults.limit.exhausted = 'park'", &["--strict"], 0, "3 new");
+    let keys = "defaults.limit.exhausted = 'park'\nshutdown = '1m'\ninitial_start = 'fail'";
+    check(keys, &["--strict"], 0, "no-supervisor:");
     check("defaults.nice = 1", &[], 1, "--force");
     check("defaults.nice = 1", &["--force"], 0, "2 changed");
 }

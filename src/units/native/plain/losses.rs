@@ -27,7 +27,7 @@ pub(crate) struct Loss {
 
 const IGNORED_KEY: &str = "ignored-key";
 
-/// The names and texts of the losses that `--strict` refuses.
+/// The names and texts of the losses that `--strict` refuses. A new row would fail the scripts that pass today.
 const STRICT: &[(&str, &str)] = &[
     ("no-escalation", "no failure escalates, and each unit counts only its own restarts"),
     (
@@ -39,7 +39,6 @@ const STRICT: &[(&str, &str)] = &[
         "a service stops with those that it restarts with; start the target to bring it back",
     ),
     ("no-waiting", "a service starts, and its crashes count, while a service in `after` is down"),
-    ("no-deadline", "a supervisor's `shutdown` is not enforced, so its children may take longer to stop"),
     (
         "log-file",
         "create the log file and its directory yourself, with the right owner and mode, and rotate it with copytruncate",
@@ -66,6 +65,11 @@ const NOTABLE: &[(&str, &str)] = &[
     (
         "follows-links",
         "systemd opens environment files, credentials and log files as root and follows links, so keep them in directories that only root can change",
+    ),
+    ("no-deadline", "a supervisor's `shutdown` is not enforced, so its children may take longer to stop"),
+    (
+        "no-supervisor",
+        "a supervisor has no unit, so its `initial_start`, `auto_shutdown`, `restart` and `backoff` have no effect",
     ),
     ("no-parking", "no supervisor is parked, and nothing pauses for `retry_after`"),
     (
@@ -164,7 +168,7 @@ pub(super) fn find(
             }
         }
 
-        own.extend(ignored_values(layout, at).map(|what| Loss::ignored(path, what)));
+        own.extend(of_values(layout, at));
         if let NodeKind::Worker(spec) | NodeKind::Template(spec) = node.kind
             && let Some(worker) = plan.workers.get(spec.key.0 as usize)
         {
@@ -188,22 +192,24 @@ pub(super) fn find(
 }
 
 /// Returns what has no effect at a node, although other values of the same keys are rendered.
-fn ignored_values(layout: &Layout<'_>, at: NodeIndex) -> impl Iterator<Item = &'static str> {
+fn of_values(layout: &Layout<'_>, at: NodeIndex) -> Vec<Loss> {
     let node = &layout.nodes[at];
-    let follows_supervisor =
-        followers::followed(layout, at).into_iter().any(|other| !is_service(layout, other));
-
-    let mut rules = vec![("a supervisor in `restart_with`", follows_supervisor)];
-    match node.kind {
-        NodeKind::Supervisor(supervisor) => rules.extend([
-            ("`initial_start`", supervisor.initial_start == InitialStart::Fail),
-            ("a supervisor's `restart`", at != 0 && !node.has_restart_type(Restart::Permanent)),
-        ]),
-        NodeKind::Worker(worker) | NodeKind::Template(worker) => {
-            rules.push(("the rule that a failed init step stops the tree", worker.init));
-        }
+    let mut found = Vec::new();
+    if followers::followed(layout, at).into_iter().any(|other| !is_service(layout, other)) {
+        found.push(Loss::ignored(&node.path, "a supervisor in `restart_with`"));
     }
-    rules.into_iter().filter(|(_, applies)| *applies).map(|(what, _)| what)
+
+    let is_permanent = at == 0 || node.has_restart_type(Restart::Permanent);
+    match node.kind {
+        NodeKind::Supervisor(own) if own.initial_start == InitialStart::Fail || !is_permanent => {
+            found.push(Loss::named(&node.path, "no-supervisor"));
+        }
+        NodeKind::Worker(worker) if worker.init => {
+            found.push(Loss::ignored(&node.path, "the rule that a failed init step stops the tree"));
+        }
+        _ => {}
+    }
+    found
 }
 
 /// Returns the losses in the starts and restarts of a service, each with whether it applies.
