@@ -120,7 +120,7 @@ fn a_first_run_that_moves_by_days_is_reported() {
     let timer = "[Timer]\nOnBootSec=15min\nOnUnitActiveSec=1w\n";
     let (code, tree, report) = import_units(&Bed::new(), &[("a.service", ONE_SHOT), ("a.timer", timer)]);
 
-    assert!(code == 1 && report.contains("left: OnBootSec=15min: the first run"), "{report}");
+    assert!(code == 0 && report.contains("note: OnBootSec=15min: the first run"), "{report}");
     assert!(tree.contains("late = \"infinity\""), "{tree}");
 }
 
@@ -133,11 +133,9 @@ fn a_one_shot_that_remains_is_not_undone_when_it_has_finished() {
 
 #[test]
 fn an_environment_file_that_a_hook_may_write_is_reported() {
-    for (file, mark) in [("-/run/no-such.env", "left"), ("/no/such.env", "left"), ("-/no/such.env", "note")] {
-        let unit = format!("{ONE_SHOT}ExecStartPre=/bin/true\nEnvironmentFile={file}\n");
-        let (_, _, report) = import_units(&Bed::new(), &[("a.service", &unit)]);
-        assert!(report.contains(&format!("{mark}: EnvironmentFile={file}: systemd reads")), "{report}");
-    }
+    let unit = format!("{ONE_SHOT}ExecStartPre=/bin/test -r /no/such.env\nEnvironmentFile=/no/such.env\n");
+    let (code, _, report) = import_units(&Bed::new(), &[("a.service", &unit)]);
+    assert!(code == 0 && report.contains("note: EnvironmentFile=/no/such.env: systemd reads"), "{report}");
 }
 
 #[test]

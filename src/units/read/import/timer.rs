@@ -32,9 +32,6 @@ const TRIGGER_KEYS: &[&str] =
 /// The note for a service that has lost its only triggers, and must not run at an unintended time.
 pub const STARTS_MANUALLY: &str = "this service starts only with `woodward start`, because its timer or path trigger could not be converted";
 
-/// A first run that can move by more than this time counts as lost, and not only as a difference.
-const TOLERATED_SHIFT: Duration = Duration::from_secs(3600);
-
 /// The result of converting the timers of one service.
 #[derive(Default)]
 pub struct Timers {
@@ -235,12 +232,7 @@ impl Timers {
                          run the job at each start too, add a copy of it without `schedule`",
                         show(interval)
                     );
-                    let delay = values::span(&a.value).unwrap_or_default();
-                    if interval.saturating_sub(delay) > TOLERATED_SHIFT {
-                        self.left.push(Left::new(name, a, why));
-                    } else {
-                        self.notes.push(format!("{}={}: {why}", a.key, a.value));
-                    }
+                    self.notes.push(format!("{}={}: {why}", a.key, a.value));
                 }
                 None => self.left.push(Left::new(
                     name,

@@ -3,15 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::path::Path;
 
 use super::super::environment_file;
 use super::{Assignment, ServiceImporter};
 use crate::tree::describe_io_error;
 use crate::tree::service::environment_file::values_of;
-
-/// The directories that are empty after a boot.
-const VOLATILE: [&str; 4] = ["/run", "/var/run", "/tmp", "/dev/shm"];
 
 /// The environment files of one service.
 #[derive(Default)]
@@ -59,13 +55,15 @@ impl ServiceImporter<'_> {
     }
 
     fn add_environment_file(&mut self, line: &Assignment, path: &str, files: &mut EnvironmentFiles) {
+        self.report_writers(line);
+
         let is_required = !line.value.starts_with('-');
         let mut is_missing = false;
         match self.manager.read_file.map(|read| read(path)) {
             Some(Ok(bytes)) => {
                 let is_usable = self.compare_parsers(line, &bytes, files);
                 if !is_usable {
-                    return self.report_writers(line, path, false);
+                    return;
                 }
             }
             Some(Err(error)) if error.kind() == ErrorKind::NotFound => is_missing = true,
@@ -78,7 +76,6 @@ impl ServiceImporter<'_> {
         }
 
         files.entries.push(format!("-{path}"));
-        self.report_writers(line, path, is_required && is_missing);
         if is_required {
             let text = format!(
                 "the tree starts the service even if {path} is missing; under systemd the start fails"
@@ -110,24 +107,13 @@ impl ServiceImporter<'_> {
         }
     }
 
-    /// Reports that the service does not get what its own earlier commands write to a file. No unit declares
-    /// that they do, so the signs of it only choose between a note and a lost line.
-    fn report_writers(&mut self, line: &Assignment, path: &str, must_be_created: bool) {
-        let loaded = &self.unit().loaded;
-        let mut earlier =
-            [loaded.many("Service", "ExecStartPre"), loaded.many("Service", "ExecStart")].concat();
-        earlier.pop();
-        if earlier.is_empty() {
-            return;
-        }
-
-        let text = "systemd reads this file again before each command, and a tree does not; if an earlier command \
-                    such as ExecStartPre= writes it, move that command to a one-shot and name the one-shot in `after`";
-        let is_named =
-            earlier.iter().any(|it| self.expand_specifiers(&it.value).is_ok_and(|it| it.contains(path)));
-        if must_be_created || is_named || VOLATILE.iter().any(|it| Path::new(path).starts_with(it)) {
-            self.skip_line(line, text);
-        } else {
+    /// Notes that the service does not get what its own earlier commands write to a file. No unit declares
+    /// that they do, so the line does not count as lost.
+    fn report_writers(&mut self, line: &Assignment) {
+        let count = |key| self.unit().loaded.many("Service", key).len();
+        if count("ExecStartPre") + count("ExecStart") > 1 {
+            let text = "systemd reads this file again before each command, and a tree does not; if an earlier command \
+                        such as ExecStartPre= writes it, move that command to a one-shot and name the one-shot in `after`";
             self.ledger.note_line(line, text);
         }
     }
