@@ -160,6 +160,24 @@ fn values_that_are_copied_from_an_environment_file_stay_private() {
 }
 
 #[test]
+fn a_file_with_an_export_line_stays_the_source_of_its_values() {
+    let mut bed = Bed::new();
+    let file = bed.write("a.env", "export DEBUG=1\nKEY=first-secret\n");
+    let unit = format!(
+        "[Service]\nEnvironmentFile={}\nExecStart=/bin/sh -c 'echo \"<$$DEBUG$$KEY>\" >{}/seen; exec sleep 1000'\n",
+        file.display(),
+        bed.path().display()
+    );
+    let (code, tree, _) = import_units(&bed, &[("a.service", &unit)]);
+    assert!(code == 0 && !tree.contains("first-secret"), "{tree}");
+
+    bed.write("a.env", "export DEBUG=1\nKEY=rotated\n");
+    bed.run(&["t.toml"]);
+    bed.wait("the new value", |bed| bed.read("seen") == "<rotated>\n");
+    bed.stop();
+}
+
+#[test]
 fn the_format_of_a_crontab_follows_from_its_lines_or_is_named() {
     let bed = Bed::new();
     for (file, job, has_user, is_assumed) in [

@@ -18,6 +18,8 @@ pub struct EnvironmentFiles {
     pub under_systemd: BTreeMap<String, String>,
     /// The variables that a tree reads from the `entries` now.
     in_tree: BTreeMap<String, String>,
+    /// The variables that the service gets from other sources.
+    set_elsewhere: BTreeSet<String>,
 }
 
 impl EnvironmentFiles {
@@ -26,11 +28,16 @@ impl EnvironmentFiles {
         let all = self.under_systemd.clone().into_iter();
         all.filter(|(name, value)| self.in_tree.get(name) != Some(value)).collect()
     }
+
+    /// Returns the variables that a tree would read and systemd ignores, such as those after `export`.
+    pub fn surplus(&self) -> impl Iterator<Item = String> {
+        self.in_tree.keys().filter(|name| !self.under_systemd.contains_key(*name)).cloned()
+    }
 }
 
 impl ServiceImporter<'_> {
-    pub(super) fn take_environment_files(&mut self) -> EnvironmentFiles {
-        let mut files = EnvironmentFiles::default();
+    pub(super) fn take_environment_files(&mut self, set_elsewhere: BTreeSet<String>) -> EnvironmentFiles {
+        let mut files = EnvironmentFiles { set_elsewhere, ..EnvironmentFiles::default() };
         for line in self.ledger.take_all("Service", "EnvironmentFile") {
             match self.expand_specifiers(line.value.strip_prefix('-').unwrap_or(&line.value)) {
                 Ok(path) if path.contains(['*', '?', '[']) => {
@@ -49,6 +56,11 @@ impl ServiceImporter<'_> {
                 "woodward would not read {} from the environment files as systemd does, so the values were copied \
                  to `environment`; change them there, and keep the tree file private if they are secret",
                 copied.join(", ")
+            ));
+        }
+        for name in files.surplus() {
+            self.ledger.notes.push(format!(
+                "systemd ignores the line of an environment file that sets {name}, so the commands unset it"
             ));
         }
         files
@@ -87,14 +99,15 @@ impl ServiceImporter<'_> {
     }
 
     /// Adds the variables of a file. Returns false if the tree cannot use the file, because it would refuse it
-    /// or set variables that systemd ignores.
+    /// or let a line that systemd ignores override a variable.
     fn compare_parsers(&mut self, line: &Assignment, bytes: &[u8], files: &mut EnvironmentFiles) -> bool {
         let under_systemd = environment_file::parse(&String::from_utf8_lossy(bytes), self.graph.release);
-        let names: BTreeSet<String> = under_systemd.keys().cloned().collect();
         files.under_systemd.extend(under_systemd);
+        let overrides =
+            |name: &String| files.set_elsewhere.contains(name) && !files.under_systemd.contains_key(name);
 
         match values_of(bytes) {
-            Some(in_tree) if in_tree.keys().all(|name| names.contains(name)) => {
+            Some(in_tree) if !in_tree.keys().any(overrides) => {
                 files.in_tree.extend(in_tree);
                 true
             }

@@ -1,5 +1,7 @@
 //! Imports a service's commands, hooks and environment.
 
+use std::collections::BTreeSet;
+
 use super::super::UNWRITTEN;
 use super::super::command::{self, ImportedCommand, Variables};
 use super::super::{socket, timer};
@@ -32,9 +34,6 @@ impl<'s> ServiceImporter<'s> {
     /// Imports the environment. In systemd an environment file overrides `Environment=`, but in a tree it is
     /// the reverse. So if there are files, the `Environment=` values are passed to each command as defaults.
     pub(super) fn import_environment(&mut self) {
-        let from_files = self.take_environment_files();
-        let files = &from_files.entries;
-        let copied = from_files.differing();
         let passed = self.take_words("PassEnvironment");
         let mut unset = self.take_words("UnsetEnvironment");
 
@@ -49,8 +48,16 @@ impl<'s> ServiceImporter<'s> {
             pairs.retain(|(name, value)| !unset.iter().any(|u| u == name || *u == format!("{name}={value}")));
         }
 
-        let more = !files.is_empty() || !copied.is_empty() || !passed.is_empty();
         let mut inherited = if self.generated { Vec::new() } else { self.manager.environment(self.graph) };
+        let mut set_elsewhere = BTreeSet::new();
+        set_elsewhere.extend(pairs.iter().chain(&inherited).map(|(name, _)| name).chain(&passed).cloned());
+        set_elsewhere.extend(PRESET_VARIABLES.iter().map(|name| (*name).to_owned()));
+        let from_files = self.take_environment_files(set_elsewhere);
+        let files = &from_files.entries;
+        let copied = from_files.differing();
+        unset.extend(from_files.surplus());
+
+        let more = !files.is_empty() || !copied.is_empty() || !passed.is_empty();
         let is_inherited = |name: &String| inherited.iter().any(|(other, _)| other == name);
         // A variable that the unit does not assign may still be set at the start, as `NOTIFY_SOCKET` is.
         let is_set_elsewhere = |name: &String| {
