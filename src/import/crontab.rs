@@ -18,6 +18,7 @@ use super::size::Totals;
 use super::{Asked, Imported, Remark};
 use crate::plan::schedule::{Calendar, Expression, Zone};
 use crate::tree::syntax::write::{Node, id, list, string, table};
+use crate::units::read::import::stop_process_group;
 use session::Session;
 
 /// The `PATH` of a job, unless the crontab sets one.
@@ -239,9 +240,10 @@ fn convert(
         node.set("restart", string("temporary"));
         // cron leaves the daemon of a start script running.
         node.set("stop.kill", string("process"));
+        node.set("stop.command", list(stop_process_group(libc::SIGTERM)));
         note(
             "@reboot became a one-shot that runs whenever the tree starts, and the tree is starting until it exits; \
-             to supervise a daemon, run it in the foreground and remove `kind`, `restart` and `stop.kill`",
+             to supervise a daemon, run it in the foreground and remove `kind`, `restart` and the `stop` keys",
         );
     } else {
         let times = standard_times(&entry.times, &command)?;

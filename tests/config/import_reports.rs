@@ -132,6 +132,27 @@ fn a_one_shot_that_remains_is_not_undone_when_it_has_finished() {
 }
 
 #[test]
+fn a_stop_reaches_the_program_that_a_running_start_script_waits_for() {
+    for import in ["units import ./a.service", "import crontab jobs"] {
+        let mut bed = Bed::new();
+        let server =
+            "trap 'sleep 0.3; echo saved >seen; exit' TERM\necho up >seen\nwhile :; do sleep 0.1; done\n";
+        bed.write("server", server);
+        let script = bed.write("start", &format!("cd {}\nsh server\necho over\n", bed.path().display()));
+        let command = format!("/bin/sh {}\n", script.display());
+        bed.write("a.service", &format!("[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={command}"));
+        bed.write("jobs", &format!("@reboot {command}"));
+        assert_eq!(run(&bed, &format!("{import} -o t.toml")).0, 0);
+
+        bed.run(&["t.toml"]);
+        bed.wait("the server", |bed| bed.read("seen") == "up\n");
+        bed.client_ok(&["shutdown"]);
+        bed.wait_for_exit();
+        assert_eq!(bed.read("seen"), "saved\n", "{import}");
+    }
+}
+
+#[test]
 fn an_environment_file_that_a_hook_may_write_is_reported() {
     let unit = format!("{ONE_SHOT}ExecStartPre=/bin/test -r /no/such.env\nEnvironmentFile=/no/such.env\n");
     let (code, _, report) = import_units(&Bed::new(), &[("a.service", &unit)]);

@@ -362,7 +362,7 @@ fn has_key(service: &ServiceImporter<'_>, key: &str) -> bool {
 /// Returns the keys of a service that can affect its hooks.
 fn hook_context<'s>(service: &'s ServiceImporter<'_>) -> BTreeSet<&'s (String, String)> {
     let matters = |key: &str| {
-        !matches!(key, "ready.notify" | "stop.kill")
+        !matches!(key, "ready.notify" | "stop.kill" | "stop.command")
             && !NOT_FOR_HOOKS.contains(&key.split('.').next().unwrap_or(key))
     };
     service.lines.iter().filter(|(key, _)| matters(key)).collect()

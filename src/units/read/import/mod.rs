@@ -31,6 +31,7 @@ use crate::util::diagnostic::Place;
 use crate::tree::syntax::write::{self, Node, string};
 use crate::util::sort::CollectMap;
 use activation::Activation;
+pub(crate) use command::stop_process_group;
 use group::{Group, Strategy};
 use ledger::KeyLedger;
 pub(crate) use manager::Manager;

@@ -17,10 +17,10 @@ use super::super::quoting::{self, Escapes};
 use super::super::specifiers::Percent;
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
-use super::command::Variables;
+use super::command::{Variables, stop_process_group};
 use super::ledger::{INVALID, KeyLedger, no_equivalent};
 use super::{Manager, accepted, relations};
-use crate::tree::syntax::write::{string, table};
+use crate::tree::syntax::write::{list, string, table};
 use crate::util::values::durations::show;
 use crate::util::values::quantities::signal_name;
 pub use process::rlimit;
@@ -518,6 +518,12 @@ impl<'s> ServiceImporter<'s> {
     fn import_kill_mode(&mut self, service: &Service) {
         if self.remains_active(service) {
             self.set("stop.kill", "\"process\"");
+            if self.take("KillMode").is_none_or(|mode| !matches!(&*mode.value, "process" | "none")) {
+                let signal = self.take("KillSignal").and_then(|line| values::signal(&line.value));
+                // `ExecStop=` is reported as left, and systemd does not run it during a start either.
+                self.lines.retain(|(key, _)| key != "stop.command");
+                self.set("stop.command", list(stop_process_group(signal.unwrap_or(libc::SIGTERM))));
+            }
             self.ignore("KillMode", "a one-shot that has finished is not stopped");
             let text = "if this one-shot starts a daemon, the daemon runs unsupervised until woodward exits, and a stop \
                         or restart does not reach it; run such a daemon in the foreground, as a service";
