@@ -139,6 +139,19 @@ fn a_rollback_after_a_failed_fix_goes_to_the_release_on_disk() {
 }
 
 #[test]
+fn a_rollback_keeps_the_running_release_after_a_hook_has_emptied_the_output() {
+    let hook = "before_apply = ['sh', '-c', 'cd ${dir} && sh build']\n";
+    let site = Site::start(INIT, &format!("{hook}{WEB}files = ['dist', 'src']"));
+    site.commit("v2");
+    site.serves_after("apply", "v2");
+
+    site.commit("typo");
+    site.expect("apply", 1);
+    let text = site.serves_after("rollback", "v2");
+    assert!(text.contains("stays at revision 2") && text.contains("still on disk"), "{text}");
+}
+
+#[test]
 fn going_back_builds_again_after_a_restart_has_deployed() {
     let site = Site::with_build_in_the_tree();
     let restart_and_reset = |name: &str| {

@@ -45,7 +45,12 @@ impl<'a> Disk<'a> {
         };
         let recorded = refused.named();
         let changed = recorded.changed(&refused.source.file, &[]);
-        !recorded.with_other_code(&changed, &[running.as_later_release(&refused)]).is_empty()
+        let lost = recorded.with_other_code(&changed, &[running.as_later_release(&refused)]);
+
+        // A `before_apply` command may have overwritten some of the paths after they were read.
+        let release = recorded.all_changed_since(&running.named());
+        let is_partly_there = release.iter().any(|path| lost.iter().all(|it| it.root != path.root));
+        lost.iter().any(|path| !is_partly_there || recorded.is_other_checkout(path))
     }
 
     /// Returns the last revision that has served, and whose code an operator has put back.
