@@ -190,6 +190,21 @@ fn a_build_that_was_skipped_for_its_matching_output_is_named_by_the_next_apply()
 }
 
 #[test]
+fn an_apply_replaces_the_dependencies_that_a_refused_release_has_installed() {
+    let steps =
+        step("build", "cp src/other ../installed; sh build") + &step("migrate", "test ! -s src/other");
+    let site =
+        Site::start(INIT, &format!("{steps}after = ['build']\n{WEB}files = ['dist']\nafter = ['migrate']"));
+    site.sh("echo dependency >src/other; git commit -qam update");
+    site.expect("apply", 1);
+    assert_eq!(site.0.read("installed"), "dependency\n");
+
+    site.sh("git checkout -q v1");
+    site.serves_after("apply", "v1");
+    assert_eq!(site.0.read("installed"), "");
+}
+
+#[test]
 fn no_rollback_runs_a_migration() {
     let with_dump = step("migrate", "cat src/app >>../migrated; cp src/app lock");
     let plain = step("prepare", "true").replace("apply_first = true\n", "");

@@ -11,6 +11,7 @@ use crate::runtime::changes::machine::{Revision, RevisionLedger, Stage};
 use crate::runtime::changes::store::Snapshot;
 use crate::runtime::changes::{Revisions, notice};
 use crate::runtime::recovery::applied::{Applied, Source};
+use crate::tree::named_files::git::is_tracked;
 use crate::tree::named_files::{ChangedPath, LaterRelease, Recorded};
 use crate::util::report::{Code, Failure};
 use crate::util::values::shell_quote;
@@ -160,7 +161,7 @@ impl Proposal {
         if left.len() < started_with.len() {
             return Vec::new();
         }
-        left.retain(|path| !recorded.is_intact(path) && path.is_tracked() == Some(false));
+        left.retain(|path| !recorded.is_intact(path) && is_tracked(&path.root) == Some(false));
         left.into_iter().map(|path| path.root.clone()).collect()
     }
 }

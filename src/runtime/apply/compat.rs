@@ -13,6 +13,7 @@ use super::{Applier, Proposal};
 use crate::plan::WorkerPlan;
 use crate::runtime::changes::machine::{Build, Event, Revision, RevisionLedger};
 use crate::runtime::recovery::applied::Applied;
+use crate::tree::named_files::git::is_tracked;
 use crate::tree::named_files::{ChangedPath, Recorded};
 use crate::util::input;
 use crate::util::secrets::hide;
@@ -121,7 +122,12 @@ impl Proposal {
             outputs.retain(|root| run.is_some_and(|it| it.outputs.contains(&without_links(root))));
 
             if !outputs.is_empty() || self.is_from_disk && has_left_files {
-                let is_restored = is_reliable && !outputs.is_empty() && outputs.iter().all(is_as_recorded);
+                // No checkout has restored untracked output, or what the refused release has installed beside it.
+                let must_repeat = self.is_from_disk
+                    && was_refused
+                    && outputs.iter().all(|root| is_tracked(root) == Some(false));
+                let is_restored =
+                    is_reliable && !must_repeat && !outputs.is_empty() && outputs.iter().all(is_as_recorded);
                 let is_stale = !is_restored && (has_other_input || restart.is_some());
                 self.builds.insert(step, KnownBuild { outputs, is_stale, is_restored });
             }

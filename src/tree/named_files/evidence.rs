@@ -30,11 +30,6 @@ struct Restored<'r> {
 }
 
 impl ChangedPath {
-    /// Returns whether Git tracks any file at this path, if there is a readable repository.
-    pub(crate) fn is_tracked(&self) -> Option<bool> {
-        git::tracks(&self.root, &|_| true)
-    }
-
     fn has_tracked_difference(&self) -> bool {
         let names: HashSet<&Path> = self.files.iter().map(|file| file.name.as_path()).collect();
         git::tracks(&self.root, &|name| names.contains(name)) == Some(true)
@@ -108,7 +103,7 @@ impl Recorded {
         // Nothing has been taken back at this path. If the release had another change, then what it has left here
         // may be no more than a cache or a build ID.
         let is_whole_change = release.changes_only_files && restored.iter().all(|it| it.is_only_commit);
-        match path.is_tracked() {
+        match git::is_tracked(&path.root) {
             Some(true) => false,
             Some(false) => is_whole_change || path.lost().any(|file| file.now.is_none() && is_as_left(file)),
             None => is_whole_change,

@@ -83,7 +83,7 @@ impl Origin {
             return exists.then(|| quoted(&["ln", "-sfn", target, link]));
         }
 
-        if self.has_same_commit(&now)? || !git::tracks(path, &|_| true)? {
+        if self.has_same_commit(&now)? || !git::is_tracked(path)? {
             return None;
         }
         // Unlike a checkout of the commit, this stays on the branch, so the next `git pull` works.

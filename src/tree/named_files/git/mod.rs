@@ -63,6 +63,11 @@ impl Checkout {
     }
 }
 
+/// Returns whether Git tracks any file at `root`, if there is a readable repository. It blocks on the file system.
+pub(crate) fn is_tracked(root: &Path) -> Option<bool> {
+    tracks(root, &|_| true)
+}
+
 /// Returns whether Git tracks a file at `root` that `is_wanted`, which gets names relative to `root`. Returns
 /// `None` if there is no readable repository. It blocks on the file system.
 pub(super) fn tracks(root: &Path, is_wanted: &dyn Fn(&Path) -> bool) -> Option<bool> {
