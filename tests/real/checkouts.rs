@@ -114,6 +114,23 @@ fn a_cache_in_unchanged_output_does_not_block_a_rollback() {
 }
 
 #[test]
+fn a_cache_whose_entries_expire_does_not_block_a_rollback() {
+    for (change, build) in [
+        ("echo new >src/other; rm dist/page-1", ""),
+        ("echo new >src/other; mv dist/page-1 dist/page-2", "sh build"),
+        ("echo unnamed >lock", "sh build"),
+    ] {
+        let init = "git init -q; mkdir dist; touch dist/cache dist/page-1";
+        let site = Site::start(init, &format!("{WEB}files = ['dist', 'src']"));
+        site.sh(&format!("echo page >dist/cache; {change}; git commit -qam backend"));
+        site.expect("apply", 0);
+
+        site.sh(&format!("git checkout -q v1; {build}"));
+        assert!(site.serves_after("rollback", "v1").contains("going back to revision 1"), "{change}");
+    }
+}
+
+#[test]
 fn a_rollback_after_a_failed_fix_goes_to_the_release_on_disk() {
     let site = Site::with_build_in_the_tree();
     for name in ["v2", "v3"] {

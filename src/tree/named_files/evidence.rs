@@ -7,11 +7,15 @@
 //! Every function here blocks on the file system.
 
 use std::collections::HashSet;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use super::index::ChangedFile;
 use super::origin::Origin;
 use super::{ChangedPath, Recorded, git};
+use crate::safe_path;
+use crate::util::input::hang;
 use crate::util::values::encoding::{from_path, to_path};
 
 /// A revision after the target of a rollback.
@@ -103,11 +107,34 @@ impl Recorded {
         // Nothing has been taken back at this path. If the release had another change, then what it has left here
         // may be no more than a cache or a build ID.
         let is_whole_change = release.changes_only_files && restored.iter().all(|it| it.is_only_commit);
+        let has_replaced_files = path.lost().any(|file| file.now.is_none() && is_as_left(file))
+            && path.files.iter().any(|file| file.before.is_none() && is_theirs(file));
         match git::is_tracked(&path.root) {
             Some(true) => false,
-            Some(false) => is_whole_change || path.lost().any(|file| file.now.is_none() && is_as_left(file)),
+            Some(false) => (is_whole_change || has_replaced_files) && !self.is_rebuilt(path),
             None => is_whole_change,
         }
+    }
+
+    /// Returns whether a file at `path` has been written with this revision's content since the last checkout.
+    /// Checksums do not show a build whose output is the same in both releases.
+    fn is_rebuilt(&self, path: &ChangedPath) -> bool {
+        let mut intact = self.files(&path.root).unwrap_or_default();
+        for file in &path.files {
+            intact.remove(&file.name);
+        }
+
+        let found = hang::while_advancing(&path.root, move |root, steps| {
+            let Some(index) = git::Checkout::around(root).and_then(|it| it.index_metadata()) else {
+                return Ok(false);
+            };
+            Ok(intact.keys().any(|name| {
+                steps.fetch_add(1, Ordering::Relaxed);
+                safe_path::metadata(&root.join(name))
+                    .is_ok_and(|it| (it.ctime(), it.ctime_nsec()) >= (index.ctime(), index.ctime_nsec()))
+            }))
+        });
+        found.unwrap_or(false)
     }
 
     /// Returns whether a link or Git shows that a changed path has another release, which data cannot cause.

@@ -10,6 +10,7 @@ pub(crate) mod fuzz;
 mod tests;
 
 use std::ffi::OsStr;
+use std::fs::Metadata;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -42,6 +43,11 @@ impl Checkout {
             None => directory.join(".git"),
         };
         Some(Checkout { directory: directory.to_owned(), repository })
+    }
+
+    /// Returns the attributes of the index, which every checkout and reset writes.
+    pub(super) fn index_metadata(&self) -> Option<Metadata> {
+        safe_path::metadata(&self.repository.join("index")).ok()
     }
 
     /// Returns the abbreviated commit that is checked out.
