@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::proposal::{self, source_of};
-use super::skipped_steps::{note_on_skipped_step, show_as_staying};
+use super::skipped_steps::show_as_staying;
 use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
 use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
@@ -76,7 +76,7 @@ pub(in crate::runtime) struct Batch {
     /// The events to record when it takes effect.
     pub(super) notices: Vec<FactLine>,
     /// What only the client learns.
-    remarks: Vec<FactLine>,
+    pub(super) remarks: Vec<FactLine>,
     pub(super) terms: Terms,
 }
 
@@ -211,11 +211,7 @@ impl Batch {
             }
 
             let Some(current) = ledger.current() else { continue };
-            let skipped = &current.configuration.skipped_steps;
-            if !skipped.is_empty() && !proposal.changes_anything(&self.earlier, &running) {
-                self.remarks.extend(skipped.iter().map(|step| note_on_skipped_step(&tree, step)));
-                proposal.steps_of_other_release.retain(|step| !skipped.contains(step));
-            }
+            proposal.steps_of_other_release.extend_from_slice(&current.configuration.skipped_steps);
             let note = proposal.note_on_presumed_data(&files, current.origin.at);
             self.remarks.extend(note.map(|text| notice(&tree, text)));
         }

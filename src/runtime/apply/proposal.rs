@@ -51,7 +51,7 @@ pub(in crate::runtime) struct Proposal {
     pub(super) builds: BTreeMap<String, KnownBuild>,
     /// The ones that going back skips.
     pub(super) skipped_steps: Vec<String>,
-    /// The ones that have last run for a refused release, or for one that a restart has deployed.
+    /// The ones that have last run for a release that was refused, rolled back or deployed by a restart.
     pub(super) steps_of_other_release: Vec<String>,
     /// The version of the plan before any of them has run.
     pub(super) submitted_version: u64,

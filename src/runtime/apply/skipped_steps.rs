@@ -51,13 +51,17 @@ impl Applier<'_> {
             let forecast = self.preview(proposal, &batch.terms.who).await?;
             let mut skipped = skipped_by_going_back(proposal, &forecast);
             for path in forecast.paths.iter().filter(|it| it.what == What::Stay).map(|it| &it.path) {
-                if proposal.steps_of_other_release.contains(path) && !proposal.may_rebuild(path) {
+                let will_run = proposal.builds.get(path).is_some_and(|build| build.is_stale);
+                if proposal.steps_of_other_release.contains(path) && !will_run {
                     skipped.push(path.clone());
                 }
             }
 
-            let notes =
-                if batch.cause == Cause::Rollback { &mut batch.announcements } else { &mut batch.notices };
+            let notes = match batch.cause {
+                Cause::Rollback => &mut batch.announcements,
+                _ if is_going_back => &mut batch.notices,
+                _ => &mut batch.remarks,
+            };
             notes.extend(skipped.iter().map(|step| note_on_skipped_step(&proposal.source.id, step)));
             if is_going_back {
                 proposal.skipped_steps = skipped;
