@@ -227,6 +227,29 @@ fn a_rollback_passes_over_a_release_that_never_ran_steadily() {
 }
 
 #[test]
+fn status_does_not_claim_a_crash_loop_while_the_service_is_up_again() {
+    let mut bed = Bed::new();
+    bed.write("v1.sh", SLEEP);
+    bed.write("v2.sh", "until [ -e loaded ]; do sleep 0.05; done; exit 1");
+    start(
+        &mut bed,
+        "id = 't'\nvars.release = 'v1'\n[[child]]\nid = 'a'\ncommand = 'sh ${release}.sh'\n\
+         backoff = false\nlimit = { intensity = 2, period = '10m' }",
+    );
+    check(&bed, &["apply", "--var", "release=v2"], 0, &[]);
+    bed.write("loaded", "");
+    bed.wait("the service to be parked", |bed| bed.state("t/a") == "parked");
+    bed.wait("the crash loop", |bed| bed.client_ok(&["revisions"]).contains("live, in a crash loop"));
+    let status = |bed: &Bed| String::from_utf8_lossy(&bed.client(&["status"]).stdout).into_owned();
+    assert!(status(&bed).contains("not yet steady after repeated crashes"), "{}", status(&bed));
+
+    bed.write("v2.sh", SLEEP);
+    check(&bed, &["start", "t/a"], 0, &[]);
+    let text = status(&bed);
+    assert!(text.contains("revision 2 of t (live") && !text.contains("in a crash loop"), "{text}");
+}
+
+#[test]
 fn an_automatic_rollback_does_not_wait_for_the_work_of_the_failed_release() {
     let mut bed = Bed::new();
     bed.write("camera.sh", "[ $1 = 2 ] && touch exposing || rm -f exposing; exec sleep 1000");
