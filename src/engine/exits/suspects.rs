@@ -98,18 +98,21 @@ impl Engine {
         self.is_available(dependency) && self.child[dependency].failing_since().is_none()
     }
 
+    /// Returns whether a child stays down although no operator keeps it down.
+    pub(crate) fn has_exited_for_good(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        child.state == ChildStatus::Down && child.desired == DesiredState::Down && !self.is_held(child_index)
+    }
+
     /// Returns whether an indirect dependency is worth waiting for. It is not if it has exited for good, or
     /// if another instance of its pool does its work.
     pub(super) fn is_missing(&self, dependency: ChildIndex) -> bool {
         let child = &self.child[dependency];
-        let has_finished = child.state == ChildStatus::Down
-            && child.desired == DesiredState::Down
-            && !self.is_held(dependency);
         let stands_in = |other: ChildIndex| self.are_in_one_pool(dependency, other) && self.is_working(other);
         let is_in_pool = child.worker().is_some_and(|worker| worker.pool != 0);
 
         !(self.is_working(dependency)
-            || has_finished
+            || self.has_exited_for_good(dependency)
             || is_in_pool && self.children(child.node).any(stands_in))
     }
 

@@ -19,7 +19,7 @@
 
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{Msg, NodeIndex, WaitKind};
-use crate::{Engine, PathId};
+use crate::{Engine, PathId, Reason};
 use std::collections::HashSet;
 
 /// The way in which a dependency is down. An operator most needs to know about the first variants.
@@ -27,6 +27,8 @@ use std::collections::HashSet;
 pub(crate) enum Outage {
     /// It is stopped or parked.
     Stopped,
+    /// It has [done its work](Engine::has_done_its_work) without being a one-shot. This outage is not inherited.
+    Exited,
     Waiting,
     /// It is starting, stopping or in backoff.
     Changing,
@@ -82,6 +84,7 @@ impl Engine {
         upwards
             .flat_map(|at| self.edges(at, |edges| &edges.after))
             .filter_map(|&dependency| self.outage_of(dependency))
+            .filter(move |&wait| wait.outage != Outage::Exited || !self.is_inherited(child_index, wait))
     }
 
     /// Returns whether a declared dependency of the child comes from a supervisor above it.
@@ -92,6 +95,7 @@ impl Engine {
     fn outage_of(&self, dependency: ChildIndex) -> Option<Wait> {
         let child = &self.child[dependency];
         let outage = match child.state {
+            ChildStatus::Down if self.has_done_its_work(dependency) => Outage::Exited,
             ChildStatus::Down | ChildStatus::Parked => Outage::Stopped,
             ChildStatus::Waiting => Outage::Waiting,
             state if !state.is_ready_or_done() => Outage::Changing,
@@ -104,6 +108,15 @@ impl Engine {
             _ => Outage::Unhealthy,
         };
         Some(Wait { dependency, outage, cause: dependency })
+    }
+
+    /// Returns whether a service without a readiness probe has exited successfully for good. `after` has only
+    /// asked for its launch, and a group that waited for its return could not even finish its first start.
+    fn has_done_its_work(&self, dependency: ChildIndex) -> bool {
+        let child = &self.child[dependency];
+        self.has_exited_for_good(dependency)
+            && child.history.reason == Some(Reason::Normal)
+            && child.worker().is_some_and(|worker| !worker.ready.probe)
     }
 
     /// Returns why a finished one-shot will run again: it is outdated, or follows a child that is.

@@ -248,3 +248,28 @@ fn a_one_shot_that_is_due_again_has_not_finished() {
         assert_eq!(starts(&mut stage, "tune exit 0"), name);
     }
 }
+
+#[test]
+fn a_group_does_not_wait_for_a_setup_script_that_has_exited() {
+    for tree in trees("", "limit=1,600,park,60000") {
+        let mut stage = ScriptRunner::new(&tree.replace("t/bus", "t/bus restart=transient"));
+        starts(&mut stage, "boot, lock ready, bus exit 0");
+        assert_eq!(starts(&mut stage, "g/driver ready, g/homing exit 0, at 20000"), "g/homing");
+        assert_eq!(starts(&mut stage, "g/job due, g/driver exit 1"), "g/job g/driver");
+
+        starts(&mut stage, "g/driver exit 1, at 25000");
+        assert_eq!(row(&stage, "g/driver").state, State::Parked);
+    }
+}
+
+#[test]
+fn a_group_waits_for_a_transient_dependency_that_has_a_probe_or_was_terminated() {
+    for tree in trees("", "") {
+        let tree =
+            tree.replace("t/bus", "t/bus restart=transient").replace("t/lock", "t/lock restart=transient");
+        for outage in ["lock exit 0", "bus signal 15", "bus: stop, bus exit 0"] {
+            let mut stage = booted(&tree);
+            assert_eq!(starts(&mut stage, &format!("{outage}, g/driver exit 1, at 900000")), "", "{outage}");
+        }
+    }
+}
