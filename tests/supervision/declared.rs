@@ -45,10 +45,19 @@ fn a_member_that_aborts_during_a_planned_stop_waits_and_has_not_failed() {
 }
 
 #[test]
-fn an_apply_does_not_start_a_member_without_the_dependency_of_its_group() {
+fn without_the_dependency_of_its_group_an_apply_restarts_only_a_running_member() {
     let bed = Bed::up(SITE);
     bed.client_ok(&["stop", "interlock"]);
+    let driver = bed.pid("t/motion/driver");
     bed.write("tree.toml", &SITE.replace("1001", "1002"));
+    bed.client_ok(&["apply"]);
+    assert_ne!(bed.pid("t/motion/driver"), driver);
+
+    bed.client_ok(&["start", "interlock"]);
+    bed.client_ok(&["stop", "interlock"]);
+    kill(bed.pid("t/motion/driver"), libc::SIGKILL);
+    wait_for_the_wait(&bed);
+    bed.write("tree.toml", SITE);
     assert_eq!(bed.client(&["apply"]).status.code(), Some(1));
     wait_for_the_wait(&bed);
 

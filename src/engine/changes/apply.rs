@@ -74,6 +74,8 @@ pub(crate) struct PendingSwap {
     pub marked: Vec<ChildIndex>,
     /// Children that keep running during the swap and are then restarted one at a time.
     rolling: Vec<ChildIndex>,
+    /// The children that were running until the apply stopped them.
+    replaced: Vec<ChildIndex>,
     /// When the supervisor next looks for children that can start before the swap.
     pub review_at: Option<Time>,
     /// The children that it has let start.
@@ -214,6 +216,7 @@ impl Engine {
 
         // Children that an earlier part stopped, or is stopping, start with this part unless it removes them.
         let mut to_start = Vec::new();
+        let mut replaced = Vec::new();
         if let Some(swap) = waits {
             let on_its_way = |child_index: &ChildIndex| {
                 matches!(
@@ -224,6 +227,7 @@ impl Engine {
             let down = |child_index: &ChildIndex| !self.child[*child_index].state.is_live();
             to_start.extend(swap.to_start.iter().copied().filter(down));
             to_start.extend(swap.must_be_down.iter().copied().filter(on_its_way));
+            replaced = swap.replaced;
         }
         to_start.retain(|&child_index| {
             self.is_child_of(child_index, node_index) && !removed.contains(&child_index)
@@ -271,6 +275,8 @@ impl Engine {
         }
 
         to_start.extend(changed.iter().copied().chain(along.iter().map(|&(other, _)| other)));
+        replaced.retain(|&it| self.is_child_of(it, node_index) && !removed.contains(&it));
+        replaced.extend(to_start.iter().copied().filter(|&it| self.child[it].state.is_live()));
         let must_be_down: Vec<ChildIndex> = removed.into_iter().chain(to_start.iter().copied()).collect();
         let mut live: Vec<ChildIndex> = must_be_down
             .iter()
@@ -286,6 +292,7 @@ impl Engine {
             must_be_down,
             marked: Vec::new(),
             rolling,
+            replaced,
             review_at: None,
             early: Vec::new(),
         });
@@ -371,19 +378,22 @@ impl Engine {
 
     /// Replaces the supervisor's plan with the new one, and starts the new and changed children.
     pub(crate) fn swap_plans(&mut self, node_index: NodeIndex, swap: PendingSwap) {
-        let PendingSwap { part, to_start: mut again, rolling: mut rolled, early, .. } = swap;
+        let PendingSwap { part, to_start: mut again, rolling: mut rolled, mut replaced, early, .. } = swap;
         self.current_incident = part.incident;
 
         let was_listed = !self.nodes[node_index].by_dependencies();
         let unready = self.reclaim_early_starts(node_index, early);
         self.drop_removed(node_index, &part);
         again.retain(|&child_index| self.is_child_of(child_index, node_index));
+        replaced.retain(|&child_index| self.is_child_of(child_index, node_index));
         again.extend(self.install_plan(node_index, &part, Reach::AllChildren));
         again.iter().for_each(|&child_index| self.queue_trial(child_index));
 
         rolled.retain(|&child_index| self.is_child_of(child_index, node_index));
         again.extend(unready);
         self.start_under_new_plan(node_index, &again, was_listed, part.token.clone());
+        replaced.extend(&rolled);
+        self.tolerate_for_replacements(replaced, &again);
         self.begin_rolling_restart(node_index, rolled, &again, part.token);
     }
 
@@ -487,6 +497,10 @@ impl Engine {
         }
         if self.child[child_index].wanted_key != self.child[child_index].key {
             self.child[child_index].history.tries = 0;
+        }
+        // If a release that was applied during an outage has failed, its rollback must be able to start too.
+        if let Some(extensions) = &mut self.child[child_index].extensions {
+            extensions.tolerated.append(&mut extensions.started_despite);
         }
         self.child[child_index].desired = DesiredState::Up;
         self.cancel_timer(child_index);

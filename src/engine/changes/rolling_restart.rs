@@ -341,6 +341,7 @@ impl Engine {
             self.child[child_index].incident = self.current_incident;
             self.record_fact(child_index, What::ByApply { what: ByApply::Restarted });
             self.child[child_index].history.count_restart();
+            self.tolerate_lasting_outages(child_index);
             if self.nodes[node_index].by_dependencies() {
                 self.restart_group_by_dependencies(node_index, child_index, &[child_index], true);
             } else {

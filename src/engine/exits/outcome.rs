@@ -26,7 +26,7 @@ impl Engine {
     pub(crate) fn begin_start(&mut self, child_index: ChildIndex) {
         self.cancel_timer(child_index);
         if let Some(extensions) = &mut self.child[child_index].extensions {
-            extensions.tolerated.clear();
+            extensions.started_despite = std::mem::take(&mut extensions.tolerated);
         }
         if self.child[child_index].is_supervisor() {
             self.tolerate_outages(child_index);

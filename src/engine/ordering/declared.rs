@@ -10,6 +10,7 @@
 //! | is not the scheduled run of a job | health checks |
 //! | brings back a [follower](super::followers) | other siblings that stay down |
 //! | belongs to the start of a supervisor or to a restart group | the outages that it [tolerates](Engine::tolerate_outages) |
+//! | replaces a running child in an apply | inherited dependencies that are not on their way up |
 //!
 //! The check of a dependency may pass only while its clients run, as that of a queue does. So it keeps a service
 //! down only after a failure that is charged to it, which `exits/waits.rs` decides.
@@ -173,7 +174,43 @@ impl Engine {
     /// Lets the next start of a child go ahead despite the present outages of its inherited dependencies,
     /// because it completes a start that has already passed over them. A later outage holds it back.
     pub(crate) fn tolerate_outages(&mut self, child_index: ChildIndex) {
-        let waits = self.declared_outages(child_index).filter(|wait| !wait.outage.awaits_check());
+        self.tolerate(child_index, |_, wait| !wait.outage.awaits_check());
+    }
+
+    /// Lets an apply replace a child that has been running without an inherited dependency. The child still
+    /// waits for a dependency that is on its way up, which the same apply may have restarted.
+    pub(crate) fn tolerate_lasting_outages(&mut self, child_index: ChildIndex) {
+        self.tolerate(child_index, |engine, wait| {
+            engine.child[wait.cause].state.is_pending()
+                || engine.awaits_provider(wait.cause)
+                || engine.stays_down_without(wait.cause, None)
+        });
+    }
+
+    /// Tolerates lasting outages for the running children that an apply has `replaced`, and for those of its
+    /// other `starts` that they have to wait for, such as a migration.
+    pub(crate) fn tolerate_for_replacements(&mut self, replaced: Vec<ChildIndex>, starts: &[ChildIndex]) {
+        let Some(last) = replaced.iter().map(|&it| self.child[it].seq).max() else { return };
+        let mut unvisited: HashSet<ChildIndex> = starts.iter().chain(&replaced).copied().collect();
+        let is_earlier_step = |&it: &ChildIndex| {
+            !self.node_of(it).by_dependencies() && self.child[it].summary.step && self.child[it].seq < last
+        };
+
+        let mut open = replaced;
+        open.extend(starts.iter().copied().filter(is_earlier_step));
+        while let Some(at) = open.pop() {
+            if !unvisited.remove(&at) {
+                continue;
+            }
+            open.extend(self.edges(at, |edges| &edges.after));
+            if self.child[at].state == ChildStatus::Waiting {
+                self.tolerate_lasting_outages(at);
+            }
+        }
+    }
+
+    fn tolerate(&mut self, child_index: ChildIndex, is_tolerated: fn(&Engine, Wait) -> bool) {
+        let waits = self.declared_outages(child_index).filter(|&wait| is_tolerated(self, wait));
         let causes = waits.map(|wait| &self.child[wait.cause]);
         let outages: Vec<_> = causes.map(|cause| (cause.path, cause.last_worked(self.now))).collect();
 

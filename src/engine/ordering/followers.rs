@@ -237,7 +237,7 @@ impl Engine {
         }
     }
 
-    fn awaits_provider(&self, child_index: ChildIndex) -> bool {
+    pub(super) fn awaits_provider(&self, child_index: ChildIndex) -> bool {
         matches!(self.child[child_index].state, ChildStatus::Starting | ChildStatus::Up { ready: false })
             && self.is_external(child_index)
     }

@@ -207,6 +207,8 @@ pub(crate) struct Extensions {
     pub is_held_back: bool,
     /// The dependencies that the next start does not wait for, each with the time at which its outage began.
     pub tolerated: Vec<(PathId, Time)>,
+    /// The outages that the latest start has tolerated.
+    pub started_despite: Vec<(PathId, Time)>,
     /// The generation that had long run without the dependency to which its failure is charged.
     pub independent: Option<Gen>,
     /// A failure since the last start has been charged to a dependency.

@@ -273,3 +273,49 @@ fn a_group_waits_for_a_transient_dependency_that_has_a_probe_or_was_terminated()
         }
     }
 }
+
+#[test]
+fn an_apply_during_an_outage_replaces_only_the_members_that_were_running() {
+    for tree in trees("", "") {
+        for (before, steps, expected) in [
+            (STOP, "apply of new, g/driver exit 0, g/driver ready, g/driver exit 1", "g/driver"),
+            (STOP, "apply of new, apply of old, g/driver exit 0", "g/driver"),
+            (STOP, "apply of new, g/driver exit 0, g/driver exit 1, apply of old", "g/driver g/driver"),
+            (STOP, "g/driver exit 1, apply of new", ""),
+            ("lock exit 1", "apply of new, g/driver exit 0", ""),
+        ] {
+            let mut stage = booted(&tree);
+            stage.add_plan("old", &tree);
+            stage.add_plan("new", &tree.replace("driver probe", "driver probe key=1"));
+            starts(&mut stage, before);
+            assert_eq!(starts(&mut stage, &format!("{steps}, at 900000")), expected, "{steps} in\n{tree}");
+        }
+    }
+}
+
+#[test]
+fn an_apply_during_an_outage_runs_the_migration_that_running_members_need() {
+    for (order, after) in [("", ""), ("order=dependencies", "after=migrate")] {
+        for (pool, steps) in [
+            ("", "g/b exit 0, g/a exit 0, g/migrate exit 0"),
+            ("pool=1", "g/migrate exit 0, g/a exit 0, at 40000, g/b exit 0"),
+        ] {
+            let tree = |key: &str| {
+                format!(
+                    "supervisor t order=dependencies {RULES}
+                     worker t/lock
+                     supervisor t/g after=lock {order} {RULES}
+                     worker t/g/migrate oneshot restart=transient {key}
+                     worker t/g/a {after} {pool} {key}
+                     worker t/g/b {after} {pool} {key}"
+                )
+            };
+            let mut stage = ScriptRunner::new(&tree(""));
+            stage.add_plan("new", &tree("key=1"));
+            starts(&mut stage, &format!("boot, g/migrate exit 0, at 20000, {STOP}"));
+
+            let started = starts(&mut stage, &format!("apply of new, {steps}"));
+            assert_eq!(started, "g/migrate g/a g/b", "{order} {pool}");
+        }
+    }
+}
