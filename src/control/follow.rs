@@ -6,6 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,7 +23,7 @@ use super::message::{Dropped, Problem};
 use super::params::Params;
 use super::rpc::logs::{Cursor, NOT_A_FILE, POLL_INTERVAL};
 pub(crate) use super::server::json_lines_response;
-use super::server::{Response, ServerState, State, json, resolve_recorded};
+use super::server::{Response, ServerState, State, json, raw_json, resolve_recorded};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
 use crate::record::events::history_tail;
@@ -31,7 +32,6 @@ use crate::record::output::stores::StoredFile;
 use crate::record::{Line, Record};
 use crate::util::input::hang;
 use crate::util::report::Code;
-use crate::util::sort::StableSort;
 use crate::util::task::{spawn, spawn_blocking};
 
 /// The size in bytes at which a batch is sent.
@@ -67,19 +67,23 @@ pub(super) async fn events<H: DaemonApi>(
     let last = facts.last().map(|fact| fact.seq);
 
     let completed = match (since, server.daemon.handle()) {
-        (Some(since), Ok(runtime)) => add_from_history(&mut facts, runtime.record(), &top, since, n).await,
-        _ => Ok(()),
+        (Some(since), Ok(runtime)) => merge_with_history(&facts, runtime.record(), &top, since, n).await,
+        _ => Ok(Batch::of(&facts)),
+    };
+    let (lines, error) = match completed {
+        Ok(lines) => (lines, None),
+        Err(error) => (Batch::of(&facts), Some(error)),
     };
 
     let mut response = if follow {
         let wanted =
             move |fact: &FactLine| is_within(&fact.path, &top) && last.is_none_or(|last| fact.seq > last);
-        stream(facts, receiver, wanted, server.dropped)
+        stream(lines, receiver, wanted, server.dropped)
     } else {
-        json(StatusCode::OK, &without_arcs(&facts))
+        lines.into_array()
     };
     // An error response would withhold the recent and the new events just when a disk fails.
-    if let Err(error) = completed
+    if let Some(error) = error
         && let Ok(reason) = HeaderValue::try_from(format!("cannot read the history: {}", error.kind()))
     {
         response.headers_mut().insert(INCOMPLETE, reason);
@@ -87,49 +91,69 @@ pub(super) async fn events<H: DaemonApi>(
     Ok(response)
 }
 
-/// Adds the events about `top` from `since` on that are not in memory, because they were evicted or belong to an
-/// earlier run. It keeps the last `n` events, and reads the history only if some of those can be missing.
-async fn add_from_history(
-    facts: &mut Vec<Arc<FactLine>>,
+/// Returns `facts` with the events about `top` from `since` on that were evicted or belong to an earlier run.
+/// It keeps the last `n` events, and reads the history only if some of those can be missing.
+async fn merge_with_history(
+    facts: &[Arc<FactLine>],
     record: &Record,
     top: &str,
     since: u64,
     n: usize,
-) -> io::Result<()> {
-    let Some(directory) = record.history_directory() else { return Ok(()) };
+) -> io::Result<Batch> {
+    let Some(directory) = record.history_directory() else { return Ok(Batch::of(facts)) };
     let (complete_at, complete_seq) =
         record.complete_from().map_or((clock::wall(), 0), |fact| (fact.at, fact.seq));
     let complete = facts.iter().filter(|fact| fact.seq >= complete_seq).count();
     if since > complete_at || complete >= n {
-        return Ok(());
+        return Ok(Batch::of(facts));
     }
 
     // The times in `facts` may have been corrected, whereas the history has them as they were recorded.
     let in_memory: HashSet<(u64, u64)> = record.facts(top).iter().map(|fact| (fact.at, fact.seq)).collect();
-    let top = top.to_owned();
-    let is_missing = move |fact: &FactLine| {
-        let key = (fact.at, fact.seq);
-        fact.at >= since
-            && key < (complete_at, complete_seq)
-            && is_within(&fact.path, &top)
-            && !in_memory.contains(&key)
-    };
-    let reading = spawn_blocking(move || -> io::Result<Vec<Arc<FactLine>>> {
-        let mut count = complete;
-        let stored = history_tail::read_back_to(Some(&directory), None, &mut |fact| {
-            count += usize::from(is_missing(fact));
-            count == n || fact.at < since
+    let (mut facts, top) = (facts.to_vec(), top.to_owned());
+    let reading = spawn_blocking(move || -> io::Result<Batch> {
+        let mut lines = NewestFirst { reversed: Batch::default(), room: n };
+
+        history_tail::visit_back_to(&directory, &top, since, &mut |stored| {
+            let key = (stored.at, stored.seq);
+            if key < (complete_at, complete_seq) && !in_memory.contains(&key) {
+                while let Some(newer) = facts.pop_if(|it| it.seq >= complete_seq || (it.at, it.seq) > key) {
+                    lines.push(&newer);
+                }
+                lines.push(stored);
+            }
+            if lines.room == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        Ok(stored.into_iter().filter(is_missing).map(Arc::new).collect())
+
+        facts.iter().rev().for_each(|fact| lines.push(fact));
+        Ok(lines.into_batch())
     });
     let joined = tokio::time::timeout(HISTORY_TIMEOUT, reading).await.map_err(|_| hang::timed_out())?;
-    let mut earlier = joined.map_err(io::Error::other)??;
+    joined.map_err(io::Error::other)?
+}
 
-    earlier.extend(facts.drain(..facts.len() - complete));
-    earlier.stable_sort_by_key(|fact| (fact.at, fact.seq));
-    facts.splice(..0, earlier);
-    facts.drain(..facts.len().saturating_sub(n));
-    Ok(())
+/// Builds a batch from its last event to its first. Decoded events would take several times as much memory.
+struct NewestFirst {
+    /// The bytes of the batch in reverse order.
+    reversed: Batch,
+    /// How many more events are wanted.
+    room: usize,
+}
+
+impl NewestFirst {
+    fn push(&mut self, fact: &FactLine) {
+        if self.room > 0 {
+            self.room -= 1;
+            let start = self.reversed.0.len();
+            self.reversed.push(fact);
+            self.reversed.0[start..].reverse();
+        }
+    }
+
+    fn into_batch(mut self) -> Batch {
+        self.reversed.0.reverse();
+        self.reversed
+    }
 }
 
 /// `GET /v1/logs?path=A,B&n=&follow=&file=`. The default for `n` is 10.
@@ -159,7 +183,7 @@ pub(super) async fn logs<H: DaemonApi>(
     let receiver = record.follow_lines();
     let lines = record.lines(&tops, n);
     if !follow {
-        return Ok(json(StatusCode::OK, &without_arcs(&lines)));
+        return Ok(Batch::of(&lines).into_array());
     }
     let of = |line: &Line| (line.path.clone(), line.stream.clone());
     let shown: HashMap<(String, Option<String>), Arc<Line>> =
@@ -168,7 +192,7 @@ pub(super) async fn logs<H: DaemonApi>(
         tops.iter().any(|top| is_within(&line.path, top))
             && shown.get(&of(line)).is_none_or(|last| comes_after(line, last))
     };
-    Ok(stream(lines, receiver, wanted, server.dropped))
+    Ok(stream(Batch::of(&lines), receiver, wanted, server.dropped))
 }
 
 /// Returns a response of JSON strings: the last `length` bytes of a log file and, if it `follows`, everything
@@ -223,27 +247,18 @@ pub(crate) fn comes_after(line: &Line, last: &Line) -> bool {
     line.generation > last.generation || line.seq > last.seq || has_ended && line.text.starts_with(&last.text)
 }
 
-/// Dereferences the `Arc`s, so that the items can be serialized.
-fn without_arcs<T>(items: &[Arc<T>]) -> Vec<&T> {
-    items.iter().map(|item| &**item).collect()
-}
-
 /// Returns a response of JSON lines: the items in `first`, followed by the received items that `wanted`
 /// accepts.
 fn stream<T: Serialize + Send + Sync + 'static>(
-    first: Vec<Arc<T>>,
+    mut first: Batch,
     receiver: broadcast::Receiver<Arc<T>>,
     wanted: impl Fn(&T) -> bool + Send + 'static,
     dropped: Arc<AtomicU64>,
 ) -> Response {
     let (sender, body) = json_lines_response();
     spawn(async move {
-        let mut batch = Batch::default();
-        for item in &first {
-            batch.push(&**item);
-        }
         // Send the first batch even if it is empty, so that the follower knows that it is connected.
-        if sender.send(batch.take()).await.is_ok() {
+        if sender.send(first.take()).await.is_ok() {
             forward_batches(receiver, wanted, &sender, &dropped).await;
         }
     });
@@ -300,6 +315,22 @@ async fn forward_batches<T: Serialize>(
 struct Batch(Vec<u8>);
 
 impl Batch {
+    fn of<T: Serialize>(items: &[Arc<T>]) -> Batch {
+        let mut batch = Batch::default();
+        items.iter().for_each(|item| batch.push(&**item));
+        batch
+    }
+
+    /// Returns a response that has the lines as one JSON array.
+    fn into_array(self) -> Response {
+        let Batch(mut text) = self;
+        text.pop();
+        text.iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b',');
+        text.insert(0, b'[');
+        text.push(b']');
+        raw_json(StatusCode::OK, text)
+    }
+
     fn push<T: Serialize + ?Sized>(&mut self, item: &T) {
         let length = self.0.len();
         match serde_json::to_writer(&mut self.0, item) {

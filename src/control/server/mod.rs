@@ -37,7 +37,7 @@ use access::Access;
 pub(super) use access::Peer;
 pub(super) use queries::{resolve_one, resolve_one_or_all, resolve_recorded};
 pub(crate) use response::json_lines_response;
-pub(super) use response::{Response, internal_error, json, problem_response};
+pub(super) use response::{Response, internal_error, json, problem_response, raw_json};
 #[cfg(feature = "full")]
 pub use router::serve;
 

@@ -38,7 +38,7 @@ pub(in crate::control) fn json<T: Serialize + ?Sized>(status: StatusCode, body: 
 }
 
 /// Like [`json`], for a body that is already serialized.
-pub(super) fn raw_json(status: StatusCode, mut text: Vec<u8>) -> Response {
+pub(in crate::control) fn raw_json(status: StatusCode, mut text: Vec<u8>) -> Response {
     text.push(b'\n');
     response(status, "application/json", Body::from(text))
 }

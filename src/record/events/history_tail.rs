@@ -12,6 +12,7 @@ use memchr::memmem::Finder;
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::{history, recent};
+use crate::record::format::is_within;
 
 pub(in crate::record) const BLOCK_SIZE: u64 = 64 << 10;
 
@@ -39,6 +40,33 @@ pub(crate) fn read_back_to(
     }
     facts.reverse();
     Ok(facts)
+}
+
+/// Calls `each` with the events of a history about `top` from the time `since` on, newest first, until it returns
+/// `Break`.
+pub(crate) fn visit_back_to(
+    directory: &Path,
+    top: &str,
+    since: u64,
+    each: &mut dyn FnMut(&FactLine) -> ControlFlow<()>,
+) -> io::Result<()> {
+    // Searching for the path is much faster than decoding the event.
+    let quoted = serde_json::to_string(top)?;
+    let path = Finder::new(quoted.trim_matches('"'));
+
+    let mut visit = |mark: Mark, json: &[u8]| {
+        if mark.at < since {
+            return ControlFlow::Break(());
+        }
+        if path.find(json).is_some()
+            && let Ok(fact) = serde_json::from_slice::<FactLine>(json)
+            && is_within(&fact.path, top)
+        {
+            return each(&fact);
+        }
+        ControlFlow::Continue(())
+    };
+    backwards(&open(Some(directory))?, &mut visit).map(drop)
 }
 
 /// Returns the last event of one of `kinds` for each of `paths`. Each path comes with the time back to which

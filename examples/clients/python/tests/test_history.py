@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import time
+import zlib
 from datetime import datetime, timezone
+from pathlib import Path
 
 import pytest
 
@@ -35,3 +38,25 @@ def test_since_includes_evicted_events_or_warns() -> None:
         for follow in (False, True):
             with pytest.warns(RuntimeWarning, match="cannot read the history"), site.events(since=EPOCH, follow=follow) as events:
                 assert next(events) == in_memory[0]
+
+
+def test_a_long_history_is_not_decoded_into_memory() -> None:
+    with Tree(SITE) as site:
+        deadline = time.monotonic() + site.within
+        while not (history := next(site.directory.rglob("history.jsonl"), None)):
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
+
+        with history.with_suffix(".jsonl.1").open("w") as rotated:
+            for n in range(1, 40_000):
+                path = "site/mount" if n == 1 else "site/job"
+                event = {"seq": n, "at": n, "incident": n, "path": path, "generation": n, "kind": "started", "text": ""}
+                text = json.dumps({**event, "fields": {"pid": n}}, separators=(",", ":"))
+                print(f'{{"crc":"{zlib.crc32(text.encode()):08x}","fact":{text}}}', file=rotated)
+
+        def peak_kilobytes() -> int:
+            return int(Path(f"/proc/{site.daemons()[0].pid}/status").read_text().split("VmHWM:")[1].split()[0])
+
+        before = peak_kilobytes()
+        assert next(site.events("mount", since=EPOCH)).at.year == EPOCH.year
+        assert peak_kilobytes() - before < 10_000
