@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import signal
 import socket
@@ -12,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import woodward
-from woodward import _places, client
+from woodward import _places, client, service
 from woodward.testing import TreeFactory
 
 # Each line of input ends the block of one worker.
@@ -66,6 +67,20 @@ def test_a_pool_is_busy_until_its_last_worker_is_done(tmp_path: Path, method: st
                     assert [manager.recv(100) for _ in messages] == messages
                 with pytest.raises(BlockingIOError):
                     manager.recv(100)
+
+
+def test_a_service_can_lock_its_own_busy_file(tmp_path: Path) -> None:
+    file = tmp_path / "backup.lock"
+    with service.busy(file), file.open() as own:
+        fcntl.flock(own, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    with file.open("w") as own:
+        fcntl.flock(own, fcntl.LOCK_EX)
+        with service.busy(file):
+            assert file.exists()
+    assert list(tmp_path.iterdir()) == []
+
+    with pytest.raises(FileNotFoundError), service.busy(tmp_path / "missing/busy"):
+        pass
 
 
 def test_a_frozen_daemon_is_not_taken_to_be_up(woodward_tree: TreeFactory, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -55,6 +55,8 @@ class Busy(AbstractContextManager[bool]):
     def __init__(self, file: Path | None, notify: Callable[[bool], bool]) -> None:
         self._file = file
         self._notify = notify
+        # The service may have its own lock on the busy file.
+        self._lock_file = None if file is None else file.with_name(f".{file.name}.woodward-lock")
 
     def __enter__(self) -> bool:
         with _mutex:
@@ -85,33 +87,37 @@ class Busy(AbstractContextManager[bool]):
                 del _blocks[self._file]
 
     def _begin(self, blocks: _Blocks) -> bool:
-        while True:
-            if self._file is not None:
-                self._file.touch()
-            if blocks.count > 1 or self._lock(blocks, fcntl.LOCK_SH):
-                return self._file is not None or self._notify(True)
+        while blocks.count == 1 and not self._lock(blocks, fcntl.LOCK_SH):
+            pass
+        if self._file is None:
+            return self._notify(True)
+        self._file.touch()
+        return True
 
     def _end(self, blocks: _Blocks) -> None:
         if not self._lock(blocks, fcntl.LOCK_EX | fcntl.LOCK_NB):
             return
-        if self._file is None:
+        if self._file is None or self._lock_file is None:
             self._notify(False)
-        else:
-            self._file.unlink(missing_ok=True)
+            return
+        self._file.unlink(missing_ok=True)
+        with suppress(OSError):
+            self._lock_file.unlink()
 
     def _lock(self, blocks: _Blocks, operation: int) -> bool:
-        """Replaces the lock of this process. Returns false if another process is busy, or has just removed the file."""
+        """Replaces the lock of this process. Returns false if another process is busy, or has just removed the lock file."""
         blocks.unlock()
         # Each service has its own session. This directory needs no writable disk and no cleanup, and other users cannot lock it.
-        path = self._file or f"/proc/{os.getsid(0)}/fd"
+        path = self._lock_file or f"/proc/{os.getsid(0)}/fd"
+        flags = os.O_RDONLY if self._file is None else os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
         try:
-            blocks.descriptor = os.open(path, os.O_RDONLY)
+            blocks.descriptor = os.open(path, flags, 0o666)
             fcntl.flock(blocks.descriptor, operation)
             return self._file is None or os.path.samestat(os.fstat(blocks.descriptor), os.stat(path))
         except BlockingIOError:
             return False
         except FileNotFoundError:
-            return self._file is None
+            return blocks.descriptor is None
         except OSError:
             # Without a lock, only the blocks of this process count.
             return True
