@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -96,11 +97,12 @@ def test_a_frozen_daemon_is_not_taken_to_be_up(woodward_tree: TreeFactory, monke
     os.kill(keeper, signal.SIGSTOP)
     os.kill(frozen, signal.SIGSTOP)
     try:
-        with pytest.warns(RuntimeWarning, match="no response"):
-            assert host.is_up("dome")
+        # Both calls wait for the whole timeout, so that a slow daemon is not taken for the frozen one.
+        with pytest.warns(RuntimeWarning, match="no response"), ThreadPoolExecutor() as pool:
+            assert list(pool.map(host.is_up, ["dome", None])) == [True, False]
 
         monkeypatch.setattr(client, "_RESPONSE_TIMEOUT", 0.5)
-        for call in (host.is_up, host.apply, host.rollback, host.shutdown):
+        for call in (host.apply, host.rollback, host.shutdown):
             with pytest.raises(woodward.Error, match="no response"):
                 call()
     finally:

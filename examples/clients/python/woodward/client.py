@@ -54,7 +54,7 @@ class Client:
         return run(self._core.status(path))
 
     def is_up(self, path: str | None = None) -> bool:
-        """Returns whether everything is up or done. Without a path, it raises `Error` if any daemon does not respond."""
+        """Returns whether everything is up or done. If one of several daemons does not respond, it is not."""
         return run(self._core.is_up(path))
 
     def why(self, path: str) -> Why:
@@ -206,7 +206,7 @@ class AsyncClient:
         return await self._core.status(path)
 
     async def is_up(self, path: str | None = None) -> bool:
-        """Returns whether everything is up or done. Without a path, it raises `Error` if any daemon does not respond."""
+        """Returns whether everything is up or done. If one of several daemons does not respond, it is not."""
         return await self._core.is_up(path)
 
     async def why(self, path: str) -> Why:
@@ -488,9 +488,18 @@ class _Core:
 
     async def _living(self, needs_all: bool = False) -> list[tuple[str, Daemon]]:
         """Returns the daemons that respond. There is at least one. With `needs_all`, a hung daemon is an error."""
+        living, silent = await self._discover()
+        if silent and needs_all:
+            raise silent[0]
+        for skipped in silent:
+            warnings.warn(f"skipping a daemon: {skipped.error}", RuntimeWarning, stacklevel=1)
+        return living
+
+    async def _discover(self) -> tuple[list[tuple[str, Daemon]], list[Error]]:
+        """Returns the daemons that respond, and the errors of those that hang. Fails if no daemon responds."""
         named = self._socket or _places.named()
         if named is not None:
-            return [(named, read(Daemon, await self._get(named, "/v1")))]
+            return [(named, read(Daemon, await self._get(named, "/v1")))], []
         living, others = [], []
         silent: list[Error] = []
         for socket in _places.sockets():
@@ -506,17 +515,15 @@ class _Core:
                     others.append(socket)
                 else:
                     silent.append(error)
-        if silent and (needs_all or not living):
+        if silent and not living:
             raise silent[0]
-        for skipped in silent:
-            warnings.warn(f"skipping a daemon: {skipped.error}", RuntimeWarning, stacklevel=1)
         if not living:
             looked = ", ".join(map(str, _places.searched()))
             hint = "start one with woodward run FILE"
             if others:
                 hint = f"{others[0]} belongs to another user; connect as that user or as root"
             raise NoDaemon(f"cannot reach a daemon: no woodward runs here (looked in {looked})", hint, 69)
-        return living
+        return living, silent
 
     async def _sockets(self, needs_all: bool = False) -> list[str]:
         named = self._socket or _places.named()
@@ -557,11 +564,11 @@ class _Core:
         sockets = await self._sockets(needs_all=tree is None)
         return sockets[0] if len(sockets) == 1 else (await self._daemon_of(tree))[0]
 
-    async def _all(self, path: str | None, needs_all: bool = False) -> list[tuple[str, str | None]]:
+    async def _all(self, path: str | None) -> list[tuple[str, str | None]]:
         """Returns the daemons to query about a path, or about everything."""
         if path is not None:
             return [await self._where(path)]
-        return [(socket, None) for socket in await self._sockets(needs_all)]
+        return [(socket, None) for socket in await self._sockets()]
 
     async def daemons(self) -> list[Daemon]:
         return [daemon for _, daemon in await self._living()]
@@ -574,8 +581,13 @@ class _Core:
         return rows
 
     async def is_up(self, path: str | None) -> bool:
-        answers = [await self._get(socket, "/v1/up", path=full) for socket, full in await self._all(path, needs_all=True)]
-        return all(answer["up"] for answer in answers)
+        if path is not None:
+            socket, full = await self._where(path)
+            return bool((await self._get(socket, "/v1/up", path=full))["up"])
+
+        living, silent = await self._discover()
+        answers = [await self._get(socket, "/v1/up") for socket, _ in living]
+        return not silent and all(answer["up"] for answer in answers)
 
     async def why(self, path: str) -> Why:
         socket, full = await self._where(path)
