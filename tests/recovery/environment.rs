@@ -78,11 +78,17 @@ fn a_new_keeper_has_the_variables_that_an_apply_has_referred_to() {
 fn a_variable_is_not_recovered_from_the_service_of_another_user_as_root() {
     let mut bed = Bed::up_with(&format!("{SERVICE}user = 'nobody'\nworking_directory = '/'"), "X_MODE", "1");
     replace_keeper(&mut bed, &[("X_MODE", "2")]);
+    bed.wait("the warning", |bed| {
+        bed.output().lines().any(|it| it.contains("other values") && it.contains("X_MODE"))
+    });
     assert_eq!(next_variables(&bed), "X_MODE=2");
 
     replace_keeper(&mut bed, &[]);
     bed.wait("the warning", |bed| bed.output().contains("of the previous woodward: X_MODE"));
     assert_eq!(next_variables(&bed), "");
+
+    replace_keeper(&mut bed, &[("X_MODE", "1")]);
+    assert_eq!(next_variables(&bed), "X_MODE=1");
     bed.stop();
 }
 

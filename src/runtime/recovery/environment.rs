@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::os::{environment_of, own_environment};
 use crate::plan::{Passes, Sandbox, WorkerPlan};
-use crate::tree::is_private_variable;
+use crate::tree::{is_login_variable, is_private_variable, is_session_variable};
 use crate::util::sort::CollectMap;
 
 type Variables = BTreeMap<String, String>;
@@ -45,7 +45,10 @@ pub(crate) struct Unrecovered {
 #[derive(Default)]
 struct Observed {
     all: BTreeSet<String>,
-    /// The values that no wrapper script can have changed.
+    /// The values of the services that run as woodward's own user. A process can rewrite its environment, and
+    /// must not choose that of a more privileged one.
+    trusted: BTreeSet<String>,
+    /// The trusted values that no wrapper script can have changed.
     original: BTreeSet<String>,
 }
 
@@ -103,33 +106,33 @@ impl RunEnvironment {
 
         for (pid, plan) in services.iter().filter(|(_, plan)| inherits_everything(plan)) {
             let mut variables = environment_of(*pid);
-            // A process can rewrite its environment, and must not choose that of a more privileged one.
-            if !runs_as_this_user(*pid) {
-                continue;
-            }
+            let is_trusted = runs_as_this_user(*pid);
+            variables.retain(|name, _| is_trusted || !is_login_variable(name) && !is_session_variable(name));
             for (overridden, _) in plan.environment.iter() {
                 variables.remove(overridden);
             }
 
-            let is_original = has_original_environment(*pid, plan);
+            let is_original = is_trusted && has_original_environment(*pid, plan);
             for (name, observed) in &mut candidates {
                 let Some(value) = variables.remove(name.as_str()) else { continue };
                 if is_original {
                     observed.original.insert(value.clone());
+                }
+                if is_trusted {
+                    observed.trusted.insert(value.clone());
                 }
                 observed.all.insert(value);
             }
         }
 
         let mut unrecovered = Unrecovered::default();
-        for (name, Observed { all, original }) in candidates {
-            if let Some(value) = agreed(&original).or(keeper.get(&name)).or(agreed(&all)) {
+        for (name, Observed { all, trusted, original }) in candidates {
+            if let Some(value) = agreed(&original).or(keeper.get(&name)).or(agreed(&trusted)) {
                 if !all.is_empty() && !all.contains(value) && !SET_BY_SHELLS.contains(&name.as_str()) {
                     unrecovered.changed.push(name.clone());
                 }
                 self.unstored.insert(name, value.clone());
-            } else if let Some(inherited) = &mut self.inherited {
-                inherited.remove(&name);
+            } else {
                 unrecovered.lost.push(name);
             }
         }
