@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Seek, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use crate::adoption::ProcStat;
@@ -18,6 +18,8 @@ pub(crate) fn lock(state: &Path) -> io::Result<Result<std::fs::File, i32>> {
     if let Some(pid) = lock_or_find_holder(&mut file, libc::LOCK_EX)? {
         return Ok(Err(pid));
     }
+    // Like any PID file, it is for everyone who can enter its directory. A file system without modes will do.
+    let _ = file.set_permissions(std::fs::Permissions::from_mode(0o644));
     file.set_len(0)?;
     file.rewind()?;
     writeln!(file, "{}", std::process::id())?;

@@ -170,4 +170,5 @@ fn the_modes_of_the_state_and_of_cgroups_do_not_depend_on_the_umask_as_root() {
         modes
     });
     assert_eq!(modes[0], modes[1]);
+    assert_eq!(modes[0][0] & 0o777, 0o644, "a monitor can read the PID file");
 }
