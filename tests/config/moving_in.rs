@@ -1,6 +1,9 @@
 //! Tests that `woodward import supervisord`, `procfile` and `compose` produce trees that run.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
+
+use nix::sys::resource::{Resource, setrlimit};
 
 use crate::support::bed::{Bed, write_program};
 
@@ -252,14 +255,20 @@ fn limits_that_supervisord_raises_are_never_lowered() {
             "site.conf",
             &format!("[supervisord]\nminfds={least}\nminprocs=200\n[program:a]\ncommand=sleep 1000\n"),
         );
-        let (code, output) = import(&bed, &["supervisord", "site.conf", "-o", "site.toml", "--force"]);
-        assert_eq!(code, 0, "{output}");
+        let mut command = bed.command();
+        command.args(["import", "supervisord", "site.conf", "-o", "site.toml", "--force"]);
+        // SAFETY: setrlimit(2) is safe between fork and exec.
+        unsafe { command.pre_exec(|| Ok(setrlimit(Resource::RLIMIT_NOFILE, 1500, 2000)?)) };
+        let output = command.output().expect("the program can be started");
+        assert!(output.status.success(), "{output:?}");
+
         let tree = bed.read("site.toml");
         tree.lines().find(|line| line.starts_with("defaults.limits")).map(str::to_owned)
     };
     assert_eq!(limits("1024"), None, "that is the default limit");
-    let raised = limits("1025").unwrap_or_default();
-    assert!(raised.starts_with("defaults.limits = { nofile = \"1025:"), "{raised}");
+    for (least, limit) in [("1025", "1500:2000"), ("1800", "1800:2000")] {
+        assert_eq!(limits(least), Some(format!("defaults.limits = {{ nofile = \"{limit}\" }}")));
+    }
 }
 
 #[test]

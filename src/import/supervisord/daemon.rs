@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nix::sys::resource::{RLIM_INFINITY, Resource};
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 use super::Importer;
 use super::program::Retries;
@@ -12,6 +12,9 @@ use crate::plan::supervisord::Port;
 use crate::tree::syntax::write::{Node, string, table};
 
 const DEFAULT_UMASK: u32 = 0o022;
+
+/// The soft limit on open files of a process that init has started.
+const DEFAULT_OPEN_FILES: u64 = 1024;
 
 /// The keys that affect only supervisord itself.
 const OWN_KEYS: &str = "logfile logfile_maxbytes logfile_backups loglevel pidfile silent identifier";
@@ -139,7 +142,16 @@ impl<'a> Importer<'a> {
             [("minfds", "nofile", Resource::RLIMIT_NOFILE), ("minprocs", "nproc", Resource::RLIMIT_NPROC)]
         {
             match raised_limit(resource, self.number(section, key, &Names::default(), 0)) {
-                Some(limit) => limits.push((name, string(&limit))),
+                Some(limit) => {
+                    if self.direct.is_none() {
+                        let why = format!(
+                            "became the fixed limit {limit}; remove `{name}` from `defaults.limits` if woodward \
+                             will be started with a higher one"
+                        );
+                        self.note_key(section, key, &why);
+                    }
+                    limits.push((name, string(&limit)));
+                }
                 None => self.note_key(section, key, "not needed, because this host's limit is high enough"),
             }
         }
@@ -169,10 +181,17 @@ impl<'a> Importer<'a> {
 }
 
 /// Returns a `soft:hard` limit that raises a resource limit to `least`, or `None` if it is already high
-/// enough. supervisord never lowers a limit, so the current hard limit is kept unless it is too low.
+/// enough. supervisord never lowers a limit, so the current limits are kept unless they are too low.
 fn raised_limit(resource: Resource, least: i64) -> Option<String> {
     let least = u64::try_from(least).ok()?;
-    let (soft, hard) = super::own::inherited_limit(resource)?;
+    let current = getrlimit(resource).ok()?;
+    let ((soft, hard), guaranteed) = match (resource, super::own::open_files()) {
+        (Resource::RLIMIT_NOFILE, Some(inherited)) => (inherited, inherited.0),
+        // The tree may be started from this shell or by init.
+        (Resource::RLIMIT_NOFILE, None) => (current, current.0.min(DEFAULT_OPEN_FILES)),
+        _ => (current, current.0),
+    };
+
     let hard = if hard == RLIM_INFINITY { "infinity".to_owned() } else { hard.max(least).to_string() };
-    (soft < least).then(|| format!("{least}:{hard}"))
+    (guaranteed < least).then(|| format!("{}:{hard}", soft.max(least)))
 }

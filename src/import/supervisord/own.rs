@@ -32,15 +32,9 @@ pub(crate) fn umask() -> Option<u32> {
     }
 }
 
-/// Returns the soft and the hard limit that programs inherit. Only the daemon knows them for open files. The
-/// shell of another command may allow more than a process started by init gets.
-pub(super) fn inherited_limit(resource: Resource) -> Option<(u64, u64)> {
-    let (soft, hard) = getrlimit(resource).ok()?;
-    match (resource, INHERITED.get()) {
-        (Resource::RLIMIT_NOFILE, Some(inherited)) => inherited.open_files,
-        (Resource::RLIMIT_NOFILE, None) => Some((soft.min(1024), hard)),
-        _ => Some((soft, hard)),
-    }
+/// Returns the soft and the hard limit on open files that programs inherit. Only the daemon knows them.
+pub(super) fn open_files() -> Option<(u64, u64)> {
+    INHERITED.get()?.open_files
 }
 
 /// Returns a field of this process's status in `/proc`.
