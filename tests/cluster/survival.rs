@@ -198,7 +198,7 @@ fn a_certificate_and_a_quota_are_reported_before_they_run_out() {
         "--key-file={dir}/server.key",
         "--trusted-ca-file={dir}/ca.pem",
         "--client-cert-auth",
-        "--quota-backend-bytes=8000000",
+        "--quota-backend-bytes=25000000",
     ];
     let etcd = Etcd::prepared(1, "https", &flags, certificates);
     let [ca, certificate, key] = ["ca.pem", "client.pem", "client.key"].map(|name| etcd.file(name));
@@ -221,7 +221,9 @@ fn a_certificate_and_a_quota_are_reported_before_they_run_out() {
             serde_json::from_str(&etcd.ctl(&["endpoint", "status", "-w", "json"])).expect("JSON");
         status[0]["Status"]["dbSize"].as_u64().expect("a size")
     };
-    while size() < 6_400_000 {
+    // etcd reports its size late and grows in jumps of over a megabyte. A small quota would be exceeded, and that is
+    // another problem.
+    while size() < 20_000_000 {
         (0..4).for_each(|_| drop(etcd.ctl(&["put", "/filler", &"x".repeat(120_000)])));
     }
     assert_eq!(message(&bed, "etcd is nearly full")["kind"], "failover_unavailable");

@@ -38,7 +38,13 @@ pub(crate) fn messages(bed: &Bed) -> Vec<Value> {
 
 /// Waits for a message whose subject contains `text`.
 pub(crate) fn message(bed: &Bed, text: &str) -> Value {
-    wait::until_some(text, || messages(bed).into_iter().find(|it| it["subject"].to_string().contains(text)))
+    let deadline = wait::Deadline::normal();
+    loop {
+        if let Some(found) = messages(bed).into_iter().find(|it| it["subject"].to_string().contains(text)) {
+            return found;
+        }
+        deadline.pause(|| format!("waiting for the subject {text:?} in:\n{}", bed.read("messages")));
+    }
 }
 
 /// Returns the response of `/v1/problems`, or `null` if the daemon does not answer.
