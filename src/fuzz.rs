@@ -21,10 +21,14 @@ pub fn tree_expression(data: &[u8]) {
     tree::fuzz::variables(&text);
 }
 
-/// Parses an environment file as woodward does, and as the importers of Compose files and Procfiles do.
+/// Parses an environment file as woodward does, and as each importer does.
 pub fn environment_file(data: &[u8]) {
     tree::fuzz::environment_file(data);
     import::fuzz::environment_file(data);
+
+    let text = String::from_utf8_lossy(data);
+    import::crontab::fuzz::environment_file(&text);
+    read::import::fuzz::environment_file(&text);
 }
 
 /// Parses a `supervisord.conf` and converts it to a tree.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::session::parse_environment;
 use super::{Asked, Calendar, Line, Owner, first_word, import_text, split_input, split_line, standard_times};
 use crate::import::{VARIABLE_CLOSE, VARIABLE_OPEN, text};
 use crate::plan::schedule::fuzz::names_a_zone;
@@ -52,6 +53,13 @@ pub(crate) fn crontab(data: &[u8]) {
         for (child, rest) in children.iter().zip(&jobs) {
             check_job(child, if is_system { first_word(rest).1 } else { rest });
         }
+    }
+}
+
+/// Checks that each variable of a `pam_env` file is read back unchanged from double quotes.
+pub(crate) fn environment_file(text: &str) {
+    for (name, value) in parse_environment(text) {
+        assert_eq!(parse_environment(&format!("{name}=\"{value}\"\n")), [(name, value)].into());
     }
 }
 

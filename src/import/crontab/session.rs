@@ -144,7 +144,7 @@ fn has_settings(file: &Path) -> bool {
 }
 
 /// Parses an environment file as `pam_env` does.
-fn parse_environment(text: &str) -> BTreeMap<String, String> {
+pub(super) fn parse_environment(text: &str) -> BTreeMap<String, String> {
     let joined = active_lines(text).collect::<Vec<_>>().join("\n").replace("\\\n", "");
     let mut variables = BTreeMap::new();
     for line in joined.lines() {

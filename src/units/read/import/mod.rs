@@ -10,6 +10,8 @@ mod accepted;
 mod activation;
 mod command;
 mod environment_file;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod generated;
 pub mod group;
 mod ledger;
