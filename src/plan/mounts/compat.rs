@@ -17,9 +17,11 @@ const STORAGE_TOOLS: &str =
 /// The words of a command and of the scripts that it names, with the values of the service's variables.
 pub(crate) struct Words(Vec<String>);
 
-/// Returns a line without its comment, and without quoted text that has no path, variable or option.
+/// Returns a line without its comment, and without quoted text that has no path, variable or option. The
+/// definition of a function gets the keyword that is optional in the shell.
 fn code_of(line: &str) -> String {
-    let mut code = String::new();
+    let is_definition = line.split_once("()").is_some_and(|(name, _)| !name.contains(['#', '=']));
+    let mut code = String::from(if is_definition { "function" } else { "" });
     for (at, part) in format!(" {line}").replace('\t', " ").split(['"', '\'']).enumerate() {
         match (at % 2 == 1, part.split_once(" #")) {
             (false, Some((before, _))) => return code + before,
@@ -121,10 +123,22 @@ impl Words {
         self.0.iter().any(|word| is_mount(word))
     }
 
-    /// Like [`Words::may_mount`], but also reads the scripts that a script sources or runs.
+    /// Like [`Words::may_mount`], but also reads the scripts that a script runs and the functions that it calls.
     pub(crate) fn may_reach_mount(&self) -> bool {
-        let scripts = self.paths().filter(|it| is_program(it)).chain(libraries(&self.0).map(PathBuf::from));
-        self.may_mount() || scripts.flat_map(read_script).any(|word| is_mount(&word))
+        let sourced: Vec<PathBuf> = libraries(&self.0).map(|it| fstab::resolve(Path::new(it))).collect();
+        let programs = self.paths().filter(|it| is_program(it) && !sourced.contains(it));
+        let mut reached: Vec<String> = programs.flat_map(read_script).chain(self.0.clone()).collect();
+
+        for library in sourced.into_iter().map(read_script) {
+            // A function is usually defined after the functions that it calls.
+            for function in library.rsplit(|word| word == "function") {
+                if function.first().is_some_and(|name| reached.contains(name)) {
+                    reached.extend_from_slice(function);
+                }
+            }
+            reached.extend(library.into_iter().take_while(|word| word != "function"));
+        }
+        Words(reached).may_mount()
     }
 
     /// Returns whether the command may prepare the mount on `point`, and names no path on that file system. The
