@@ -6,13 +6,13 @@ use std::collections::{HashMap, HashSet};
 
 use woodward_engine::spec::{Exhausted, InitialStart, Restart, Worker};
 
-use super::{checks, is_restarted, is_service, leaders, start_limit, steps};
+use super::{checks, is_restarted, is_service, leaders, process, start_limit, steps};
 use crate::plan::{Plan, WorkerPlan};
 use crate::tree::ExportedKey;
 use crate::tree::keys::Plain;
 use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::native::{followers, gate};
-use crate::units::{Deviation, Options, Rendering, Section, service};
+use crate::units::{Deviation, Options, Rendering, Section, Unit, service};
 
 /// Something that the tree asks for, and that its plain units do not do.
 #[derive(Debug, PartialEq)]
@@ -87,7 +87,7 @@ const NOTABLE: &[(&str, &str)] = &[
     ),
     (
         "signals-all",
-        "all processes get the stop signal at once in a one-shot, during a start and after a crash; to signal only the main process, set `stop.kill = \"mixed\"`",
+        "all processes of a one-shot get the stop signal at once; to signal only the main process, set `stop.kill = \"mixed\"`",
     ),
     (
         "systemd-defaults",
@@ -101,6 +101,10 @@ const COMMON: &[(&str, &str)] = &[
     (
         "failed-after-stop",
         "a service that exits with an error when it is stopped, such as 143, is marked as failed",
+    ),
+    (
+        "signals-group",
+        "a stop signals the main process and then its process group; other processes, and those that a crash or an interrupted start leaves, are killed",
     ),
     (
         "hook-rules",
@@ -147,11 +151,7 @@ pub(super) fn find(
         ["systemd-defaults", "fewer-alerts", "failed-after-stop"]
             .map(|name| Loss::named(&plan.tree.id, name)),
     );
-    let kill_modes: HashMap<&str, Option<&str>> = rendering
-        .units
-        .iter()
-        .map(|unit| (&*unit.name, unit.values(Section::Service, "KillMode").next()))
-        .collect();
+    let units: HashMap<&str, &Unit> = rendering.units.iter().map(|unit| (&*unit.name, unit)).collect();
 
     for (at, node) in layout.nodes.iter().enumerate() {
         let path = &*node.path;
@@ -174,11 +174,8 @@ pub(super) fn find(
         {
             let rules = of_supervision(plan, layout, at, spec).into_iter().chain(of_process(worker, options));
             own.extend(rules.filter(|(_, applies)| *applies).map(|(name, _)| Loss::named(path, name)));
-            match kill_modes.get(&*node.unit) {
-                Some(Some("mixed")) => own.push(Loss::named(path, "leftovers-killed")),
-                Some(None) => own.push(Loss { is_common: !spec.oneshot, ..Loss::named(path, "signals-all") }),
-                _ => {}
-            }
+            let stop = units.get(&*node.unit).filter(|_| !spec.is_external()).and_then(|unit| of_stop(unit));
+            own.extend(stop.map(|name| Loss::named(path, name)));
         }
 
         let first = found.len();
@@ -189,6 +186,16 @@ pub(super) fn find(
         }
     }
     found
+}
+
+/// Returns the loss in which processes of a unit get the stop signal.
+fn of_stop(unit: &Unit) -> Option<&'static str> {
+    match unit.values(Section::Service, "KillMode").next() {
+        Some("mixed") if process::stops_in_order(unit) => Some("signals-group"),
+        Some("mixed") => Some("leftovers-killed"),
+        Some(_) => None,
+        None => Some("signals-all"),
+    }
 }
 
 /// Returns what has no effect at a node, although other values of the same keys are rendered.

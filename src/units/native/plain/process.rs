@@ -13,9 +13,9 @@ use crate::units::native::external;
 use crate::units::native::layout::{Node, NodeKind};
 use crate::units::{self, Deviates, Line, Options, Section, Unit, escape, readiness, service, template};
 
-/// Stops the main process and waits for its exit. `MAINPID` is unset if it has already exited.
-const STOP_MAIN: &str =
-    "exec 2>&-; kill $MAINPID; kill -CONT $MAINPID; while kill -0 $MAINPID; do /bin/sleep 0.1; done";
+/// Stops the main process, and then the rest of its process group. `MAINPID` is unset after a crash.
+const STOP_IN_ORDER: &str = "[ -z $MAINPID ] || for p in $MAINPID -$MAINPID; do \
+                             kill -TERM $p; kill -CONT $p; while kill -0 $p; do /bin/sleep 0.1; done; done 2>&-";
 /// The lines that only repeat systemd's defaults.
 const REDUNDANT: [(&str, &str); 3] =
     [("StandardInput", "null"), ("StandardOutput", "journal"), ("StandardError", "inherit")];
@@ -77,8 +77,7 @@ pub(super) fn add_lines(
     }
 }
 
-/// Replaces `KillMode=mixed`, which gives SIGKILL to an application behind a launcher. As under `woodward run`,
-/// the main process gets the stop signal first, and the other processes get it when that process has exited.
+/// Lets a stop reach an application behind a launcher, to which `KillMode=mixed` alone would give SIGKILL.
 fn signal_leftovers(plan: &WorkerPlan, unit: &mut Unit) {
     // The helper of a probe must outlive the stop signal, and only SIGTERM means the same to every process.
     let has_helper = plan.health.is_some() || matches!(plan.ready, Some(Probe::Log(_)));
@@ -86,14 +85,20 @@ fn signal_leftovers(plan: &WorkerPlan, unit: &mut Unit) {
         return;
     }
 
-    unit.lines.retain(|line| line.key != "KillMode");
-    // systemd runs no `ExecStop=` for a one-shot that is still running.
-    if !plan.oneshot && plan.external.is_none() {
-        set(unit, Section::Service, "ExecStop", format!("-{}", shell(STOP_MAIN)));
+    if plan.oneshot {
+        // systemd runs no `ExecStop=` for a one-shot that is still running.
+        unit.lines.retain(|line| line.key != "KillMode");
+    } else if plan.external.is_none() {
+        set(unit, Section::Service, "ExecStop", format!("-{}", shell(STOP_IN_ORDER)));
         if plan.stop.command.is_none() {
             set(unit, Section::Service, "TimeoutStopFailureMode", "kill");
         }
     }
+}
+
+/// Returns whether a stop of this unit signals the process group after the main process has exited.
+pub(super) fn stops_in_order(unit: &Unit) -> bool {
+    unit.values(Section::Service, "ExecStop").any(|line| line.contains(STOP_IN_ORDER))
 }
 
 /// Returns whether a line of the native writers belongs in a plain unit.
