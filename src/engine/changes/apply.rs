@@ -76,6 +76,8 @@ pub(crate) struct PendingSwap {
     rolling: Vec<ChildIndex>,
     /// The children that were running until the apply stopped them.
     replaced: Vec<ChildIndex>,
+    /// The members of its restart groups whose start would repeat a one-shot. They tolerate no outage.
+    repeating: Vec<ChildIndex>,
     /// When the supervisor next looks for children that can start before the swap.
     pub review_at: Option<Time>,
     /// The children that it has let start.
@@ -216,7 +218,7 @@ impl Engine {
 
         // Children that an earlier part stopped, or is stopping, start with this part unless it removes them.
         let mut to_start = Vec::new();
-        let mut replaced = Vec::new();
+        let (mut replaced, mut repeating) = (Vec::new(), Vec::new());
         if let Some(swap) = waits {
             let on_its_way = |child_index: &ChildIndex| {
                 matches!(
@@ -227,7 +229,7 @@ impl Engine {
             let down = |child_index: &ChildIndex| !self.child[*child_index].state.is_live();
             to_start.extend(swap.to_start.iter().copied().filter(down));
             to_start.extend(swap.must_be_down.iter().copied().filter(on_its_way));
-            replaced = swap.replaced;
+            (replaced, repeating) = (swap.replaced, swap.repeating);
         }
         to_start.retain(|&child_index| {
             self.is_child_of(child_index, node_index) && !removed.contains(&child_index)
@@ -277,6 +279,9 @@ impl Engine {
         to_start.extend(changed.iter().copied().chain(along.iter().map(|&(other, _)| other)));
         replaced.retain(|&it| self.is_child_of(it, node_index) && !removed.contains(&it));
         replaced.extend(to_start.iter().copied().filter(|&it| self.child[it].state.is_live()));
+        repeating.retain(|it| !removed.contains(it) && !changed.contains(it));
+        repeating
+            .extend(along.iter().map(|&(it, _)| it).filter(|&it| self.child[it].item.starts_a_oneshot()));
         let must_be_down: Vec<ChildIndex> = removed.into_iter().chain(to_start.iter().copied()).collect();
         let mut live: Vec<ChildIndex> = must_be_down
             .iter()
@@ -293,6 +298,7 @@ impl Engine {
             marked: Vec::new(),
             rolling,
             replaced,
+            repeating,
             review_at: None,
             early: Vec::new(),
         });
@@ -378,7 +384,15 @@ impl Engine {
 
     /// Replaces the supervisor's plan with the new one, and starts the new and changed children.
     pub(crate) fn swap_plans(&mut self, node_index: NodeIndex, swap: PendingSwap) {
-        let PendingSwap { part, to_start: mut again, rolling: mut rolled, mut replaced, early, .. } = swap;
+        let PendingSwap {
+            part,
+            to_start: mut again,
+            rolling: mut rolled,
+            mut replaced,
+            repeating,
+            early,
+            ..
+        } = swap;
         self.current_incident = part.incident;
 
         let was_listed = !self.nodes[node_index].by_dependencies();
@@ -394,6 +408,13 @@ impl Engine {
         self.start_under_new_plan(node_index, &again, was_listed, part.token.clone());
         replaced.extend(&rolled);
         self.tolerate_for_replacements(replaced, &again);
+        for child_index in repeating {
+            if self.is_child_of(child_index, node_index)
+                && let Some(extensions) = &mut self.child[child_index].extensions
+            {
+                extensions.tolerated.clear();
+            }
+        }
         self.begin_rolling_restart(node_index, rolled, &again, part.token);
     }
 

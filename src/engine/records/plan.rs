@@ -91,6 +91,14 @@ pub fn share<T: PartialEq>(value: T, neighbours: &mut Vec<Arc<T>>) -> Arc<T> {
 }
 
 impl ChildSpec {
+    /// Returns whether the child is a one-shot that starts with its siblings, or has one below it.
+    pub fn starts_a_oneshot(&self) -> bool {
+        match &self.kind {
+            ChildKind::Worker(worker) => worker.oneshot && !worker.job && !worker.manual,
+            ChildKind::Supervisor(sup) => !sup.is_pool() && sup.items.iter().any(|it| it.starts_a_oneshot()),
+        }
+    }
+
     pub fn new(child: spec::Child) -> ChildSpec {
         ChildSpec::new_sharing(child, &mut Vec::new())
     }

@@ -319,3 +319,32 @@ fn an_apply_during_an_outage_runs_the_migration_that_running_members_need() {
         }
     }
 }
+
+#[test]
+fn an_apply_during_an_outage_repeats_no_unchanged_one_shot() {
+    for (order, after) in [("", ["", ""]), ("order=dependencies", ["after=driver", "after=homing"])] {
+        for (homing, path) in [
+            (format!("worker t/g/homing {}", after[0]), "g/homing"),
+            (format!("supervisor t/g/homing {} {RULES}\nworker t/g/homing/x", after[0]), "g/homing/x"),
+        ] {
+            let tree = format!(
+                "supervisor t order=dependencies {RULES}
+                 worker t/lock probe
+                 supervisor t/g after=lock strategy=rest_for_one {order} {RULES}
+                 worker t/g/driver
+                 {homing} oneshot restart=transient
+                 worker t/g/scan {}",
+                after[1]
+            );
+            let mut stage = ScriptRunner::new(&tree);
+            stage.add_plan("new", &tree.replace("t/g/driver", "t/g/driver key=1"));
+            starts(&mut stage, &format!("boot, lock ready, {path} exit 0, at 20000, {STOP}"));
+
+            let during = starts(&mut stage, "apply of new, g/scan exit 0, g/driver exit 0, at 900000");
+            assert!(during.contains("g/driver") && !during.contains(path), "{during} in\n{tree}");
+            assert_eq!(starts(&mut stage, START), format!("lock {path}"), "{tree}");
+            starts(&mut stage, &format!("{path} exit 0"));
+            assert_eq!(row(&stage, "g/scan").state, State::Up, "{tree}");
+        }
+    }
+}
