@@ -48,21 +48,19 @@ fn a_member_that_aborts_during_a_planned_stop_waits_and_has_not_failed() {
 fn without_the_dependency_of_its_group_an_apply_restarts_only_a_running_member() {
     let bed = Bed::up(SITE);
     bed.client_ok(&["stop", "interlock"]);
-    let driver = bed.pid("t/motion/driver");
-    bed.write("tree.toml", &SITE.replace("1001", "1002"));
-    bed.client_ok(&["apply"]);
-    assert_ne!(bed.pid("t/motion/driver"), driver);
-
-    bed.client_ok(&["start", "interlock"]);
-    bed.client_ok(&["stop", "interlock"]);
     kill(bed.pid("t/motion/driver"), libc::SIGKILL);
     wait_for_the_wait(&bed);
-    bed.write("tree.toml", SITE);
+    bed.write("tree.toml", &SITE.replace("1001", "1002"));
     assert_eq!(bed.client(&["apply"]).status.code(), Some(1));
     wait_for_the_wait(&bed);
 
     bed.client_ok(&["start", "interlock"]);
     bed.wait_until_up();
+    bed.client_ok(&["stop", "interlock"]);
+    let driver = bed.pid("t/motion/driver");
+    bed.write("tree.toml", SITE);
+    bed.client_ok(&["apply"]);
+    assert_ne!(bed.pid("t/motion/driver"), driver);
     bed.stop();
 }
 

@@ -408,13 +408,7 @@ impl Engine {
         self.start_under_new_plan(node_index, &again, was_listed, part.token.clone());
         replaced.extend(&rolled);
         self.tolerate_for_replacements(replaced, &again);
-        for child_index in repeating {
-            if self.is_child_of(child_index, node_index)
-                && let Some(extensions) = &mut self.child[child_index].extensions
-            {
-                extensions.tolerated.clear();
-            }
-        }
+        self.withdraw_tolerance(node_index, repeating, &again);
         self.begin_rolling_restart(node_index, rolled, &again, part.token);
     }
 
@@ -518,10 +512,6 @@ impl Engine {
         }
         if self.child[child_index].wanted_key != self.child[child_index].key {
             self.child[child_index].history.tries = 0;
-        }
-        // If a release that was applied during an outage has failed, its rollback must be able to start too.
-        if let Some(extensions) = &mut self.child[child_index].extensions {
-            extensions.tolerated.append(&mut extensions.started_despite);
         }
         self.child[child_index].desired = DesiredState::Up;
         self.cancel_timer(child_index);
@@ -721,6 +711,14 @@ impl Engine {
     fn set_wanted_key(&mut self, child_index: ChildIndex, key: Key) {
         let child = &mut self.child[child_index];
         child.wanted_key = key;
+        // If a release that was applied during an outage has failed, its rollback must be able to start too.
+        if child.key != key
+            && !child.summary.job
+            && let Some(extensions) = &mut child.extensions
+        {
+            extensions.tolerated.append(&mut extensions.started_despite);
+        }
+
         // A crash can start the new configuration before the apply gets to it, and that start is a trial too.
         match child.history.trial {
             Trial::AlreadyRun => {}

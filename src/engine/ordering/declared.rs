@@ -209,6 +209,26 @@ impl Engine {
         }
     }
 
+    /// Lets `children` wait for every outage. In listed order, the later `starts` must not overtake them.
+    pub(crate) fn withdraw_tolerance(
+        &mut self,
+        node_index: NodeIndex,
+        mut children: Vec<ChildIndex>,
+        starts: &[ChildIndex],
+    ) {
+        children.retain(|&it| self.is_child_of(it, node_index));
+        let Some(first) = children.iter().map(|&it| self.child[it].seq).min() else { return };
+        if !self.nodes[node_index].by_dependencies() {
+            children.extend(starts.iter().copied().filter(|&it| self.child[it].seq > first));
+        }
+
+        for child_index in children {
+            if let Some(extensions) = &mut self.child[child_index].extensions {
+                extensions.tolerated.clear();
+            }
+        }
+    }
+
     fn tolerate(&mut self, child_index: ChildIndex, is_tolerated: fn(&Engine, Wait) -> bool) {
         let waits = self.declared_outages(child_index).filter(|&wait| is_tolerated(self, wait));
         let causes = waits.map(|wait| &self.child[wait.cause]);

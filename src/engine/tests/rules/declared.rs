@@ -263,11 +263,11 @@ fn a_group_does_not_wait_for_a_setup_script_that_has_exited() {
 }
 
 #[test]
-fn a_group_waits_for_a_transient_dependency_that_has_a_probe_or_was_terminated() {
+fn a_group_waits_for_a_transient_dependency_that_has_a_probe_or_was_stopped() {
     for tree in trees("", "") {
         let tree =
             tree.replace("t/bus", "t/bus restart=transient").replace("t/lock", "t/lock restart=transient");
-        for outage in ["lock exit 0", "bus signal 15", "bus: stop, bus exit 0"] {
+        for outage in ["lock exit 0", "bus: stop, bus exit 0"] {
             let mut stage = booted(&tree);
             assert_eq!(starts(&mut stage, &format!("{outage}, g/driver exit 1, at 900000")), "", "{outage}");
         }
@@ -278,9 +278,17 @@ fn a_group_waits_for_a_transient_dependency_that_has_a_probe_or_was_terminated()
 fn an_apply_during_an_outage_replaces_only_the_members_that_were_running() {
     for tree in trees("", "") {
         for (before, steps, expected) in [
-            (STOP, "apply of new, g/driver exit 0, g/driver ready, g/driver exit 1", "g/driver"),
+            (
+                STOP,
+                "apply of new, g/driver exit 0, g/driver started, g/driver ready, g/driver exit 1",
+                "g/driver",
+            ),
             (STOP, "apply of new, apply of old, g/driver exit 0", "g/driver"),
-            (STOP, "apply of new, g/driver exit 0, g/driver exit 1, apply of old", "g/driver g/driver"),
+            (
+                STOP,
+                "apply of new, g/driver exit 0, g/driver started, g/driver exit 1, apply of old",
+                "g/driver g/driver",
+            ),
             (STOP, "g/driver exit 1, apply of new", ""),
             ("lock exit 1", "apply of new, g/driver exit 0", ""),
         ] {
@@ -297,8 +305,8 @@ fn an_apply_during_an_outage_replaces_only_the_members_that_were_running() {
 fn an_apply_during_an_outage_runs_the_migration_that_running_members_need() {
     for (order, after) in [("", ""), ("order=dependencies", "after=migrate")] {
         for (pool, steps) in [
-            ("", "g/b exit 0, g/a exit 0, g/migrate exit 0"),
-            ("pool=1", "g/migrate exit 0, g/a exit 0, at 40000, g/b exit 0"),
+            ("", "g/b exit 0, g/a exit 0, g/migrate started, g/migrate exit 0, g/a started"),
+            ("pool=1", "g/migrate started, g/migrate exit 0, g/a exit 0, g/a started, at 40000, g/b exit 0"),
         ] {
             let tree = |key: &str| {
                 format!(
@@ -340,8 +348,11 @@ fn an_apply_during_an_outage_repeats_no_unchanged_one_shot() {
             stage.add_plan("new", &tree.replace("t/g/driver", "t/g/driver key=1"));
             starts(&mut stage, &format!("boot, lock ready, {path} exit 0, at 20000, {STOP}"));
 
-            let during = starts(&mut stage, "apply of new, g/scan exit 0, g/driver exit 0, at 900000");
-            assert!(during.contains("g/driver") && !during.contains(path), "{during} in\n{tree}");
+            let during = starts(
+                &mut stage,
+                "apply of new, g/scan exit 0, g/driver exit 0, g/driver started, at 900000",
+            );
+            assert_eq!(during, "g/driver", "{tree}");
             assert_eq!(starts(&mut stage, START), format!("lock {path}"), "{tree}");
             starts(&mut stage, &format!("{path} exit 0"));
             assert_eq!(row(&stage, "g/scan").state, State::Up, "{tree}");
