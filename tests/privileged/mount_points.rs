@@ -274,8 +274,10 @@ fn a_hook_that_does_not_mount_writes_nothing_before_the_mount() {
         ("noauto", "mkdir db"),
         ("nofail", "mkdir $(dirname $0)/share/db # on the mount"),
         ("nofail", ". ROOT/library; create ROOT/share/db"),
+        ("nofail", "ROOT/control create ROOT/share/db"),
     ] {
         let share = Share::new(options);
+        write_program(&share.join("control"), "#!/bin/sh\ncase $1 in up) mount $2;; *) mkdir $2;; esac\n");
         write_program(&share.join("library"), "create() { mkdir $1; }\nattach() { mount $1; }\n");
         write_program(&share.join("hook"), &share.fill(&format!("#!/bin/sh\n{script}\n")));
         let keys = "working_directory = 'ROOT/share'\nenvironment.BASE = 'ROOT'\nbefore_start = 'ROOT/hook'";

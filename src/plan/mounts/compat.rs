@@ -125,18 +125,18 @@ impl Words {
 
     /// Like [`Words::may_mount`], but also reads the scripts that a script runs and the functions that it calls.
     pub(crate) fn may_reach_mount(&self) -> bool {
-        let sourced: Vec<PathBuf> = libraries(&self.0).map(|it| fstab::resolve(Path::new(it))).collect();
-        let programs = self.paths().filter(|it| is_program(it) && !sourced.contains(it));
-        let mut reached: Vec<String> = programs.flat_map(read_script).chain(self.0.clone()).collect();
+        let scripts = self.paths().filter(|it| is_program(it)).chain(libraries(&self.0).map(PathBuf::from));
+        let mut reached = self.0.clone();
 
-        for library in sourced.into_iter().map(read_script) {
+        for script in scripts.map(read_script) {
             // A function is usually defined after the functions that it calls.
-            for function in library.rsplit(|word| word == "function") {
+            for function in script.rsplit(|word| word == "function") {
                 if function.first().is_some_and(|name| reached.contains(name)) {
-                    reached.extend_from_slice(function);
+                    reached.extend(function.iter().take_while(|word| *word != "case").cloned());
                 }
             }
-            reached.extend(library.into_iter().take_while(|word| word != "function"));
+            // A script with subcommands may have been called for one that does not mount.
+            reached.extend(script.into_iter().take_while(|word| word != "function" && word != "case"));
         }
         Words(reached).may_mount()
     }
