@@ -88,7 +88,7 @@ fn a_commit_does_not_vouch_for_output_that_was_not_rebuilt() {
         site.deploy("v2", 0);
         site.deploy("v3", 0);
 
-        site.sh("git checkout -q v2");
+        site.sh("git checkout -q v2; chmod -R g+r dist");
         let text = site.expect("rollback", 1);
         assert!(text.contains("run `woodward apply ") && !text.contains("git -C"), "{text}");
         site.sh("echo other >dist/cache");
@@ -128,6 +128,17 @@ fn a_cache_whose_entries_expire_does_not_block_a_rollback() {
         site.sh(&format!("git checkout -q v1; {build}"));
         assert!(site.serves_after("rollback", "v1").contains("going back to revision 1"), "{change}");
     }
+}
+
+#[test]
+fn a_cache_at_a_path_that_no_build_writes_does_not_block_a_rollback() {
+    let init = "git init -q; mkdir static; echo '*' >static/.gitignore; touch static/cache static/page-1";
+    let site = Site::start(init, &format!("{WEB}files = ['dist', 'static']"));
+    site.sh("echo page >static/cache; mv static/page-1 static/page-2");
+    site.deploy("v2", 0);
+
+    site.sh("git checkout -q v1; sh build");
+    assert!(site.serves_after("rollback", "v1").contains("has not checked"));
 }
 
 #[test]

@@ -7,7 +7,6 @@
 //! Every function here blocks on the file system.
 
 use std::collections::HashSet;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
@@ -70,7 +69,8 @@ impl Recorded {
             }
 
             let mut releases = later.iter().zip(&restored);
-            releases.any(|(it, restored)| self.still_has(it, path, &state.origin, is_all_lost, restored))
+            releases
+                .any(|(it, restored)| self.still_has(it, path, &state.origin, is_all_lost, restored, changed))
         };
         changed.iter().filter(has_other_code).cloned().collect()
     }
@@ -83,6 +83,7 @@ impl Recorded {
         origin: &Origin,
         is_all_lost: bool,
         restored: &[Restored<'_>],
+        changed: &[ChangedPath],
     ) -> bool {
         let Some(theirs) = release.recorded.files(&path.root) else {
             return restored.is_empty() && !origin.is_known() && release.recorded.overlaps(&path.root);
@@ -109,29 +110,35 @@ impl Recorded {
         let is_whole_change = release.changes_only_files && restored.iter().all(|it| it.is_only_commit);
         let has_replaced_files = path.lost().any(|file| file.now.is_none() && is_as_left(file))
             && path.files.iter().any(|file| file.before.is_none() && is_theirs(file));
+        // No build restores a path that has only a cache, so a build at any path counts.
+        let has_built = || self.paths.keys().any(|root| self.is_rebuilt(&to_path(root), changed));
         match git::is_tracked(&path.root) {
             Some(true) => false,
-            Some(false) => (is_whole_change || has_replaced_files) && !self.is_rebuilt(path),
+            Some(false) => (is_whole_change || has_replaced_files) && !has_built(),
             None => is_whole_change,
         }
     }
 
-    /// Returns whether a file at `path` has been written with this revision's content since the last checkout.
-    /// Checksums do not show a build whose output is the same in both releases.
-    fn is_rebuilt(&self, path: &ChangedPath) -> bool {
-        let mut intact = self.files(&path.root).unwrap_or_default();
-        for file in &path.files {
+    /// Returns whether a file at the untracked path `root` has been written with this revision's content since the
+    /// last checkout. Checksums do not show a build whose output is the same in both releases.
+    fn is_rebuilt(&self, root: &Path, changed: &[ChangedPath]) -> bool {
+        if git::is_tracked(root) != Some(false) {
+            return false;
+        }
+        let mut intact = self.files(root).unwrap_or_default();
+        for file in changed.iter().filter(|it| it.root == root).flat_map(|it| &it.files) {
             intact.remove(&file.name);
         }
 
-        let found = hang::while_advancing(&path.root, move |root, steps| {
-            let Some(index) = git::Checkout::around(root).and_then(|it| it.index_metadata()) else {
+        let found = hang::while_advancing(root, move |root, steps| {
+            let Some(checkout) = git::Checkout::around(root).and_then(|it| it.last_change()) else {
                 return Ok(false);
             };
             Ok(intact.keys().any(|name| {
                 steps.fetch_add(1, Ordering::Relaxed);
+                // A copy may keep its modification time, and the ctime would take a `chown` for a build.
                 safe_path::metadata(&root.join(name))
-                    .is_ok_and(|it| (it.ctime(), it.ctime_nsec()) >= (index.ctime(), index.ctime_nsec()))
+                    .is_ok_and(|it| it.modified().ok().max(it.created().ok()) >= Some(checkout))
             }))
         });
         found.unwrap_or(false)

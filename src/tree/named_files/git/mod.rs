@@ -10,10 +10,10 @@ pub(crate) mod fuzz;
 mod tests;
 
 use std::ffi::OsStr;
-use std::fs::Metadata;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use crate::plan::files::normalize;
 use crate::safe_path;
@@ -45,9 +45,9 @@ impl Checkout {
         Some(Checkout { directory: directory.to_owned(), repository })
     }
 
-    /// Returns the attributes of the index, which every checkout and reset writes.
-    pub(super) fn index_metadata(&self) -> Option<Metadata> {
-        safe_path::metadata(&self.repository.join("index")).ok()
+    /// Returns the modification time of the index, which every checkout and reset writes.
+    pub(super) fn last_change(&self) -> Option<SystemTime> {
+        safe_path::metadata(&self.repository.join("index")).ok()?.modified().ok()
     }
 
     /// Returns the abbreviated commit that is checked out.
