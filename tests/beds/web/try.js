@@ -226,6 +226,21 @@ const scenarios = {
     await button(problem, "Restart mount").click();
     await dialog(page).getByRole("list", { name: "Stays stopped" }).getByText("t/mount/axes/motor").waitFor();
     await confirmDialog(page);
+
+    // The timeline marks a bystander only while it was down. The times are replaced, because the real ones vary.
+    const began = Date.now() - 60_000;
+    const stretches = ["up", "down", "up", "down", "up"]
+      .map((condition, n) => ({ condition, from: began + n * 10_000, until: began + (n + 1) * 10_000 }));
+    const found = JSON.parse(woodward("incidents", "--json"));
+    const escalation = found.incidents.find(({ affected }) => affected.includes("t/mount/plc"));
+    await page.route("**/v1/stretches?*", (route) => route.fulfill({ json: stretches }));
+    await page.route("**/v1/incidents?*", (route) =>
+      route.fulfill({ json: { ...found, since: began, incidents: [{ ...escalation, began, ended: began + 50_000 }] } }));
+    await page.goto(new URL("#?incidents", page.url()).href);
+    const bars = page.locator(".lane-name[title='t/mount/plc'] + .lane .bar");
+    await bars.first().waitFor();
+    assert.equal(await bars.count(), 2);
+    await page.unrouteAll({ behavior: "ignoreErrors" });
   },
 
   /** Waits until the overview lists exactly the problems with these root causes. */
