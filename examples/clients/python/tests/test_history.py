@@ -54,9 +54,10 @@ def test_a_long_history_is_not_decoded_into_memory() -> None:
                 text = json.dumps({**event, "fields": {"pid": n}}, separators=(",", ":"))
                 print(f'{{"crc":"{zlib.crc32(text.encode()):08x}","fact":{text}}}', file=rotated)
 
-        def peak_kilobytes() -> int:
-            return int(Path(f"/proc/{site.daemons()[0].pid}/status").read_text().split("VmHWM:")[1].split()[0])
+        # The peak would hide the growth, because it includes pages of the program that only the start needs.
+        def heap_kilobytes() -> int:
+            return int(Path(f"/proc/{site.daemons()[0].pid}/status").read_text().split("RssAnon:")[1].split()[0])
 
-        before = peak_kilobytes()
+        before = heap_kilobytes()
         assert next(site.events("mount", since=EPOCH)).at.year == EPOCH.year
-        assert peak_kilobytes() - before < 10_000
+        assert heap_kilobytes() - before < 10_000
