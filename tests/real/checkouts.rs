@@ -81,64 +81,47 @@ impl Site {
 }
 
 #[test]
-fn a_commit_does_not_vouch_for_output_that_was_not_rebuilt() {
-    for files in ["['dist', 'lock']", "['dist', 'src']"] {
-        let site = Site::start(INIT, &format!("{WEB}files = {files}"));
-        site.sh("echo page >dist/cache");
-        site.deploy("v2", 0);
-        site.deploy("v3", 0);
-
-        site.sh("git checkout -q v2; chmod -R g+r dist");
-        let text = site.expect("rollback", 1);
-        assert!(text.contains("run `woodward apply ") && !text.contains("git -C"), "{text}");
-        site.sh("echo other >dist/cache");
-        site.expect("rollback", 1);
-
-        site.sh("sh build");
-        assert!(site.serves_after("rollback", "v2").contains("has not checked"));
-        site.sh("git checkout -q v1; sh build");
-        site.serves_after("apply", "v1");
-    }
-}
-
-#[test]
-fn a_cache_in_unchanged_output_does_not_block_a_rollback() {
-    let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'src']"));
-    site.sh("echo one >dist/cache");
+fn a_rollback_names_output_that_was_not_rebuilt_and_its_hint_works() {
+    let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'lock']"));
+    site.sh("echo page >dist/cache");
     site.deploy("v2", 0);
-    site.sh("echo two >dist/cache; echo new >src/other; git commit -qam backend");
-    site.expect("apply", 0);
+    site.deploy("v3", 0);
 
+    site.sh("git checkout -q v1");
+    let text = site.expect("rollback --to 1", 1);
+    assert!(text.contains("run `woodward apply ") && !text.contains("git -C"), "{text}");
+
+    // Beside one unchanged file, the later output looks like a rotating cache.
     site.sh("git checkout -q v2");
-    assert!(site.serves_after("rollback", "v2").contains("going back to revision 2"));
+    let text = site.serves_after("rollback", "v3");
+    for part in ["server.js differs", "has not checked", "run woodward rollback t --to 2"] {
+        assert!(text.contains(part), "{text}");
+    }
+
+    site.sh("sh build");
+    assert!(!site.serves_after("rollback t --to 2", "v2").contains("has not checked"));
+    site.sh("git checkout -q v1; sh build");
+    site.serves_after("apply", "v1");
 }
 
 #[test]
-fn a_cache_whose_entries_expire_does_not_block_a_rollback() {
-    for (change, build) in [
-        ("echo new >src/other; rm dist/page-1", ""),
-        ("echo new >src/other; mv dist/page-1 dist/page-2", "sh build"),
-        ("echo unnamed >lock", "sh build"),
-    ] {
-        let init = "git init -q; mkdir dist; touch dist/cache dist/page-1";
-        let site = Site::start(init, &format!("{WEB}files = ['dist', 'src']"));
-        site.sh(&format!("echo page >dist/cache; {change}; git commit -qam backend"));
+fn a_rotating_cache_does_not_block_a_rollback() {
+    let init = "git init -q; echo static >>.git/info/exclude
+        for it in dist static; do mkdir $it; touch $it/cache $it/page-1; done";
+
+    // The release changes a named file, or only a file that no service names.
+    for code in ["src/other", "lock"] {
+        let site = Site::start(init, &format!("{WEB}files = ['dist', 'src', 'static']"));
+        site.sh("for it in dist static; do echo page >$it/cache; mv $it/page-1 $it/page-2; done");
+        site.sh(&format!("echo new >{code}; git commit -qam backend"));
         site.expect("apply", 0);
 
-        site.sh(&format!("git checkout -q v1; {build}"));
-        assert!(site.serves_after("rollback", "v1").contains("going back to revision 1"), "{change}");
+        site.sh("touch static/page-3; git checkout -q v1");
+        let text = site.serves_after("rollback", "v1");
+        for part in ["going back to revision 1", "page-1 is missing", "has not checked"] {
+            assert!(text.contains(part), "{code}: {text}");
+        }
     }
-}
-
-#[test]
-fn a_cache_at_a_path_that_no_build_writes_does_not_block_a_rollback() {
-    let init = "git init -q; mkdir static; echo '*' >static/.gitignore; touch static/cache static/page-1";
-    let site = Site::start(init, &format!("{WEB}files = ['dist', 'static']"));
-    site.sh("echo page >static/cache; mv static/page-1 static/page-2");
-    site.deploy("v2", 0);
-
-    site.sh("git checkout -q v1; sh build");
-    assert!(site.serves_after("rollback", "v1").contains("has not checked"));
 }
 
 #[test]
@@ -168,15 +151,23 @@ fn a_rollback_after_a_failed_fix_goes_to_the_release_on_disk() {
 
 #[test]
 fn a_rollback_keeps_the_running_release_after_a_hook_has_emptied_the_output() {
-    let hook = "before_apply = ['sh', '-c', 'cd ${dir} && sh build']\n";
+    let hook = "before_apply = ['sh', '-c', 'cd ${dir} && xargs git checkout -q <../wanted && sh build']\n";
     let site = Site::start(INIT, &format!("{hook}{WEB}files = ['dist', 'src']"));
     site.commit("v2");
+    site.0.write("wanted", "v2");
     site.serves_after("apply", "v2");
 
     site.commit("typo");
+    site.0.write("wanted", "typo");
     site.expect("apply", 1);
     let text = site.serves_after("rollback", "v2");
     assert!(text.contains("stays at revision 2") && text.contains("still on disk"), "{text}");
+    assert!(text.contains("server.js is missing") && text.contains("has not checked"), "{text}");
+
+    // This time the hook also changes the commit.
+    site.sh("git checkout -q v2; sh build");
+    site.expect("apply --var n=2", 1);
+    assert!(site.serves_after("rollback", "v2").contains("app differs"));
 }
 
 #[test]

@@ -3,13 +3,15 @@
 //! Every function here blocks on the file system.
 
 use std::collections::HashSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::Proposal;
+use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
 use crate::runtime::changes::machine::{Revision, RevisionLedger, Stage};
 use crate::runtime::changes::store::Snapshot;
-use crate::runtime::changes::{Revisions, notice};
+use crate::runtime::changes::{Refusal, Revisions, notice};
 use crate::runtime::recovery::applied::{Applied, Source};
 use crate::tree::named_files::git::is_tracked;
 use crate::tree::named_files::{ChangedPath, LaterRelease, Recorded};
@@ -18,6 +20,11 @@ use crate::util::values::shell_quote;
 
 pub(super) fn list(paths: &[ChangedPath]) -> String {
     paths.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn advice_to_apply(file: &Path) -> String {
+    let apply = ["woodward".to_owned(), "apply".to_owned(), file.display().to_string()];
+    format!("restore or rebuild the code you want, and run `{}`", shell_quote(&apply))
 }
 
 /// Compares the disk with the revisions of one tree.
@@ -39,19 +46,31 @@ impl<'a> Disk<'a> {
         self.snapshot(self.ledger.revisions.last().filter(|it| it.stage == Stage::Refused)?)
     }
 
-    /// Returns whether the disk is known not to have the release of the refused apply any more.
-    pub(super) fn has_lost_refused_release(&self) -> bool {
+    /// Fails with `refusal` if a link or Git shows that another release has replaced that of the refused apply.
+    /// Other differences only get a notice, because a build that fails halfway causes them too.
+    pub(super) fn check_refused_release(
+        &self,
+        refusal: Refusal,
+        plans: &[Arc<Plan>],
+    ) -> Result<Option<FactLine>, Refusal> {
         let Some((refused, running)) = self.refused().zip(self.applied.snapshot(self.tree)) else {
-            return false;
+            return Ok(None);
         };
         let recorded = refused.named();
         let changed = recorded.changed(&refused.source.file, &[]);
         let lost = recorded.with_other_code(&changed, &[running.as_later_release(&refused)]);
+        // A `before_apply` command runs after the files were read, and may have fetched the refused release itself.
+        let has_hook = plans.iter().any(|plan| *plan.tree.id == *self.tree && !plan.before_apply.is_empty());
+        if !has_hook && lost.iter().any(|path| recorded.is_other_checkout(path)) {
+            return Err(refusal);
+        }
 
-        // A `before_apply` command may have overwritten some of the paths after they were read.
-        let release = recorded.all_changed_since(&running.named());
-        let is_partly_there = release.iter().any(|path| lost.iter().all(|it| it.root != path.root));
-        lost.iter().any(|path| !is_partly_there || recorded.is_other_checkout(path))
+        let text = format!(
+            "files have changed since the refused apply read them: {}; woodward has not checked whether these are code; if they are, {}",
+            list(&changed),
+            advice_to_apply(&refused.source.file)
+        );
+        Ok((!changed.is_empty()).then(|| notice(self.tree, text)))
     }
 
     /// Returns the last revision that has served, and whose code an operator has put back.
@@ -79,6 +98,7 @@ impl<'a> Disk<'a> {
         number: u64,
         proposal: &Proposal,
         mut changed: Vec<ChangedPath>,
+        keeps_environment: bool,
     ) -> Result<Option<FactLine>, Failure> {
         if changed.is_empty() {
             return Ok(None);
@@ -92,7 +112,12 @@ impl<'a> Disk<'a> {
         for path in other_code.iter_mut().filter(|path| !path.has_only_new_files()) {
             path.files.retain(|file| file.before.is_some());
         }
-        let unapplied = proposal.unapplied_output(&changed, &recorded, self.applied);
+        // Unless a step has run for another release, what a restart has found may be no more than a cache.
+        let unapplied = if proposal.steps_of_other_release.is_empty() {
+            Vec::new()
+        } else {
+            proposal.unapplied_output(&changed, &recorded, self.applied)
+        };
         for path in &changed {
             let is_other =
                 unapplied.contains(&path.root) || proposal.has_later_output(path, &running, self.ledger);
@@ -106,8 +131,9 @@ impl<'a> Disk<'a> {
         }
 
         if other_code.is_empty() {
+            let flag = if keeps_environment { " --environment current" } else { "" };
             let text = format!(
-                "the files on disk are not exactly those of revision {number}: {}; woodward has not checked whether these are code; if they are, restore or rebuild them and roll back again",
+                "the files on disk are not exactly those of revision {number}: {}; woodward has not checked whether these are code; if they are, restore or rebuild them, and run woodward rollback {id} --to {number}{flag}",
                 list(&changed)
             );
             return Ok((!changed.is_empty()).then(|| notice(id, text)));
@@ -125,10 +151,9 @@ impl<'a> Disk<'a> {
                 )
             }
             _ => {
-                let apply = ["woodward".to_owned(), "apply".to_owned(), file.display().to_string()];
                 let has_steps = !proposal.steps_replaced_in_place(&running).is_empty();
                 let caution = if has_steps { ", which also runs migrations" } else { "" };
-                format!("restore or rebuild the code you want, and run `{}`{caution}", shell_quote(&apply))
+                advice_to_apply(file) + caution
             }
         };
 

@@ -49,7 +49,7 @@ fn describe(revision: &Revision, snapshot: &Snapshot) -> String {
 impl Batch {
     /// Reads a rollback after a refused apply. It only undoes what the refused release has done nevertheless,
     /// through its build or through a restart, and only once the files of the `current` revision are back. It fails
-    /// if the disk has neither of the two releases.
+    /// if a link or Git shows that the disk has neither of the two releases.
     fn read_rollback_of_refusal(
         &mut self,
         disk: &Disk<'_>,
@@ -59,8 +59,8 @@ impl Batch {
         let Disk { revisions, tree, .. } = *disk;
         let runs_other_release = self.earlier.runs_other_release(tree);
         match self.read_revision(revisions, tree, current, running) {
-            Err(refusal) if runs_other_release || disk.has_lost_refused_release() => return Err(refusal),
-            Err(_) => {}
+            Err(refusal) if runs_other_release => return Err(refusal),
+            Err(refusal) => self.announcements.extend(disk.check_refused_release(refusal, running)?),
             Ok(_) => {
                 let has_other_files = self.earlier.other_files.keys().any(|path| is_within(path, tree));
                 let is_withdrawn = runs_other_release || has_other_files && self.notices.is_empty();
@@ -245,7 +245,13 @@ impl Batch {
         proposal.find_builds(&ledger, &self.earlier, &recorded, &changed);
 
         let disk = Disk { revisions, applied: &self.earlier, tree, ledger: &ledger };
-        self.notices.extend(disk.check(&as_stored, number, &proposal, changed)?);
+        self.notices.extend(disk.check(
+            &as_stored,
+            number,
+            &proposal,
+            changed,
+            self.terms.keeps_environment,
+        )?);
 
         self.proposals.push(proposal);
         self.restores.insert(tree.to_owned(), number);

@@ -1,20 +1,17 @@
 //! Decides whether the files on disk allow a rollback.
 //!
 //! A checksum cannot tell code from a cache, an upload or a build ID, so a difference alone refuses nothing.
-//! What counts is the links, the commit, and what has become of the files that a later release has changed. A
-//! commit vouches only for the paths that its repository tracks.
+//! What counts is the links, the commit, and what has become of the files that a later release has changed.
+//! Output that was not rebuilt can look exactly like a cache, so the rollback names the files that still differ.
 //!
 //! Every function here blocks on the file system.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 
 use super::index::ChangedFile;
 use super::origin::Origin;
 use super::{ChangedPath, Recorded, git};
-use crate::safe_path;
-use crate::util::input::hang;
 use crate::util::values::encoding::{from_path, to_path};
 
 /// A revision after the target of a rollback.
@@ -22,14 +19,6 @@ pub(crate) struct LaterRelease {
     pub recorded: Recorded,
     /// Whether it has the target's tree files and variables, so that the named files are its whole change.
     pub changes_only_files: bool,
-}
-
-/// A named path at which a change of a later release has been taken back.
-struct Restored<'r> {
-    root: PathBuf,
-    origin: &'r Origin,
-    /// Whether only the commit shows it, and no file or link does.
-    is_only_commit: bool,
 }
 
 impl ChangedPath {
@@ -46,7 +35,7 @@ impl Recorded {
         changed: &[ChangedPath],
         later: &[LaterRelease],
     ) -> Vec<ChangedPath> {
-        let restored: Vec<Vec<Restored<'_>>> =
+        let restored: Vec<Vec<&Origin>> =
             later.iter().map(|it| self.restored(&it.recorded, changed)).collect();
 
         let has_other_code = |path: &&ChangedPath| {
@@ -56,7 +45,7 @@ impl Recorded {
             };
             // `git revert` brings the code back under a new commit.
             let is_elsewhere = self.is_other_checkout(path)
-                && !restored.iter().flatten().any(|it| *it.origin == state.origin);
+                && !restored.iter().flatten().any(|origin| **origin == state.origin);
             if path.has_only_new_files() {
                 let is_whole_change = later.iter().all(|it| it.changes_only_files);
                 return is_elsewhere && is_whole_change && path.has_tracked_difference();
@@ -69,8 +58,7 @@ impl Recorded {
             }
 
             let mut releases = later.iter().zip(&restored);
-            releases
-                .any(|(it, restored)| self.still_has(it, path, &state.origin, is_all_lost, restored, changed))
+            releases.any(|(it, restored)| self.still_has(it, path, &state.origin, is_all_lost, restored))
         };
         changed.iter().filter(has_other_code).cloned().collect()
     }
@@ -82,66 +70,23 @@ impl Recorded {
         path: &ChangedPath,
         origin: &Origin,
         is_all_lost: bool,
-        restored: &[Restored<'_>],
-        changed: &[ChangedPath],
+        restored: &[&Origin],
     ) -> bool {
         let Some(theirs) = release.recorded.files(&path.root) else {
             return restored.is_empty() && !origin.is_known() && release.recorded.overlaps(&path.root);
         };
         let is_as_left = |file: &ChangedFile| file.now == theirs.get(&file.name).copied();
-        let is_theirs = |file: &ChangedFile| file.now.is_some() && is_as_left(file);
-        if is_all_lost && path.lost().all(is_as_left) && path.files.iter().any(is_theirs) {
-            return true;
-        }
 
-        let is_overwritten = path.lost().any(is_theirs);
-        if restored.is_empty() && release.changes_only_files {
-            return path.lost().any(|file| file.before != theirs.get(&file.name).copied());
+        if is_all_lost && path.files.iter().all(is_as_left) {
+            true
+        } else if !restored.is_empty() {
+            false
+        } else if release.changes_only_files {
+            path.lost().any(|file| file.before != theirs.get(&file.name).copied())
+        } else {
+            let is_overwritten = path.lost().any(|file| file.now.is_some() && is_as_left(file));
+            is_overwritten && (!origin.is_known() || self.has_moved(&path.root))
         }
-        if restored.is_empty() {
-            return is_overwritten && (!origin.is_known() || self.has_moved(&path.root));
-        }
-        if !is_overwritten || restored.iter().any(|it| it.root == path.root && !it.is_only_commit) {
-            return false;
-        }
-
-        // Nothing has been taken back at this path. If the release had another change, then what it has left here
-        // may be no more than a cache or a build ID.
-        let is_whole_change = release.changes_only_files && restored.iter().all(|it| it.is_only_commit);
-        let has_replaced_files = path.lost().any(|file| file.now.is_none() && is_as_left(file))
-            && path.files.iter().any(|file| file.before.is_none() && is_theirs(file));
-        // No build restores a path that has only a cache, so a build at any path counts.
-        let has_built = || self.paths.keys().any(|root| self.is_rebuilt(&to_path(root), changed));
-        match git::is_tracked(&path.root) {
-            Some(true) => false,
-            Some(false) => (is_whole_change || has_replaced_files) && !has_built(),
-            None => is_whole_change,
-        }
-    }
-
-    /// Returns whether a file at the untracked path `root` has been written with this revision's content since the
-    /// last checkout. Checksums do not show a build whose output is the same in both releases.
-    fn is_rebuilt(&self, root: &Path, changed: &[ChangedPath]) -> bool {
-        if git::is_tracked(root) != Some(false) {
-            return false;
-        }
-        let mut intact = self.files(root).unwrap_or_default();
-        for file in changed.iter().filter(|it| it.root == root).flat_map(|it| &it.files) {
-            intact.remove(&file.name);
-        }
-
-        let found = hang::while_advancing(root, move |root, steps| {
-            let Some(checkout) = git::Checkout::around(root).and_then(|it| it.last_change()) else {
-                return Ok(false);
-            };
-            Ok(intact.keys().any(|name| {
-                steps.fetch_add(1, Ordering::Relaxed);
-                // A copy may keep its modification time, and the ctime would take a `chown` for a build.
-                safe_path::metadata(&root.join(name))
-                    .is_ok_and(|it| it.modified().ok().max(it.created().ok()) >= Some(checkout))
-            }))
-        });
-        found.unwrap_or(false)
     }
 
     /// Returns whether a link or Git shows that a changed path has another release, which data cannot cause.
@@ -181,13 +126,12 @@ impl Recorded {
         theirs.origin.differs(&own.origin) && theirs.origin.differs(&now) && !own.origin.differs(&now)
     }
 
-    /// Returns the paths at which a change of the `later` release has been taken back.
-    fn restored(&self, later: &Recorded, changed: &[ChangedPath]) -> Vec<Restored<'_>> {
+    /// Returns the origin of each path at which a change of the `later` release has been taken back.
+    fn restored(&self, later: &Recorded, changed: &[ChangedPath]) -> Vec<&Origin> {
         let data = later.left_out();
         let mut restored = Vec::new();
 
         for (path, state) in &self.paths {
-            let Some(theirs) = later.paths.get(path) else { continue };
             let root = to_path(path);
 
             let here = changed.iter().filter(|it| it.root == root).flat_map(|it| &it.files);
@@ -198,12 +142,10 @@ impl Recorded {
                 file.before.is_some() && !differing.contains(&file.name) && (file.now.is_some() || !is_data)
             };
 
-            if later.changed_since(self, &root).is_some_and(|it| it.files.iter().any(is_put_back)) {
-                restored.push(Restored { root, origin: &state.origin, is_only_commit: false });
-            } else if self.has_moved_back(later, &root) {
-                let has_lost_new_files = differing.is_empty() && theirs.digest != state.digest;
-                let is_only_commit = !has_lost_new_files && !theirs.origin.has_other_links(&state.origin);
-                restored.push(Restored { root, origin: &state.origin, is_only_commit });
+            if later.changed_since(self, &root).is_some_and(|it| it.files.iter().any(is_put_back))
+                || self.has_moved_back(later, &root)
+            {
+                restored.push(&state.origin);
             }
         }
         restored

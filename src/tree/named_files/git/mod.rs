@@ -13,7 +13,6 @@ use std::ffi::OsStr;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use crate::plan::files::normalize;
 use crate::safe_path;
@@ -43,11 +42,6 @@ impl Checkout {
             None => directory.join(".git"),
         };
         Some(Checkout { directory: directory.to_owned(), repository })
-    }
-
-    /// Returns the modification time of the index, which every checkout and reset writes.
-    pub(super) fn last_change(&self) -> Option<SystemTime> {
-        safe_path::metadata(&self.repository.join("index")).ok()?.modified().ok()
     }
 
     /// Returns the abbreviated commit that is checked out.
