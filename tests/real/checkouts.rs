@@ -204,9 +204,9 @@ fn a_build_that_was_skipped_for_its_matching_output_is_named_by_the_next_apply()
         let text = site.expect(command, 0);
         assert!(text.contains("woodward restart t/build"), "{command}: {text}");
     }
-    assert!(site.expect("apply --var n=2", 0).contains("woodward restart t/build"));
     site.expect("restart t/build", 0);
     assert_eq!(site.0.read("installed"), "");
+    site.0.wait("the end of the note", |_| !site.expect("apply", 0).contains("skips"));
 }
 
 #[test]

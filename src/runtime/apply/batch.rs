@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::proposal::{self, source_of};
-use super::skipped_steps::show_as_staying;
+use super::skipped_steps::{show_as_staying, still_skipped};
 use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
 use crate::plan::Plan;
 use crate::record::events::fact::FactLine;
@@ -211,7 +211,7 @@ impl Batch {
             }
 
             let Some(current) = ledger.current() else { continue };
-            proposal.steps_of_other_release.extend_from_slice(&current.configuration.skipped_steps);
+            proposal.steps_of_other_release.extend(still_skipped(handle, current));
             let note = proposal.note_on_presumed_data(&files, current.origin.at);
             self.remarks.extend(note.map(|text| notice(&tree, text)));
         }

@@ -5,7 +5,11 @@ use super::apply_first::skipped_by_going_back;
 use super::{Applier, Batch, Forecast, Proposal, Purpose, Refused, What};
 use crate::plan::WorkerPlan;
 use crate::record::events::fact::FactLine;
-use crate::runtime::changes::machine::Cause;
+use crate::record::format::rfc3339;
+use crate::record::state::Cause as ChildCause;
+use crate::record::view::State;
+use crate::runtime::Handle;
+use crate::runtime::changes::machine::{Cause, Revision};
 use crate::runtime::changes::notice;
 use crate::tree::named_files::Recorded;
 use crate::util::values::shell_quote;
@@ -17,6 +21,19 @@ pub(super) fn note_on_skipped_step(tree: &str, step: &str) -> FactLine {
         "going back skips {step}; unless it is a migration, run woodward restart {name}, and then restart the services that need it"
     );
     notice(tree, text)
+}
+
+/// Returns the steps that going back to `revision` has skipped, except those that have completed since.
+pub(super) fn still_skipped(handle: &Handle, revision: &Revision) -> Vec<String> {
+    let view = handle.view.load();
+    let has_run = |step: &str| {
+        view.row(step).is_some_and(|child| {
+            // A skipped step is done too, but its cause is the change that has skipped it.
+            let has_exited = matches!(child.cause.as_deref(), Some(ChildCause::Exited { .. }));
+            has_exited && child.row.state == State::Done && child.row.since > rfc3339(revision.origin.at)
+        })
+    };
+    revision.configuration.skipped_steps.iter().filter(|step| !has_run(step)).cloned().collect()
 }
 
 /// Corrects the engine's forecast, which does not know that these steps will not run.
