@@ -16,11 +16,13 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
 use woodward_engine::cluster::{DiskReport, Name, View};
 
+use super::disk_uuids::{Readings, Target};
+use crate::os::Os;
 use crate::os::own_process::run_state::watch_mount_table;
 use crate::plan::mounts::exclusive_disks;
 use crate::runtime::Handle;
 use crate::util::block_devices;
-use crate::util::fstab::{self, MountPoint};
+use crate::util::fstab::MountPoint;
 use crate::util::mounts::{self, Mount};
 use crate::util::task::spawn_blocking;
 
@@ -29,27 +31,21 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two checks while the mounts or the cluster state keep changing.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The results of one check, which have to be published together.
+pub(super) struct Reports {
+    pub(super) groups: GroupReports,
+    pub(super) uuids: Vec<(Name, Name)>,
+}
+
 /// The report for each group, or `None` if it has no disk.
-pub(super) type Reports = Vec<(Name, Option<DiskReport>)>;
+type GroupReports = Vec<(Name, Option<DiskReport>)>;
 
 /// The devices that were seen mounted, and that have not been proved free since.
 type Claimed = BTreeSet<PathBuf>;
 
-/// Returns the entries that publish the UUIDs of this host's `noauto` lines. They are there from the moment that
-/// the node joins, so that a local disk never decides where a group starts.
-pub(super) fn uuid_entries() -> Vec<(Name, Name)> {
-    let mut entries = Vec::new();
-    for line in fstab::mount_points().iter().filter(|line| line.is_noauto) {
-        if let Some(("UUID", uuid)) = line.tag() {
-            let point = line.path.components().as_path().display();
-            entries.push((format!("check/uuid/{point}").into(), uuid.into()));
-        }
-    }
-    entries
-}
-
 /// Sends new reports whenever the mounts change or `outdated` is notified, forever.
 pub(super) async fn watch(
+    os: Os,
     dispatcher: Handle,
     view: Arc<ArcSwap<View>>,
     outdated: Arc<Notify>,
@@ -57,17 +53,21 @@ pub(super) async fn watch(
 ) {
     let table = watch_mount_table().ok();
     let mut claimed = BTreeMap::new();
+    let mut readings = Readings::default();
 
     loop {
         // The view is taken first, so that the mounts are newer than its epochs.
         let (dispatcher, view) = (dispatcher.clone(), view.load_full());
         let checked = spawn_blocking(move || (check_groups(&dispatcher, &view, &mut claimed), claimed));
-        let reports: Reports;
-        (reports, claimed) = checked.await.unwrap_or_default();
+        let ((groups, targets), still_claimed) = checked.await.unwrap_or_default();
+        claimed = still_claimed;
+        for target in targets {
+            readings.update(&os, target).await;
+        }
 
-        let has_disks = reports.iter().any(|(_, report)| report.is_some());
+        let has_disks = groups.iter().any(|(_, report)| report.is_some());
         // The receiver is gone only when the daemon is exiting.
-        let _ = sender.send(reports);
+        let _ = sender.send(Reports { groups, uuids: readings.entries() });
 
         let mounts_changed = async {
             let Some(table) = &table else { return pending().await };
@@ -83,11 +83,16 @@ pub(super) async fn watch(
     }
 }
 
-fn check_groups(dispatcher: &Handle, view: &View, claimed: &mut BTreeMap<PathBuf, Claimed>) -> Reports {
-    let Ok(table) = mounts::read() else { return Reports::new() };
-    let mut reports = Reports::new();
+fn check_groups(
+    dispatcher: &Handle,
+    view: &View,
+    claimed: &mut BTreeMap<PathBuf, Claimed>,
+) -> (GroupReports, Vec<Target>) {
+    let (mut reports, mut targets) = (Vec::new(), Vec::new());
+    let Ok(table) = mounts::read() else { return (reports, targets) };
 
-    for name in view.groups.iter().map(|group| &group.name) {
+    for group in &view.groups {
+        let name = &group.name;
         let disks = dispatcher.plan_of(name).map(|plan| exclusive_disks(&plan.workers)).unwrap_or_default();
         if disks.is_empty() {
             reports.push((name.clone(), None));
@@ -97,8 +102,10 @@ fn check_groups(dispatcher: &Handle, view: &View, claimed: &mut BTreeMap<PathBuf
         // The test claims the device for a moment, which must not disturb a mount by the group.
         let assignment = view.register.owner(name);
         let epoch = assignment.map(|(epoch, _)| epoch).unwrap_or_default();
-        let may_be_running = assignment.is_some_and(|(_, owner)| owner.node.as_ref() == Some(&view.me))
-            || view.register.state(name).is_some_and(|state| state.epoch == epoch);
+        let is_owner = assignment.is_some_and(|(_, owner)| owner.node.as_ref() == Some(&view.me));
+        let may_be_running = is_owner || view.register.state(name).is_some_and(|state| state.epoch == epoch);
+        let is_mounted_elsewhere =
+            group.nodes.iter().any(|node| *node != view.me && reports_mount(view, name, node));
 
         let mut lines = Vec::new();
         for disk in &disks {
@@ -108,13 +115,38 @@ fn check_groups(dispatcher: &Handle, view: &View, claimed: &mut BTreeMap<PathBuf
                 claimed.retain(|device| block_devices::is_in_use(device).unwrap_or(false));
                 place = claimed.first().map(|device| format!("{} (without a mount point)", device.display()));
             }
+            targets.push(Target {
+                group: name.clone(),
+                point: disk.path.clone(),
+                source: source_of(disk, &table, claimed),
+                needed_for: (is_mounted_elsewhere || place.is_some() && !is_owner).then_some(epoch),
+            });
             lines.extend(place.map(|place| format!("{}\t{place}", disk.path.display())));
         }
 
         let mounted = (!lines.is_empty()).then(|| lines.join("\n"));
         reports.push((name.clone(), Some(DiskReport::new(epoch, mounted))));
     }
-    reports
+    (reports, targets)
+}
+
+/// Returns whether the report of a node has any mount, even that of a local disk.
+fn reports_mount(view: &View, group: &Name, node: &Name) -> bool {
+    let entry = format!("check/disk/{group}");
+    let Some(member) = view.register.member(node) else { return false };
+    member.versions.iter().any(|(name, text)| **name == *entry && text.contains('\t'))
+}
+
+/// Returns where to read the UUID of a disk. If several devices are in use for it, any of them may be shared.
+fn source_of(disk: &MountPoint, table: &[Mount], claimed: &Claimed) -> Option<PathBuf> {
+    let mut devices = claimed.clone();
+    devices.extend(block_devices::of_line(disk, table));
+
+    match (devices.pop_first(), disk.tag()) {
+        (Some(device), _) => devices.is_empty().then_some(device),
+        (None, Some((tag, value))) => Some(format!("{tag}={value}").into()),
+        (None, None) => disk.is_image().then(|| disk.source.clone()),
+    }
 }
 
 /// Describes a mount of a disk, on its own mount point or on any other, and adds its device to `claimed`.

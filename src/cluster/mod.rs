@@ -42,6 +42,7 @@ mod compat;
 mod conditions;
 mod deaths;
 pub(crate) mod deferral;
+mod disk_uuids;
 mod disks;
 pub(crate) mod failsafe;
 pub mod fence;

@@ -136,27 +136,50 @@ fn a_group_starts_where_its_disk_is_mounted_but_a_network_share_can_be_anywhere(
     }
 }
 
+/// Links `name` to a new loop device, which lasts as long as the returned file is open or the device is mounted.
+fn attach(share: &Share, image: &str, name: &str) -> (String, File) {
+    share.sh(&format!("ln -s $(losetup --find --show {image}) {name}"));
+    let device = fs::read_link(share.join(name)).unwrap().display().to_string();
+    let open = File::open(&device).unwrap();
+    share.sh(&format!("losetup --detach {device}"));
+    (device, open)
+}
+
 #[test]
 fn a_standby_may_mount_a_disk_with_another_uuid() {
     let etcd = Etcd::with_members(1);
     let share = Share::new("noauto");
-    let hooks = "before_start = 'mount --bind ROOT/disk ROOT/share'\nafter_stop = 'umount ROOT/share'";
+    share.sh("truncate -s 8M a b && mkfs.ext4 -q a && mkfs.ext4 -q b");
+    // Two devices for one image have separate caches, as two hosts have for a shared disk.
+    let devices =
+        [("a", "first"), ("b", "local"), ("a", "shared")].map(|(image, name)| attach(&share, image, name));
+    let [first, local, shared] = devices.each_ref().map(|(device, _)| device);
+
+    let hooks = "before_start = [['sh', '-c', 'mountpoint -q ROOT/share || mount ROOT/share']]
+        after_stop = 'umount ROOT/share'";
     let tree = share.fill(&format!("{GROUP}{hooks}"));
     let node = |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &tree);
-    share.sh("echo UUID=aa ROOT/share ext4 noauto >fstab");
+    share.sh(&format!("echo {first} ROOT/share ext4 noauto >fstab"));
     let owner = node("n0");
     wait_until_on(&owner, "n0");
 
     share.enter_namespace();
-    share.sh(
-        "echo UUID=AA ROOT/share ext4 noauto >other && umount /etc/fstab && mount --bind other /etc/fstab",
-    );
+    share.sh(&format!("echo {local} ROOT/share ext4 noauto >other"));
+    share.sh("umount share /etc/fstab && mount --bind other /etc/fstab && mount ROOT/share");
     let _standby = node("n1");
-    wait_for_verdict(&owner, "no", "n1 has the disk of g");
-
-    share.sh("echo UUID=bb ROOT/share ext4 noauto 1<>other");
     wait_for_verdict(&owner, "no", "is `noauto`, but is mounted on this standby too");
+    owner.client_ok(&["cluster", "stop", "g"]);
+    owner.client_ok(&["cluster", "start", "g"]);
+    wait_until_on(&owner, "n0");
     owner.client_ok(&["cluster", "move", "g", "n1"]);
+    owner.client_ok(&["cluster", "move", "g", "n0"]);
+
+    // The UUID that n0 has published and cached is outdated after this, and must not allow a second mount.
+    owner.client_ok(&["cluster", "stop", "g"]);
+    share.sh(&format!("blkid -p {first} && mkfs.ext4 -qF {shared}"));
+    share.sh(&format!("echo {shared} ROOT/share ext4 noauto >other && mount ROOT/share"));
+    owner.client_ok(&["cluster", "start", "g", "--no-wait"]);
+    wait_until_on(&owner, "n1");
 }
 
 #[test]

@@ -206,7 +206,7 @@ impl Obstacle {
             }
             Obstacle::DiskMounted { node, point, .. } => format!(
                 "Unmount {point} on {node} at once. If both nodes could write to it, stop the group and check the file system. \
-                 If each node has a disk of its own, name the disks by UUID= in /etc/fstab instead."
+                 If each node has a disk of its own, name the disks by UUID= in /etc/fstab instead. The UUIDs must differ."
             ),
             Obstacle::NoData { node, .. } => format!(
                 "Add the file system to /etc/fstab on {node}, and mount it. Create the directory only if {node} is \

@@ -53,7 +53,7 @@ use super::state_watch::StateWatch;
 use super::stops::StopsFile;
 use super::survival::inspector::Inspector;
 use super::survival::self_check::SelfCheck;
-use super::{config, deferral, disks, failovers, messages};
+use super::{config, deferral, disk_uuids, disks, failovers, messages};
 use crate::cluster::store::{Snapshot, Store};
 use crate::os::failover::lease::{Lease, LeaseEvent};
 use crate::os::{Os, clock};
@@ -93,6 +93,8 @@ pub(super) struct Task {
     pub(super) inspector: Inspector,
     /// What this node publishes about itself.
     self_check: SelfCheck,
+    /// The entries with the UUIDs that were read from the disks.
+    probed_uuids: Vec<(Name, Name)>,
     /// Has the disks checked again, because a group has a new epoch or a new plan.
     disks_outdated: Arc<Notify>,
     deaths: Deaths,
@@ -177,9 +179,7 @@ impl Task {
                 event = self.watch.next() => self.handle_watch(event),
                 Some(news) = self.news.recv() => self.handle_tree_news(news),
                 Some(verdict) = self.trials.verdicts.recv() => self.handle_verdict(verdict),
-                Some(reports) = disk_reports.recv() => {
-                    reports.into_iter().for_each(|(group, report)| self.cluster.report_disk(&group, report));
-                }
+                Some(reports) = disk_reports.recv() => self.handle_disk_reports(reports),
                 Some(ask) = asks.recv() => self.handle_request(ask),
                 Some(client) = refreshes.recv() => self.watch.refresh_for(client),
                 Some(done) = self.jobs.join_next() => propagate_panic(done),
@@ -227,8 +227,19 @@ impl Task {
 
         let (sender, reports) = unbounded_channel();
         let outdated = self.disks_outdated.clone();
-        self.jobs.spawn(boxed(disks::watch(self.dispatcher.clone(), self.view.clone(), outdated, sender)));
+        let (os, dispatcher) = (self.os.clone(), self.dispatcher.clone());
+        self.jobs.spawn(boxed(disks::watch(os, dispatcher, self.view.clone(), outdated, sender)));
         reports
+    }
+
+    fn handle_disk_reports(&mut self, reports: disks::Reports) {
+        for (group, report) in reports.groups {
+            self.cluster.report_disk(&group, report);
+        }
+        if self.probed_uuids != reports.uuids {
+            self.probed_uuids = reports.uuids;
+            self.publish_releases();
+        }
     }
 
     /// Passes one input event to the engine and carries out the effects.
@@ -285,7 +296,8 @@ impl Task {
             }
         }
         config.versions.extend(self.self_check.entries());
-        config.versions.extend(disks::uuid_entries());
+        config.versions.extend(disk_uuids::declared_entries());
+        config.versions.extend_from_slice(&self.probed_uuids);
 
         config
     }

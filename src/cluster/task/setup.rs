@@ -152,6 +152,7 @@ impl Task {
             releases: Releases::default(),
             inspector: Inspector::new(prepared.etcd),
             self_check: SelfCheck::default(),
+            probed_uuids: Vec::new(),
             disks_outdated: Arc::default(),
             deaths: Deaths::default(),
             is_cut_off,

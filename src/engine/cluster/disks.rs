@@ -7,19 +7,22 @@
 //! A node that has the disk without running the group is a *holder*. Placement chooses no other node. A node of
 //! an earlier release publishes no report, and is not waited for. A dead node is left to fencing.
 //!
-//! The disks on the same mount point of two nodes count as one, unless their lines in fstab have different UUIDs.
+//! The disks on the same mount point of two nodes count as one, unless they have different UUIDs, in fstab or else
+//! on the devices. Placement trusts any reading of a device, but a start needs readings for its own epoch.
 
 use super::machine::Cluster;
 use super::mounts::entry;
 use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
-use super::register::Why;
+use super::register::{Member, Why};
 use super::{Epoch, Group, Key, Name, Register, Value, View};
 use crate::interface::time::Time;
 
 /// The start of the name of a group's entry. Its text is the epoch, a space, and the mounts.
 const ENTRY: &str = "check/disk/";
-/// The same for the UUID that a node's fstab has for a mount point.
+/// The same for the UUID that a node's fstab has for a mount point. The text is empty if the line has none.
 const UUID: &str = "check/uuid/";
+/// The same for a group and a mount point. The text is an epoch, a space, and the UUID on the device, if known.
+const PROBED: &str = "check/probed/";
 
 /// What a node has found out about the disks of a group.
 #[doc(hidden)]
@@ -38,33 +41,67 @@ impl DiskReport {
     }
 }
 
+/// Returns whether two nodes have different file systems for a mount point. With an `epoch`, a reading of a device
+/// counts only if it was made for that epoch.
+fn disks_differ(group: &str, point: &str, holder: &Member, other: &Member, epoch: Option<Epoch>) -> bool {
+    let declared = [holder, other].map(|member| entry(&member.versions, UUID, point));
+    if let [Some(held), Some(uuid)] = declared.map(|uuid| uuid.filter(|it| !it.is_empty())) {
+        return !held.eq_ignore_ascii_case(uuid);
+    }
+
+    let is_valid =
+        |(at, uuid): (&str, &str)| !uuid.is_empty() && epoch.is_none_or(|it| at == it.0.to_string());
+    let disk = format!("{group}{point}");
+    match [holder, other]
+        .map(|member| entry(&member.versions, PROBED, &disk).and_then(|it| it.split_once(' ')))
+    {
+        [Some(held), Some(reading)] => is_valid(held) && is_valid(reading) && held.1 != reading.1,
+        // The other node has yet to read its device, and must not lose the group in the meantime.
+        [Some(held), None] => is_valid(held) && epoch.is_none() && declared[1].is_some(),
+        [None, _] => false,
+    }
+}
+
+/// Returns the mount point in fstab and the actual place of each mount in a report.
+fn split_mounts(mounts: &str) -> impl Iterator<Item = (&str, &str)> {
+    mounts.lines().map(|line| line.split_once('\t').unwrap_or((line, line)))
+}
+
 impl Register {
     fn disk_report(&self, group: &str, node: &Name) -> Option<DiskReport> {
         let (epoch, mounts) = entry(&self.member(node)?.versions, ENTRY, group)?.split_once(' ')?;
-        let mut mounts = mounts.lines().map(|line| line.split_once('\t').unwrap_or((line, line)));
-        let shared = mounts.find(|(point, _)| !self.is_local_disk(group, node, point));
+        let shared = split_mounts(mounts).find(|(point, _)| !self.is_local_disk(group, node, point));
         Some(DiskReport::new(Epoch(epoch.parse().ok()?), shared.map(|(_, place)| place.to_owned())))
     }
 
-    /// Returns whether the other nodes with the group's tree all declare another file system for a mount point.
+    /// Returns whether the other nodes with the group's tree all have another file system for a mount point.
     fn is_local_disk(&self, group: &str, node: &Name, point: &str) -> bool {
-        let Some(own) = self.member(node).and_then(|it| entry(&it.versions, UUID, point)) else {
-            return false;
-        };
+        let Some(holder) = self.member(node) else { return false };
 
         let mut others = Vec::new();
         for (key, (_, value)) in &self.entries {
             if let (Key::Epoch(other), Value::Epoch(member)) = (key, value)
                 && other != node
             {
-                let uuid = entry(&member.versions, UUID, point);
                 // A node that is leaving announces that it has no trees.
-                if uuid.is_some() || member.groups.iter().any(|it| **it == *group) {
-                    others.push(uuid);
+                let has_uuid = entry(&member.versions, UUID, point).is_some_and(|it| !it.is_empty())
+                    || entry(&member.versions, PROBED, &format!("{group}{point}")).is_some();
+                if has_uuid || member.groups.iter().any(|it| **it == *group) {
+                    others.push(member);
                 }
             }
         }
-        !others.is_empty() && others.iter().all(|uuid| uuid.is_some_and(|it| !it.eq_ignore_ascii_case(own)))
+        !others.is_empty() && others.iter().all(|other| disks_differ(group, point, holder, other, None))
+    }
+
+    /// Returns a mount of `node` that is not proved to differ from the disk that `owner` would use under `epoch`.
+    fn unproved_mount(&self, group: &str, node: &Name, owner: &Name, epoch: Epoch) -> Option<&str> {
+        let holder = self.member(node)?;
+        let (_, mounts) = entry(&holder.versions, ENTRY, group)?.split_once(' ')?;
+        let is_proved = |point: &str| {
+            self.member(owner).is_some_and(|it| disks_differ(group, point, holder, it, Some(epoch)))
+        };
+        split_mounts(mounts).find(|(point, _)| !is_proved(point)).map(|(_, place)| place)
     }
 
     /// Returns where `node` has mounted a disk of a group that it does not run.
@@ -110,9 +147,16 @@ impl View {
                 && placement.presence(other) == Presence::Alive
                 && self.register.disk_report(&group.name, other).is_some_and(|report| report.epoch != epoch)
         };
+        let unproved = |other: &Name| {
+            let place = self.register.unproved_mount(&group.name, other, node, epoch)?;
+            (other != node && placement.presence(other) == Presence::Alive)
+                .then(|| format!("{place} is mounted on {other}, and may be the same disk"))
+        };
         match group.nodes.iter().find(is_late) {
             Some(other) => Some(format!("{other} has not reported whether it has mounted the disk")),
-            None => placement.disk_held_elsewhere(group, node),
+            None => {
+                placement.disk_held_elsewhere(group, node).or_else(|| group.nodes.iter().find_map(unproved))
+            }
         }
     }
 }
@@ -165,10 +209,13 @@ impl Cluster {
 
     fn may_hold_disk(&self, i: usize, node: &Name, epoch: Epoch) -> bool {
         let report = self.register.disk_report(&self.config.groups[i].name, node);
+        let unproved =
+            self.register.unproved_mount(&self.config.groups[i].name, node, &self.config.me, epoch);
         let is_live = matches!(self.presence(node), Presence::Alive | Presence::Doubtful);
 
         match report {
             Some(DiskReport { mounted: Some(_), .. }) if is_live => true,
+            Some(_) if is_live && unproved.is_some() => true,
             Some(report) if is_live && report.epoch == epoch => false,
             // During a pause, a node that has died counts as live for hours.
             Some(_) if is_live && !(self.current_pause().is_some() && self.is_unresponsive(node)) => true,

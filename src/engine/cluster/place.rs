@@ -239,6 +239,8 @@ impl<'a> Placement<'a> {
 
             let held = match wanted.is_planned {
                 true => self.disk_held_by_standby(group),
+                // A node that has yet to join may turn out to have a disk of its own.
+                false if wanted.patient && self.register.member(node).is_none() => None,
                 false => self.disk_held_elsewhere(group, node),
             };
             if let Some(clause) = held {
