@@ -298,11 +298,11 @@ fn a_secret_from_any_source_is_masked_in_alerts_and_in_the_history() {
     bed.write(
         "app.sh",
         "echo \"$SIGNING\"; cat $CREDENTIALS_DIRECTORY/key; echo $DB_PASSWORD $API_TOKEN $SESSION hush-url hush-arg
-         echo see $DB_PASSWORD_FILE $ALLOW_EMPTY_PASSWORD $REGION $TOKEN_URL postgresql guest; exit 1",
+         echo see $DB_PASSWORD_FILE $ALLOW_EMPTY_PASSWORD $REGION $TOKEN_URL postgresql; exit 1",
     );
     let tree = r#"id = "t"
         [[child]]
-        id = "postgres"
+        id = "other"
         command = "sleep 1000"
         [[child]]
         id = "step"
@@ -310,14 +310,13 @@ fn a_secret_from_any_source_is_masked_in_alerts_and_in_the_history() {
         command = "sh step.sh"
         [[child]]
         id = "app"
-        command = "sh app.sh amqp://guest:guest@mq redis://:hush-arg@a redis://:hush-arg@b"
+        command = "sh app.sh postgres://postgres:postgres@db redis://:hush-arg@a redis://:hush-arg@b"
         limit = { intensity = 0, exhausted = "park" }
         environment_file = ["env", "written.env"]
         environment.API_TOKEN = "hush-table"
         credentials.key = "${dir}/key""#;
     let own = [
         ("DB_PASSWORD", "hush-own"),
-        ("POSTGRES_PASSWORD", "postgres"),
         ("BROKER", "amqp://app:hush-url@mq"),
         ("DB_PASSWORD_FILE", "/run/secrets/db"),
         ("ALLOW_EMPTY_PASSWORD", "True"),
@@ -327,7 +326,7 @@ fn a_secret_from_any_source_is_masked_in_alerts_and_in_the_history() {
     let file = bed.write("tree.toml", tree);
     bed.run_with(&[file], |command| command.envs(own));
 
-    let public = "see /run/secrets/db True north-4417 http://sso:8080 postgresql guest";
+    let public = "see /run/secrets/db True north-4417 http://sso:8080 postgresql";
     for file in ["alarm.log", "state/t/history/history.jsonl"] {
         bed.wait(file, |bed| bed.read(file).contains(public));
         assert!(!bed.read(file).contains("hush"), "{}", bed.read(file));

@@ -11,15 +11,15 @@ use crate::util::secrets::distinct_in_arguments;
 
 /// Remembers the secrets that the services and commands of a plan can print.
 pub(in crate::runtime) fn remember_plan(source: &str, plan: &Plan) {
-    let own = own_environment().flat_map(|(name, value)| named_secrets(&name, &value));
-    let mut secrets = of_workers(&plan.workers, own.collect());
+    let mut secrets = of_workers(&plan.workers);
     secrets.extend_from_slice(&plan.secrets);
+    secrets.extend(own_environment().flat_map(|(name, value)| named_secrets(&name, &value)));
 
     remember(source, &secrets);
 }
 
-/// Adds the secrets in the commands and variables of `workers` to `secrets`.
-fn of_workers(workers: &[WorkerPlan], mut secrets: HashSet<String>) -> Vec<String> {
+fn of_workers(workers: &[WorkerPlan]) -> Vec<String> {
+    let mut secrets = Vec::new();
     // Thousands of services usually share their environment, or most of its variables.
     let mut environments = HashSet::new();
     let mut variables = HashSet::new();
@@ -31,18 +31,7 @@ fn of_workers(workers: &[WorkerPlan], mut secrets: HashSet<String>) -> Vec<Strin
         }
     }
     secrets.extend(variables.into_iter().flat_map(|(name, value)| named_secrets(name, value)));
-
-    // With `POSTGRES_PASSWORD=postgres`, the text "/var/lib/(not shown)ql" would give the password away.
-    for name in workers.iter().flat_map(public_names) {
-        secrets.remove(name);
-    }
-    secrets.into_iter().collect()
-}
-
-/// Returns the IDs in a service's path, its user and the name of its program, which woodward shows anyway.
-fn public_names(worker: &WorkerPlan) -> impl Iterator<Item = &str> {
-    let program = worker.command.first().and_then(|program| program.rsplit('/').next());
-    worker.path.split('/').chain(worker.identity.user.as_deref()).chain(program)
+    secrets
 }
 
 /// Remembers the secrets of a dynamic child, or of an instance with arguments. Such children come and go
@@ -50,5 +39,5 @@ fn public_names(worker: &WorkerPlan) -> impl Iterator<Item = &str> {
 /// remembered again.
 pub(in crate::runtime) fn remember_dynamic(worker: &WorkerPlan) {
     let supervisor = crate::plan::ChildPath::new(&worker.path).parent().unwrap_or_default();
-    remember(&format!("children of {supervisor}"), &of_workers(std::slice::from_ref(worker), HashSet::new()));
+    remember(&format!("children of {supervisor}"), &of_workers(std::slice::from_ref(worker)));
 }
