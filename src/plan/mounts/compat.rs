@@ -43,6 +43,12 @@ fn split(text: &str) -> Vec<String> {
     words.map(str::to_owned).collect()
 }
 
+/// Returns whether shell code redirects output to `file`, which is then a log and not a script.
+fn is_output_of(code: &str, file: &str) -> bool {
+    let mut targets = code.split('>').skip(1).map(|rest| rest.trim_start_matches([' ', '"', '\'']));
+    targets.any(|rest| rest.split([' ', '\n', '"', '\'', ';', '&', '|', ')']).next() == Some(file))
+}
+
 fn read_script(path: PathBuf) -> Vec<String> {
     // The files in /proc have no size, and reading one of them can block.
     let has_size = path.is_absolute() && hang::stat(&path).is_ok_and(|file| file.st_size > 0);
@@ -89,12 +95,14 @@ impl Words {
     pub(super) fn read(command: &[String], worker: &WorkerPlan, base: &Path) -> Words {
         let (false, [program, ..]) = (worker.tree_has_mounts, command) else { return Words(Vec::new()) };
         let variable = |name: &str| worker.environment.iter().find(|it| it.0 == name).map(|it| it.1.as_str());
-        let mut words = split(&command.join("\n"));
+        let text = command.join("\n");
+        let mut words = split(&text);
 
         // Any other argument may be a file on a share that hangs.
         let first = usize::from(command_line::is_shell(program));
         let is_script = |(at, it): &(usize, PathBuf)| *at <= first || hang::is_safe(it) || is_program(it);
-        let named = words.clone().into_iter().map(|word| base.join(word)).enumerate().filter(is_script);
+        let inputs = words.clone().into_iter().filter(|word| !is_output_of(&text, word));
+        let named = inputs.map(|word| base.join(word)).enumerate().filter(is_script);
         let search_path = variable("PATH").unwrap_or(DEFAULT_PATH);
         let found = programs::search_with(program, search_path, base, None, hang::cached_stat);
         words.extend(named.map(|it| it.1).chain(found.into_iter().flatten()).flat_map(read_script));
@@ -209,6 +217,15 @@ mod tests {
         ] {
             assert!(!script(text, false).may_mount(), "{text}");
         }
+    }
+
+    #[test]
+    fn the_log_of_a_hook_is_not_read_as_a_script() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, "mount /no\n").expect("it can be written");
+        let texts = ["date >> FILE", "date >'FILE'; true", "date 2>FILE&", ". FILE >log", "date >&2; . FILE"];
+        let texts = texts.map(|text| text.replace("FILE", &file.path().to_string_lossy()));
+        assert_eq!(texts.map(|text| script(&text, false).may_mount()), [false, false, false, true, true]);
     }
 
     #[test]
