@@ -1,6 +1,7 @@
 //! Searches commands and their scripts for `mount` and `umount`, because the trees of 0.6 and 0.7 mount their disks
 //! in hooks. Nothing is searched in a tree that has a `mount` child.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use crate::plan::programs::{self, DEFAULT_PATH};
@@ -49,11 +50,15 @@ fn is_output_of(code: &str, file: &str) -> bool {
     targets.any(|rest| rest.split([' ', '\n', '"', '\'', ';', '&', '|', ')']).next() == Some(file))
 }
 
-fn read_script(path: PathBuf) -> Vec<String> {
+fn read_text(path: &Path) -> String {
     // The files in /proc have no size, and reading one of them can block.
-    let has_size = path.is_absolute() && hang::stat(&path).is_ok_and(|file| file.st_size > 0);
-    let start = if has_size { input::peek(&path, SCRIPT_SIZE).unwrap_or_default() } else { Vec::new() };
-    let mut words = if start.contains(&0) { Vec::new() } else { split(&String::from_utf8_lossy(&start)) };
+    let has_size = path.is_absolute() && hang::stat(path).is_ok_and(|file| file.st_size > 0);
+    let start = if has_size { input::peek(path, SCRIPT_SIZE).unwrap_or_default() } else { Vec::new() };
+    if start.contains(&0) { String::new() } else { String::from_utf8_lossy(&start).into_owned() }
+}
+
+fn read_script(path: PathBuf) -> Vec<String> {
+    let mut words = split(&read_text(&path));
 
     // A library that is named as in `. $(dirname $0)/lib` or `. $DIR/lib` is usually beside its script.
     for library in libraries(&words.clone()) {
@@ -105,7 +110,8 @@ impl Words {
         let named = inputs.map(|word| base.join(word)).enumerate().filter(is_script);
         let search_path = variable("PATH").unwrap_or(DEFAULT_PATH);
         let found = programs::search_with(program, search_path, base, None, hang::cached_stat);
-        words.extend(named.map(|it| it.1).chain(found.into_iter().flatten()).flat_map(read_script));
+        let scripts: BTreeSet<PathBuf> = named.map(|it| it.1).chain(found.into_iter().flatten()).collect();
+        words.extend(scripts.into_iter().flat_map(read_script));
 
         for word in &mut words {
             let (name, rest) = word.split_at(word.find('/').unwrap_or(word.len()));
@@ -134,9 +140,14 @@ impl Words {
     /// Like [`Words::may_mount`], but also reads the scripts that a script runs and the functions that it calls.
     pub(crate) fn may_reach_mount(&self) -> bool {
         let scripts = self.paths().filter(|it| is_program(it)).chain(libraries(&self.0).map(PathBuf::from));
-        let mut reached = self.0.clone();
+        let scripts: Vec<PathBuf> = scripts.collect();
+        // Splitting a script costs far more than reading it, and `check` does this for every hook.
+        if !scripts.iter().any(|script| read_text(script).contains("mount")) {
+            return self.may_mount();
+        }
 
-        for script in scripts.map(read_script) {
+        let mut reached = self.0.clone();
+        for script in scripts.into_iter().map(read_script) {
             // A function is usually defined after the functions that it calls.
             for function in script.rsplit(|word| word == "function") {
                 if function.first().is_some_and(|name| reached.contains(name)) {
