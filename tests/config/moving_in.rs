@@ -1,11 +1,9 @@
 //! Tests that `woodward import supervisord`, `procfile` and `compose` produce trees that run.
 
 use std::fs;
-use std::os::unix::process::CommandExt;
+use std::process::Command;
 
-use nix::sys::resource::{Resource, setrlimit};
-
-use crate::support::bed::{Bed, write_program};
+use crate::support::bed::{Bed, program, write_program};
 
 /// Runs `woodward import ARGS`. Returns its exit code, and its standard output followed by its standard
 /// error.
@@ -255,10 +253,10 @@ fn limits_that_supervisord_raises_are_never_lowered() {
             "site.conf",
             &format!("[supervisord]\nminfds={least}\nminprocs=200\n[program:a]\ncommand=sleep 1000\n"),
         );
-        let mut command = bed.command();
+        let mut command = Command::new("prlimit");
+        command.arg("--nofile=1500:2000").arg(program());
         command.args(["import", "supervisord", "site.conf", "-o", "site.toml", "--force"]);
-        // SAFETY: setrlimit(2) is safe between fork and exec.
-        unsafe { command.pre_exec(|| Ok(setrlimit(Resource::RLIMIT_NOFILE, 1500, 2000)?)) };
+        command.current_dir(bed.path()).env("WOODWARD_SETTINGS", "/dev/null");
         let output = command.output().expect("the program can be started");
         assert!(output.status.success(), "{output:?}");
 
