@@ -277,7 +277,7 @@ fn a_hook_that_does_not_mount_writes_nothing_before_the_mount() {
         ("nofail", "ROOT/control create ROOT/share/db"),
     ] {
         let share = Share::new(options);
-        write_program(&share.join("control"), "#!/bin/sh\ncase $1 in up) mount $2;; *) mkdir $2;; esac\n");
+        write_program(&share.join("control"), "#!/bin/sh\n[ $1 = up ] && mount $2 || mkdir $2\n");
         write_program(&share.join("library"), "create() { mkdir $1; }\nattach() { mount $1; }\n");
         write_program(&share.join("hook"), &share.fill(&format!("#!/bin/sh\n{script}\n")));
         let keys = "working_directory = 'ROOT/share'\nenvironment.BASE = 'ROOT'\nbefore_start = 'ROOT/hook'";
@@ -321,11 +321,10 @@ fn an_applied_stop_timeout_reaches_the_hooks_of_a_running_service() {
 }
 
 #[test]
-fn a_mount_is_found_in_a_subcommand_and_in_the_scripts_of_a_script() {
-    for script in ["sh ROOT/storage mount", ". \"$(dirname \"$0\")/library\"; attach", "ROOT/helper"] {
+fn a_mount_is_found_in_a_subcommand_and_in_quotes() {
+    for script in ["sh ROOT/storage mount", "cd ROOT; sh -c 'mount share'"] {
         let share = Share::new("nofail");
-        share.sh("echo '$1 ROOT/share' >storage && echo 'attach() { mount ROOT/share; }' >library");
-        write_program(&share.join("helper"), &share.fill("#!/bin/sh\nmount ROOT/share\n"));
+        share.sh("echo '$1 ROOT/share' >storage");
         write_program(
             &share.join("hook"),
             &share.fill(&format!("#!/bin/sh\n{script}\ntouch ROOT/share/x\n")),

@@ -18,27 +18,24 @@ const STORAGE_TOOLS: &str =
 /// The words of a command and of the scripts that it names, with the values of the service's variables.
 pub(crate) struct Words(Vec<String>);
 
-/// Returns a line without its comment, and without quoted text that has no path, variable or option. The
-/// definition of a function gets the keyword that is optional in the shell.
+/// Returns a line without its comment. The definition of a function gets the keyword that is optional in the shell.
 fn code_of(line: &str) -> String {
     let is_definition = line.split_once("()").is_some_and(|(name, _)| !name.contains(['#', '=']));
     let mut code = String::from(if is_definition { "function" } else { "" });
     for (at, part) in format!(" {line}").replace('\t', " ").split(['"', '\'']).enumerate() {
         match (at % 2 == 1, part.split_once(" #")) {
             (false, Some((before, _))) => return code + before,
-            (true, _) if part.contains(' ') && !part.contains(['/', '$', '-', '=']) => {}
             _ => code.extend([part, " "]),
         }
     }
     code
 }
 
-/// Returns the words of shell code, without the text of messages. A variable keeps its `$` or `=`.
+/// Returns the words of shell code, without the text of messages.
 fn split(text: &str) -> Vec<String> {
-    let code = text.lines().map(code_of).collect::<Vec<_>>().join(";").replace("mount | grep", "");
-    let code = code.replace("${", "$").replace("}/", "/").replace(" =", "=").replace('=', "= ");
+    let code = text.lines().map(code_of).collect::<Vec<_>>().join(";").replace("}/", "/");
     let words = code.split([';', '&', '|', '(', '`', '>']).flat_map(|command| {
-        let all = command.split([' ', '<', ')', '[', ']', '{', '}', ',']).filter(|word| !word.is_empty());
+        let all = command.split(|c| " <)[]{}$=,".contains(c)).filter(|word| !word.is_empty());
         all.take_while(|word| !["echo", "printf", "logger"].contains(word))
     });
     words.map(str::to_owned).collect()
@@ -50,28 +47,11 @@ fn is_output_of(code: &str, file: &str) -> bool {
     targets.any(|rest| rest.split([' ', '\n', '"', '\'', ';', '&', '|', ')']).next() == Some(file))
 }
 
-fn read_text(path: &Path) -> String {
-    // The files in /proc have no size, and reading one of them can block.
-    let has_size = path.is_absolute() && hang::stat(path).is_ok_and(|file| file.st_size > 0);
-    let start = if has_size { input::peek(path, SCRIPT_SIZE).unwrap_or_default() } else { Vec::new() };
-    if start.contains(&0) { String::new() } else { String::from_utf8_lossy(&start).into_owned() }
-}
-
 fn read_script(path: PathBuf) -> Vec<String> {
-    let mut words = split(&read_text(&path));
-
-    // A library that is named as in `. $(dirname $0)/lib` or `. $DIR/lib` is usually beside its script.
-    for library in libraries(&words.clone()) {
-        words.extend([".".to_owned(), path.with_file_name(file_name(library)).display().to_string()]);
-    }
-    words
-}
-
-fn libraries(words: &[String]) -> impl Iterator<Item = &String> {
-    words
-        .windows(2)
-        .filter(|it| [".", "source", "$0"].contains(&&*it[0]) && it[1].contains('/'))
-        .map(|it| &it[1])
+    // The files in /proc have no size, and reading one of them can block.
+    let has_size = path.is_absolute() && hang::stat(&path).is_ok_and(|file| file.st_size > 0);
+    let start = if has_size { input::peek(&path, SCRIPT_SIZE).unwrap_or_default() } else { Vec::new() };
+    if start.contains(&0) { Vec::new() } else { split(&String::from_utf8_lossy(&start)) }
 }
 
 fn is_program(path: &Path) -> bool {
@@ -80,15 +60,6 @@ fn is_program(path: &Path) -> bool {
 
 fn file_name(word: &str) -> &str {
     word.rsplit('/').next().unwrap_or(word)
-}
-
-/// Returns whether a word is like `mount`, `mount.nfs` or `srv.mount`, and is not a variable or a directory.
-fn is_mount(word: &str) -> bool {
-    let is_variable = file_name(word).starts_with('$') || word.ends_with('=');
-    let is_directory = || {
-        word.starts_with('/') && hang::cached_stat(Path::new(word)).is_ok_and(|it| hang::is_directory(&it))
-    };
-    file_name(word).split(['.', '-', '_']).any(|part| part == "mount") && !is_variable && !is_directory()
 }
 
 fn is_unmount(word: &str) -> bool {
@@ -113,11 +84,9 @@ impl Words {
         let scripts: BTreeSet<PathBuf> = named.map(|it| it.1).chain(found.into_iter().flatten()).collect();
         words.extend(scripts.into_iter().flat_map(read_script));
 
-        for word in &mut words {
+        for word in words.clone() {
             let (name, rest) = word.split_at(word.find('/').unwrap_or(word.len()));
-            if let Some(value) = variable(name.trim_matches(['$', '='])) {
-                *word = format!("{value}{rest}");
-            }
+            words.extend(variable(name).map(|value| format!("{value}{rest}")));
         }
         // A path with spaces is an argument of its own.
         words.extend(command.iter().filter(|argument| argument.starts_with('/')).cloned());
@@ -133,29 +102,23 @@ impl Words {
         self.0.iter().map(Path::new).filter(|path| path.is_absolute()).map(fstab::resolve)
     }
 
+    /// Returns whether the command mentions something like `mount`, `mount.nfs` or `srv.mount`.
     pub(crate) fn may_mount(&self) -> bool {
-        self.0.iter().any(|word| is_mount(word))
+        self.0.iter().any(|word| file_name(word).split(['.', '-', '_']).any(|part| part == "mount"))
     }
 
-    /// Like [`Words::may_mount`], but also reads the scripts that a script runs and the functions that it calls.
+    /// Like [`Words::may_mount`], but also reads the functions that a script calls in the libraries that it sources.
     pub(crate) fn may_reach_mount(&self) -> bool {
-        let scripts = self.paths().filter(|it| is_program(it)).chain(libraries(&self.0).map(PathBuf::from));
-        let scripts: Vec<PathBuf> = scripts.collect();
-        // Splitting a script costs far more than reading it, and `check` does this for every hook.
-        if !scripts.iter().any(|script| read_text(script).contains("mount")) {
-            return self.may_mount();
-        }
-
+        let libraries = self.0.windows(2).filter(|it| it[0] == "." || it[0] == "source");
         let mut reached = self.0.clone();
-        for script in scripts.into_iter().map(read_script) {
+
+        for script in libraries.map(|it| read_script(PathBuf::from(&it[1]))) {
             // A function is usually defined after the functions that it calls.
             for function in script.rsplit(|word| word == "function") {
                 if function.first().is_some_and(|name| reached.contains(name)) {
                     reached.extend(function.iter().take_while(|word| *word != "case").cloned());
                 }
             }
-            // A script with subcommands may have been called for one that does not mount.
-            reached.extend(script.into_iter().take_while(|word| word != "function" && word != "case"));
         }
         Words(reached).may_mount()
     }
@@ -211,6 +174,7 @@ mod tests {
             "systemctl start no.mount",
             "run(['mount', device])",
             "mount_data",
+            "sh -c 'mount data'",
             "sudo zfs mount tank",
             "rclone mount remote: /no",
             "storage --mount",
@@ -219,13 +183,7 @@ mod tests {
             assert!(script(text, false).may_mount(), "{text}");
             assert!(!script(text, true).may_mount(), "{text}");
         }
-        for text in [
-            "a=1\t# mount /no",
-            "mount_dir=/no",
-            "die 'the mount is gone'",
-            "mount | grep no",
-            "ls ${data_mount}",
-        ] {
+        for text in ["a=1\t# mount /no", "echo mount /no"] {
             assert!(!script(text, false).may_mount(), "{text}");
         }
     }
