@@ -162,6 +162,8 @@ fn an_unobserved_exit_is_reported_and_the_service_restarted() {
     // The test adopts the orphans and reaps the service, which discards its exit status as init would.
     nix::sys::prctl::set_child_subreaper(true).expect("it needs no privileges");
     kill_keeper(&mut bed, true);
+    // The orphans of all later tests would otherwise stay zombies, and slow down every search of /proc.
+    nix::sys::prctl::set_child_subreaper(false).expect("it needs no privileges");
     kill(ended, libc::SIGKILL);
     nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(ended), None).expect("it is ours now");
     run_again(&mut bed);
