@@ -250,7 +250,7 @@ failover-proof:
 	FAILOVER_SEED=$(SEED) FAILOVER_FOR=$(FOR) FAILSAFE_FOR=$(FOR) $(if $(ONLY),FAILOVER_ONLY=$(ONLY)) \
 		cargo test --package woodward --test main -- cluster::proof::random cluster::failsafe::long::random --nocapture
 
-# The sites of examples/README.md at full size. The run prints the figures of that page.
+# The sites of examples/README.md at full size. The run prints their recovery times.
 sites: dist
 	examples/integral/install
 	examples/grid/install
