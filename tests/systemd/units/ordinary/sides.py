@@ -6,6 +6,7 @@ import os
 import socket
 import struct
 import subprocess
+import threading
 import time
 from abc import ABC, abstractmethod
 from functools import lru_cache
@@ -14,6 +15,8 @@ from pathlib import Path
 from random_trees import HOST, RUN, Child, write
 
 SOCKET = "/run/compared.sock"
+# systemd runs queued jobs only while no request is waiting. On a busy host, overlapping polls would keep every unit from starting.
+POLL_LOCK = threading.Lock()
 # The lines of /proc/PID/status and /proc/PID/limits that show the effect of a key.
 KERNEL_FACTS = {
     "user": ["Uid:", "Gid:"],
@@ -143,7 +146,8 @@ class Native(Side):
 
     def states(self) -> dict[str, str]:
         patterns = [f"{self.root.id}.service", f"{self.root.id}-*.service"]
-        shown = run("systemctl", "show", "--all", "--property=Id,ActiveState,Job,StatusText", *patterns).stdout
+        with POLL_LOCK:
+            shown = run("systemctl", "show", "--all", "--property=Id,ActiveState,Job,StatusText", *patterns).stdout
 
         states = {}
         for text in filter(None, shown.strip().split("\n\n")):
