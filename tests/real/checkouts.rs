@@ -193,13 +193,49 @@ fn going_back_builds_again_after_a_restart_has_deployed() {
 }
 
 #[test]
-fn a_build_that_was_skipped_for_its_matching_output_is_named_by_the_next_apply() {
+fn a_rollback_builds_again_if_a_release_has_changed_only_output_that_no_service_names() {
+    let steps = step("build", "cp src/other ../page; sh build; ! grep unbuildable ../page")
+        + &step("migrate", "cat src/other >>../migrated; ! grep refused src/other");
+
+    for (page, code) in [("live", 0), ("unbuildable", 1), ("refused", 1)] {
+        let children = format!("{steps}after = ['build']\n{WEB}files = ['dist']\nafter = ['migrate']");
+        let site = Site::start(INIT, &children);
+        site.sh("echo good >src/other");
+        site.commit("v2");
+        site.serves_after("apply", "v2");
+        site.sh(&format!("echo {page} >src/other; git commit -qam page"));
+        site.expect("apply", code);
+        assert_eq!(site.0.read("page").trim(), page);
+        let migrated = site.0.read("migrated");
+
+        site.sh("git checkout -q v2");
+        site.serves_after("rollback", "v2");
+        assert_eq!(site.0.read("page"), "good\n", "{page}");
+        assert_eq!(site.0.read("migrated"), migrated, "{page}");
+    }
+}
+
+#[test]
+fn a_rollback_skips_a_migration_that_has_left_its_tracked_dump_as_it_was() {
+    let migrate = step("migrate", "cat src/app >>../migrated; echo schema >lock");
+    let children = format!("{migrate}{WEB}files = ['dist', 'lock']\nafter = ['migrate']");
+    let site = Site::start("git init -q; echo schema >lock", &children);
+    site.deploy("v2", 0);
+
+    site.sh("git checkout -q v1; sh build");
+    assert!(site.serves_after("rollback", "v1").contains("skips t/migrate"));
+    assert_eq!(site.0.read("migrated"), "v1\nv2\n");
+}
+
+#[test]
+fn a_build_that_was_skipped_for_its_restored_output_is_named_by_the_next_apply() {
     let build = step("build", "cp src/other ../installed; sh build");
     let site = Site::start(INIT, &format!("{build}{WEB}files = ['dist', 'src']\nafter = ['build']"));
-    site.sh("echo dependency >src/other; git commit -qam update");
+    site.sh("echo dependency >src/other");
+    site.commit("v2");
     site.expect("apply", 0);
 
-    site.sh("git checkout -q v1");
+    site.sh("git checkout -q v1; sh build");
     for command in ["rollback", "apply"] {
         let text = site.expect(command, 0);
         assert!(text.contains("woodward restart t/build"), "{command}: {text}");

@@ -101,6 +101,7 @@ impl Proposal {
         let is_reliable = !self.is_from_disk || ledger.current().is_some_and(Revision::has_served);
         let is_as_recorded =
             |root: &PathBuf| revision.has_files(root) && changed.iter().all(|it| it.root != *root);
+        let (_, running) = applied.named_files(&self.source.id).unwrap_or_default();
 
         let steps: Vec<(String, u64)> = self.steps().map(|it| (it.path.clone(), input_of(it))).collect();
         for (step, input) in steps {
@@ -122,10 +123,13 @@ impl Proposal {
             outputs.retain(|root| run.is_some_and(|it| it.outputs.contains(&without_links(root))));
 
             if !outputs.is_empty() || self.is_from_disk && has_left_files {
-                // No checkout has restored untracked output, or what the refused release has installed beside it.
-                let must_repeat = self.is_from_disk
-                    && was_refused
-                    && outputs.iter().all(|root| is_tracked(root) == Some(false));
+                // Untracked output that both releases share has not been restored, and neither have the pages or
+                // the dependencies that the other release has written beside it.
+                let is_shared = |root: &PathBuf| {
+                    !revision.differs_in_place(&running, root) && is_tracked(root) == Some(false)
+                };
+                let leaves_other_release = if self.is_from_disk { was_refused } else { has_other_input };
+                let must_repeat = leaves_other_release && outputs.iter().all(is_shared);
                 let is_restored =
                     is_reliable && !must_repeat && !outputs.is_empty() && outputs.iter().all(is_as_recorded);
                 let is_stale = !is_restored && (has_other_input || restart.is_some());
@@ -195,7 +199,7 @@ impl Applier<'_> {
 
         if proposal.is_from_disk && !outputs.is_empty() {
             let text = format!(
-                "{step} counts as a build because it rewrites {}, so a rollback will run it unless that output already matches the revision; if it is a migration, remove its output from `files`",
+                "{step} counts as a build because it rewrites {}, so a rollback will run it unless that output has been restored; if it is a migration, remove its output from `files`",
                 outputs.join(", ")
             );
             proposal.warnings.push(hide(&proposal.plan.secrets, &text));
