@@ -353,7 +353,11 @@ fn root_finds_no_other_daemon_through_a_link_of_the_inits_user() {
         "id = 'other'\n[[child]]\nid = 'b'\ncommand = '/bin/sleep 1000'\n",
     )
     .unwrap();
-    run_as_root(&["run", "-d", "/tmp/other.toml", "--socket", "/run/other.sock", "--state", "/run/state"]);
+    // The small build has neither `run --detach` nor `shutdown`, so this daemon exits with the init's namespace.
+    let run = ["run", "/tmp/other.toml", "--socket", "/run/other.sock", "--state", "/run/state"];
+    let mut other = command_beside(&init, &run).stderr(std::process::Stdio::null()).spawn().unwrap();
+    let is_up = || as_root_beside(&init, &["status", "--socket", "/run/other.sock"]).status.success();
+    until("the other daemon", || is_up().then_some(()));
     fs::create_dir(init.path().join("woodward-4711/other")).unwrap();
     for link in ["woodward-4711/other/socket", "woodward-4711/other.sock"] {
         std::os::unix::fs::symlink("/run/other.sock", init.path().join(link)).unwrap();
@@ -362,7 +366,8 @@ fn root_finds_no_other_daemon_through_a_link_of_the_inits_user() {
     let found = run_as_root(&["status"]);
     assert!(found.contains("box on ") && !found.contains("other on "), "{found}");
     assert!(run_as_root(&["status", "--socket", "/run/other.sock"]).contains("other on "));
-    run_as_root(&["shutdown", "--socket", "/run/other.sock"]);
+    drop(init);
+    other.wait().unwrap();
 }
 
 fn init_of_another_user(session: &str, socket: &str) -> Init {
@@ -377,9 +382,13 @@ fn init_of_another_user(session: &str, socket: &str) -> Init {
 }
 
 fn as_root_beside(init: &Init, args: &[&str]) -> std::process::Output {
+    command_beside(init, args).output().expect("nsenter can be started")
+}
+
+fn command_beside(init: &Init, args: &[&str]) -> Command {
     let mut inside = Command::new("nsenter");
     inside.args(["-t", &init.pid().to_string(), "-m", "-p", "env", "-i", "/tmp/w"]).args(args);
-    inside.output().expect("nsenter can be started")
+    inside
 }
 
 #[test]
