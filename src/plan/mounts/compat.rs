@@ -156,6 +156,8 @@ impl Words {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn script(text: &str, tree_has_mounts: bool) -> Words {
@@ -190,7 +192,9 @@ mod tests {
 
     #[test]
     fn the_log_of_a_hook_is_not_read_as_a_script() {
-        let file = tempfile::NamedTempFile::new().expect("a file");
+        // Only an executable file is read on every file system, and /tmp may be a mount of its own.
+        let mode = std::fs::Permissions::from_mode(0o700);
+        let file = tempfile::Builder::new().permissions(mode).tempfile().expect("a file");
         std::fs::write(&file, "mount /no\n").expect("it can be written");
         let texts = ["date >> FILE", "date >'FILE'; true", "date 2>FILE&", ". FILE >log", "date >&2; . FILE"];
         let texts = texts.map(|text| text.replace("FILE", &file.path().to_string_lossy()));
