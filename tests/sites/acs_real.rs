@@ -353,6 +353,31 @@ fn a_blocked_retry_delays_no_other_and_a_released_component_gets_none() {
 }
 
 #[test]
+fn a_container_with_an_active_component_outlasts_a_stuck_one_and_one_without_any_is_stopped() {
+    enter_private_network();
+    let [stuck, working, empty] = CONTAINERS.map(|name| format!("acs/containers/{name}"));
+    let layer = "[vars]\nactivation_wait = 3\n[[child]]\nid = 'containers'\n\
+                 [[child.child]]\nid = 'frodoContainer'\nautostart = false\nready.within = '10s'";
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(layer);
+    for name in components_of(&["frodoContainer"]).iter().map(String::as_str).chain(["aragornContainer"]) {
+        acs.choose(&format!("block-{name}"), "");
+    }
+    let acs = acs.boot();
+    let generations = [&stuck, &working].map(|path| acs.bed.generation(path));
+    acs.wait_for_reason("acs/components", "aragornContainer is not active");
+
+    let start = acs.bed.client(&["start", &empty]);
+    assert!(!start.status.success(), "a container without an active component has become ready");
+    acs.bed.client_ok(&["stop", &empty]);
+
+    fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/block-aragornContainer")).expect("a file");
+    acs.bed.wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
+    assert_eq!([&stuck, &working].map(|path| acs.bed.generation(path)), generations);
+    assert_eq!(acs.lines("cleanups"), [""; 0]);
+    acs.bed.stop();
+}
+
+#[test]
 fn a_component_that_its_container_drops_after_the_activation_is_activated_again() {
     enter_private_network();
     let acs = Acs::install(&shipped_tree(), "127.0.0.1");

@@ -22,6 +22,7 @@ pub(crate) const FILES: &[(&str, &str)] = scripts![
     "acs_clients.py",
     "acs_components.py",
     "acs_containers.py",
+    "acs_overdue.py",
     "acs_retries.py",
     "common.sh",
 ];
