@@ -9,7 +9,7 @@ use super::target;
 use crate::control::client::Client;
 use crate::control::places::{Host, Kept};
 use crate::control::resolve;
-use crate::os::clock;
+use crate::os::{clock, pacemaker};
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::{self, Condition, Report};
 use crate::record::analysis::escalation::LATEST_EVENTS;
@@ -45,6 +45,8 @@ pub struct LastKnown {
     pub last_seen: u64,
     /// Whether its keeper is alive, so that its daemon is being replaced, hangs, or has another socket.
     has_keeper: bool,
+    /// Whether Pacemaker started its last run. Only Pacemaker knows whether it should still be on this node.
+    is_placed_by_pacemaker: bool,
 }
 
 /// Builds a status row by replaying events.
@@ -140,9 +142,10 @@ pub(crate) fn with_history_hint(failure: Failure, state: Option<&Path>, elsewher
     if !elsewhere || state.is_some() || failure.code != Code::NoDaemon {
         return failure;
     }
-    failure.hint(
-        "to read the history, add --state DIR if the tree was run with that option; if not, repeat the command without --socket and WOODWARD_SOCKET. To start a daemon, use woodward run FILE",
-    )
+    let start = pacemaker::hint_or("To start a daemon, use woodward run FILE");
+    failure.hint(format!(
+        "to read the history, add --state DIR if the tree was run with that option; if not, repeat the command without --socket and WOODWARD_SOCKET. {start}"
+    ))
 }
 
 /// Adds to the hint of a missing daemon what to do about the processes that `known` trees have left running.
@@ -153,8 +156,9 @@ pub(crate) fn with_leftovers_hint(failure: Failure, known: &[LastKnown]) -> Fail
         return failure;
     }
     let earlier = failure.hint.as_ref().map(|hint| format!("{hint}. ")).unwrap_or_default();
+    let takeover = if pacemaker::is_running() { "" } else { "woodward run FILE takes them over, and " };
     failure.hint(format!(
-        "{earlier}Services of {} are still running: if their woodward was killed, woodward run FILE takes them over, and woodward sweep FILE stops them",
+        "{earlier}Services of {} are still running: if their woodward was killed, {takeover}woodward sweep FILE stops them",
         trees.join(", ")
     ))
 }
@@ -218,7 +222,8 @@ fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
 
 /// Returns the error for a known tree whose daemon is not running, although other daemons are.
 pub fn daemon_not_running() -> Failure {
-    Failure::new(Code::NoDaemon, "cannot reach its daemon: it is not running").hint("woodward run FILE")
+    Failure::new(Code::NoDaemon, "cannot reach its daemon: it is not running")
+        .hint(pacemaker::hint_or("woodward run FILE"))
 }
 
 /// Returns the error for a path that is in a history but that no daemon has. Either its daemon is not
@@ -303,7 +308,11 @@ impl LastKnown {
         let is_current = |stored: &LastRows| all.first().is_some_and(|first| first.at <= stored.at);
         let stored = history.and_then(last_rows::read).filter(is_current);
 
-        LastKnown::split_by_tree(all, kept.run.as_deref(), stored.as_ref())
+        let mut trees = LastKnown::split_by_tree(all, kept.run.as_deref(), stored.as_ref());
+        if kept.history.as_deref().is_some_and(pacemaker::has_started_last_run) {
+            trees.iter_mut().for_each(|tree| tree.is_placed_by_pacemaker = true);
+        }
+        trees
     }
 
     /// Splits a daemon's history by tree. Each tree gets its own events and those about woodward itself. The
@@ -357,6 +366,7 @@ impl LastKnown {
             last_run_start,
             last_seen,
             has_keeper: run.is_some_and(super::container::has_keeper),
+            is_placed_by_pacemaker: false,
         };
         last.reconcile_with_processes(&run.map(woodward_keeper::noted).unwrap_or_default());
         // The process of an `apply_first` one-shot has a path of its own, which is not a service of the tree.
@@ -408,6 +418,7 @@ impl LastKnown {
     pub(crate) fn is_lost(&self) -> bool {
         match self.end_event() {
             Some(_) => self.report().condition() == Condition::Failed,
+            None if self.is_placed_by_pacemaker => false,
             // A failover group has events on a node that has never run it.
             None => {
                 // The history may have no event of a quiet tree left.
@@ -452,7 +463,9 @@ impl LastKnown {
         let is_unsupervised = |kind: &condition::ProblemKind| *kind == condition::ProblemKind::Unsupervised;
         list.problems.retain(|problem| !is_booting || !is_unsupervised(&problem.kind));
         for problem in list.problems.iter_mut().filter(|problem| is_unsupervised(&problem.kind)) {
-            "woodward run FILE".clone_into(&mut problem.next_step);
+            let next_step =
+                if pacemaker::is_running() { "woodward cluster status" } else { "woodward run FILE" };
+            next_step.clone_into(&mut problem.next_step);
             if has_rebooted {
                 "It has not been started since the host went down.".clone_into(&mut problem.cause);
             }

@@ -197,6 +197,7 @@ async fn supervise(
         warnings.iter().for_each(print_stderr);
         capacity::warning(&plans).inspect(|warning| print_stderr(warning));
         trees::pinned_directory(&plans).inspect(|warning| print_stderr(warning));
+        trees::outside_pacemaker(&plans).inspect(|warning| print_stderr(warning));
     }
 
     let checked = check_settings(&args, read, is_successor)?;

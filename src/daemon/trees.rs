@@ -178,6 +178,18 @@ pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
     ))
 }
 
+/// Warns of a tree that is Pacemaker's to start, unless its resource agent is starting it.
+pub(crate) fn outside_pacemaker(plans: &[Plan]) -> Option<String> {
+    if crate::os::pacemaker::is_under_agent() {
+        return None;
+    }
+    let id = &plans.iter().find(|plan| plan.pacemaker.is_some())?.tree.id;
+    Some(format!(
+        "warning: {id} has engine = \"pacemaker\", so this is a second copy if Pacemaker runs it on another node\n\
+         hint: unless this is a test, run woodward shutdown {id}, and then woodward cluster start {id}"
+    ))
+}
+
 /// Returns the tree files in the directory `trees`, sorted by name. Fails if there are none.
 pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
     let files = match crate::runtime::recovery::boot::tree_files_in(trees) {

@@ -18,6 +18,7 @@ mod compat;
 pub(crate) mod failover;
 pub(crate) mod keeper;
 pub(crate) mod own_process;
+pub(crate) mod pacemaker;
 pub(crate) mod process;
 #[cfg(feature = "full")]
 pub mod sidecar;

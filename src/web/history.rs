@@ -62,7 +62,13 @@ impl Histories {
     /// Returns the command that starts `tree` as it was started last. A reboot may have removed that
     /// information.
     fn start_command(&self, tree: &str) -> Option<String> {
-        let runs = self.host.kept(self.state.as_deref()).into_values().filter_map(|kept| kept.run);
+        let kept = self.host.kept(self.state.as_deref());
+        let history = kept.get(tree).and_then(|kept| kept.history.as_deref());
+        if history.is_some_and(crate::os::pacemaker::has_started_last_run) {
+            return Some(format!("woodward cluster start {tree}"));
+        }
+
+        let runs = kept.into_values().filter_map(|kept| kept.run);
         let read = |run: PathBuf| std::fs::read(run.join("applied.json")).ok();
         let started = runs.filter_map(read).filter_map(|text| serde_json::from_slice::<Started>(&text).ok());
         let mut sources = started.filter(|run| run.at.is_none()).flat_map(|run| run.sources);

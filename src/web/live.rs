@@ -501,7 +501,7 @@ fn daemon_exited(socket: &Path) -> Problem {
         Code::NoDaemon,
         format!("cannot reach the daemon at {}: it has exited", socket.display()),
     )
-    .hint("start it with `woodward run` or `systemctl start woodward`")
+    .hint(crate::os::pacemaker::hint_or("start it with `woodward run` or `systemctl start woodward`"))
 }
 
 /// Returns the row with its health check counts limited to 1. They change constantly, and only the first

@@ -421,7 +421,75 @@ fn cluster_commands_show_bans_record_a_stop_and_obey_their_timeout() {
     fs::write(place("cib.xml"), lost.replace(r#"value="false""#, r#"value="true""#)).expect("written");
     says(&["cluster", "move", "t", "n1"], 1, "woodward cluster confirm vote");
 
+    // A node without quorum cannot tell whether the other is down.
+    let alone =
+        lost.replace(r#"value="false""#, r#"value="true""#).replace("have-quorum=\"1\"", "have-quorum=\"0\"");
+    fs::write(place("cib.xml"), alone).expect("written");
+    for (words, code) in [("move t n1", 1), ("why t", 0), ("status", 0)] {
+        let words: Vec<&str> = ["cluster"].into_iter().chain(words.split(' ')).collect();
+        says(&words, code, "no quorum");
+        let said = run(&words).1;
+        assert!(["power off", "lease", "heartbeat"].iter().all(|text| !said.contains(text)), "{said}");
+    }
+
+    // Only the scheduler knows that a ban of one member bars the whole group.
+    let ban = r#"<rsc_location id="repair" rsc="t-tree" node="n1" score="-INFINITY"/></constraints>"#;
+    fs::write(place("cib.xml"), cib.replace("</constraints>", ban)).expect("written");
+    says(&["cluster", "why", "t"], 0, "not on n1: Pacemaker gives this node the score -INFINITY");
+    says(&["cluster", "why", "t", "--json"], 0, "the score -INFINITY");
+
     // This comes last, because a tool that is still running at the timeout writes the file afterwards.
     fs::write(place("cib.xml"), &cib).expect("written");
     says(&["cluster", "drain", "n1", "--timeout", "1s"], 75, "woodward cluster status");
+}
+
+#[test]
+fn a_node_that_has_lost_its_tree_leaves_it_to_pacemaker_and_a_manual_run_warns() {
+    // Pacemaker is recognized by its socket, which other tests must not see.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("root can create a network namespace");
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let place = |name: &str| directory.path().join(name);
+    let tree = "id = \"t\"\n[failover]\nengine = \"pacemaker\"\nnodes = [\"n0\", \"n1\"]\n\
+                [[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n";
+    fs::write(place("t.toml"), tree).expect("written");
+    fs::write(place("cib.xml"), EMPTY).expect("written");
+    let run = |words: &[&str]| {
+        let mut command = Command::new(program());
+        command.args(words).current_dir(directory.path()).env("WOODWARD_RUNTIME_DIRECTORY", place("run"));
+        text(&command.env("WOODWARD_STATE_DIRECTORY", place("state")).output().expect("it starts"))
+    };
+    let act = |action: &str| {
+        let out = agent(directory.path(), action).output().expect("it starts");
+        assert!(out.status.success(), "{action}: {}", text(&out));
+    };
+
+    act("start");
+    fs::write(place("t.toml"), tree.replace("1000", "1001")).expect("written");
+    let applied = run(&["apply", "t.toml"]);
+    let log = fs::read_to_string(place("state/t/woodward.log")).expect("a log");
+    // This copy is what the disk of a node has after a power cut.
+    assert!(
+        Command::new("cp").arg("-a").arg(place("state")).arg(place("cut")).status().expect("cp").success()
+    );
+    act("stop");
+    assert!(applied.contains("copy the new files to the other nodes"), "{applied}");
+    assert!(!log.contains("second copy"), "{log}");
+
+    fs::remove_dir_all(place("state"))
+        .and_then(|()| fs::rename(place("cut"), place("state")))
+        .expect("moved");
+    fs::remove_dir_all(place("run")).expect("removed");
+    let socket = std::os::unix::net::UnixListener::bind(place("pacemakerd")).expect("a socket");
+    for words in [&["status"][..], &["status", "t"], &["apply", "t.toml"], &["stop", "t"]] {
+        let said = run(words);
+        assert!(!said.contains("woodward run ") && !said.contains("critical"), "{words:?}: {said}");
+    }
+    assert!(run(&["stop", "t"]).contains("woodward cluster status"));
+    drop(socket);
+
+    let started = run(&["run", "-d", "t.toml"]);
+    let is_marked = place("state/t/pacemaker").exists();
+    run(&["shutdown", "t"]);
+    assert_eq!(started.matches("this is a second copy if").count(), 1, "{started}");
+    assert!(!is_marked);
 }

@@ -128,3 +128,30 @@ fn a_standby_detaches_and_reports_lost_quorum() {
     operator.run(1, &["start", "-H", "central"]).shows("gas01 failed cannot start acs: no quorum");
     gas02.client_ok(&["shutdown"]);
 }
+
+#[test]
+fn a_rollout_that_removes_a_needed_provider_is_refused_before_any_change() {
+    let (operator, etcd) = (Operator::new("site = [\"a\", \"b\"]"), Etcd::with_members(1));
+    let central = "id = \"acs\"\n[[child]]\nid = \"manager\"\ncommand = \"sleep 1000\"\n";
+    let (a, b) = (node(&operator, &etcd, "a", central), node(&operator, &etcd, "b", ANTENNA));
+    operator.run(0, &["is-up", "-H", "all", "--wait", &format!("{}s", wait::timeout().as_secs())]);
+    for host in ["a", "b"] {
+        std::fs::create_dir_all(operator.bed.path().join("trees").join(host))
+            .expect("a directory can be made");
+    }
+
+    operator.bed.write("trees/a/acs.toml", &central.replace("manager", "boss"));
+    for option in ["--dry-run", "--rollback", "--keep-going"] {
+        operator
+            .run(78, &["apply", "trees", "-H", "all", option])
+            .shows("remove acs/manager, which is the provider of antenna/manager on b");
+    }
+    assert!(is_up(&a, "acs/manager") && is_up(&b, "antenna/container"));
+    assert_eq!(a.read("acs.toml"), central);
+
+    operator.bed.write("trees/b/acs.toml", &ANTENNA.replace("acs/manager", "acs/boss"));
+    operator.run(0, &["apply", "trees", "-H", "all"]);
+    assert!(is_up(&a, "acs/boss") && is_up(&b, "antenna/container"));
+    operator.run(0, &["rollback", "-H", "all"]);
+    assert!(is_up(&a, "acs/manager"));
+}

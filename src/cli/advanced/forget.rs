@@ -117,9 +117,11 @@ fn forget(args: &Args) -> Result<(), Failure> {
             let (es, runs, them) = if left == 1 { ("", "is", "it") } else { ("es", "are", "them") };
             let message = format!("cannot forget {asked}: {left} process{es} {runs} still running");
             let sweep = format!("woodward sweep {asked}{state_flag}");
-            return Err(Failure::new(Code::Failed, message).hint(format!(
-                "run `{sweep}` to stop {them}, or `woodward run FILE` to supervise {them} again"
-            )));
+            let mut hint = format!("run `{sweep}` to stop {them}");
+            if !crate::os::pacemaker::is_running() {
+                hint += &format!(", or `woodward run FILE` to supervise {them} again");
+            }
+            return Err(Failure::new(Code::Failed, message).hint(hint));
         }
 
         let roots = facts

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use serde_json::{Value, json};
 
 use crate::daemon::capacity;
-use crate::daemon::trees::{Trees, installed_tree_files, pinned_directory};
+use crate::daemon::trees::{Trees, installed_tree_files, outside_pacemaker, pinned_directory};
 use crate::daemon::trees::{cannot_read_settings, split_brain_risks, variable};
 use crate::plan::{Plan, failing, site, together};
 use crate::record::format;
@@ -96,6 +96,7 @@ pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<Strin
     }
     warnings.extend(capacity::warning(&plans));
     warnings.extend(pinned_directory(&plans));
+    warnings.extend(outside_pacemaker(&plans));
     (plans, warnings)
 }
 

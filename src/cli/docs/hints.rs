@@ -161,7 +161,9 @@ pub(in crate::cli) fn for_start_of_file(paths: &[String], failure: Failure) -> F
 
     let name = shlex::try_quote(name).unwrap_or_default();
     match failure.code {
-        Code::NoDaemon if extension == "toml" => failure.hint(format!("woodward run -d {name}")),
+        Code::NoDaemon if extension == "toml" => {
+            failure.hint(crate::os::pacemaker::hint_or(format!("woodward run -d {name}")))
+        }
         Code::Usage if extension == "toml" => failure.hint(format!("woodward apply {name}")),
         Code::NoDaemon | Code::Usage => {
             failure.hint("services are described in a tree file; write one with woodward init -- COMMAND")

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::change::{Change, Step};
 use super::rollout::{self, Planned};
 use super::site::{Site, Surveyed};
-use super::{groups, identity, revisions, rollback};
+use super::{groups, identity, providers, revisions, rollback};
 use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::protocol::{Preview, Query, Request, Revert, Survey};
 use crate::daemon::trees::{literal_tree_id, variable};
@@ -67,6 +67,10 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         }
     }
 
+    if id.is_some() {
+        let refused = providers::refuse_removals(&hosts, &mut change);
+        planned.retain(|one| !refused.contains(&one.host));
+    }
     let changed: Vec<_> = planned.iter().map(|one| (one.host, one.tree.clone())).collect();
 
     // Without files, the check has the same forecast as the apply.

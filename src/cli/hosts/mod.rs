@@ -16,6 +16,7 @@ mod is_up;
 mod output;
 mod own_waits;
 mod plan;
+mod providers;
 mod release;
 mod revisions;
 mod rollback;

@@ -167,10 +167,10 @@ fn ambiguous_daemon_error(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
     let sockets: Vec<String> = all.iter().map(|endpoint| endpoint.socket.display().to_string()).collect();
     let file = file.display();
     Failure::usage(format!("cannot apply {file}: no tree {id} runs here, and several daemons could take it"))
-        .hint(format!(
+        .hint(crate::os::pacemaker::hint_or(format!(
             "start it with woodward run {file}, or choose a daemon with --socket: {}",
             sockets.join(", ")
-        ))
+        )))
 }
 
 /// Returns the only daemon that has an apply to undo. If there is none, returns the error of the first

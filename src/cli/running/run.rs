@@ -204,6 +204,7 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     ids.iter().for_each(|ids| announce_other_trees(&places.run, ids));
 
     if woodward_keeper::served(&places.run).is_none() {
+        places.history.as_deref().into_iter().for_each(os::pacemaker::mark_run);
         left_out::save(&places.run, &Vec::from_iter(refused.into_iter().map(|(file, _)| file)));
         link_socket(
             &places.run,

@@ -164,10 +164,12 @@ pub(super) async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocke
             format!("{} belongs to another user; {}", socket.display(), super::request::ACCESS_HINT)
         }
         None => {
-            let hint = "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere";
+            let hint = crate::os::pacemaker::hint_or(
+                "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere",
+            );
             match (host.uid == 0 && !host.named).then(|| host.socket_of_another_user()).flatten() {
                 Some(socket) => format!("{hint}; another user has the socket {}", socket.display()),
-                None => hint.to_owned(),
+                None => hint,
             }
         }
     }))

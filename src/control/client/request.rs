@@ -136,8 +136,11 @@ impl RequestError {
                     ErrorKind::ConnectionRefused => "no process is listening on it".to_owned(),
                     _ => error.to_string(),
                 };
-                Problem::with_code(Code::NoDaemon, format!("cannot reach a daemon at {socket}: {why}"))
-                    .hint("start one with woodward run FILE, or choose another --socket")
+                Problem::with_code(Code::NoDaemon, format!("cannot reach a daemon at {socket}: {why}")).hint(
+                    crate::os::pacemaker::hint_or(
+                        "start one with woodward run FILE, or choose another --socket",
+                    ),
+                )
             }
             RequestError::TimedOut(time, pid) => {
                 let time = durations::span(time);

@@ -266,7 +266,9 @@ fn assess(sheet: &Sheet, part: &Part, published: Option<RowCondition>) -> RowCon
     }
     let is_cut_off = *name == sheet.node && sheet.term.is_none();
     if is_cut_off || sheet.node(name).is_none_or(|node| node.state != Seen::Alive) {
-        return RowCondition::new(Unknown, format!("Its node {name} sends no heartbeats."));
+        let state =
+            if sheet.engine.is_some() { "is offline or has no quorum" } else { "sends no heartbeats" };
+        return RowCondition::new(Unknown, format!("Its node {name} {state}."));
     }
 
     match part.phase.as_deref() {

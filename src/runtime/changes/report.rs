@@ -50,10 +50,10 @@ impl From<Refused> for Refusal {
         let failure = match &refused {
             Refused::Closed => Failure::new(Code::TryAgain, error),
             Refused::Broken(_) => Failure::new(Code::Config, error),
-            Refused::NotRunning { file, running, .. } => Failure::usage(error).hint(format!(
+            Refused::NotRunning { file, running, .. } => Failure::usage(error).hint(crate::os::pacemaker::hint_or(format!(
                 "start it with woodward run {file}, or change `id` in the file back if you renamed the tree; this daemon runs {}",
                 running.join(", ")
-            )),
+            ))),
             Refused::Instance { path, .. } => Failure::new(Code::Config, format!("{error}; nothing was changed"))
                 .hint(format!("fix the template, or run woodward stop {path}")),
             Refused::Hook { .. } => {

@@ -4,7 +4,7 @@
 //! A *group* is a resource of the agent `ocf:woodward:tree`, together with the resource group that contains
 //! it. The group is up when all those resources are started.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use roxmltree::{Document, Node as Element};
 
@@ -35,6 +35,42 @@ pub fn query() -> Option<Sheet> {
 /// Returns a node that Pacemaker has lost and not fenced yet.
 pub fn unfenced_node(nodes: &[Node]) -> Option<&str> {
     nodes.iter().find(|node| node.state == Seen::Silent).map(|node| node.name.as_str())
+}
+
+/// Returns what to do about a node that Pacemaker has lost. Without quorum, the reporting node may be the one
+/// that is cut off, and the other may be healthy.
+pub(crate) fn advice_on_lost_node(lost: &str, has_quorum: bool) -> String {
+    if has_quorum {
+        format!("wait for its fencing, or power off {lost} and run `woodward cluster confirm {lost}`")
+    } else {
+        format!("this node has no quorum, so run crm_mon -1 on {lost} to see whether it is down")
+    }
+}
+
+/// Notes on each candidate without a known obstacle whether Pacemaker's scheduler rules it out, as for failures,
+/// colocations and rules on node attributes. That takes a run of the scheduler, so [`query`] leaves it out.
+pub(crate) fn add_scores(groups: &mut [Part]) {
+    let Ok(text) = run_tool("crm_simulate", &["--live-check", "--show-scores", "--output-as=xml"]) else {
+        return;
+    };
+    let Ok(document) = Document::parse(&text) else { return };
+
+    // The last score of a resource is the one by which it is placed.
+    let weights = document.descendants().filter(|element| element.has_tag_name("node_weight"));
+    let mut scores = HashMap::new();
+    for weight in weights {
+        scores.insert((weight.attribute("id"), weight.attribute("node")), weight.attribute("score"));
+    }
+
+    for tree in trees(document.root_element()) {
+        let parts = groups.iter_mut().filter(|part| part.group == tree.group);
+        for candidate in parts.flat_map(|part| &mut part.candidates).filter(|one| one.why_not.is_empty()) {
+            let key = (Some(tree.first_member.as_str()), Some(candidate.node.as_str()));
+            if let Some(score) = scores.get(&key).copied().flatten().filter(|score| score.starts_with('-')) {
+                candidate.why_not.push(format!("Pacemaker gives this node the score {score}"));
+            }
+        }
+    }
 }
 
 /// Notes on each candidate the location constraints that bar the group from it.
@@ -73,7 +109,6 @@ pub fn parse_status(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u
     let document = Document::parse(text).ok()?;
     let root = document.root_element();
     let find = |name: &str| root.descendants().find(|element| element.has_tag_name(name));
-    let quorum = find("current_dc").is_some_and(|dc| is_true(dc, "with_quorum"));
     let someone = || Word { by: "an operator".to_owned(), text: None };
     let maintenance = find("cluster_options").filter(|options| is_true(*options, "maintenance-mode"));
 
@@ -93,7 +128,7 @@ pub fn parse_status(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u
         cluster: "of Pacemaker".to_owned(),
         node: here.to_owned(),
         at: now,
-        term: quorum.then_some(Term { number: 0, left: 0 }),
+        term: has_quorum(root).then_some(Term { number: 0, left: 0 }),
         maintenance: maintenance.map(|_| someone()),
         nodes,
         groups,
@@ -141,6 +176,8 @@ pub fn parse_preview(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<F
 struct TreeResource {
     group: String,
     resource: String,
+    /// The resource that the rest of the group follows to a node.
+    first_member: String,
     node: Option<String>,
     phase: Option<&'static str>,
     /// Its `target-role` is `Stopped`.
@@ -184,6 +221,7 @@ fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
         TreeResource {
             group: name(above.unwrap_or(resource)),
             resource: name(resource),
+            first_member: name(members.first().copied().unwrap_or(resource)),
             node,
             phase,
             is_disabled,
@@ -245,11 +283,13 @@ fn parse_group(
     let lost = unfenced_node(nodes);
     let why = match (&tree.node, nodes.iter().find_map(|node| gave_up(&node.name))) {
         (None, _) if tree.is_disabled => "stopped by an operator".to_owned(),
+        (None, _) if !has_quorum(root) => {
+            "this node has no quorum, so run crm_mon -1 on another node to see where it runs".to_owned()
+        }
         (None, _) if lost.is_some() => {
             let lost = lost.unwrap_or_default();
-            format!(
-                "Pacemaker starts nothing until {lost} is known to be powered off; power it off, then run woodward cluster confirm {lost}"
-            )
+            let advice = advice_on_lost_node(lost, true);
+            format!("Pacemaker starts nothing until {lost} is known to be powered off; {advice}")
         }
         (_, Some(words)) => words.clone(),
         (Some(_), None) => "Pacemaker chose this node for the group".to_owned(),
@@ -261,7 +301,7 @@ fn parse_group(
         match node.state {
             Seen::Alive => {}
             Seen::Absent => why_not.push("it is offline".to_owned()),
-            Seen::Silent | Seen::Fenced => why_not.push("it is being fenced".to_owned()),
+            Seen::Silent | Seen::Fenced => why_not.push("Pacemaker reports it as unclean".to_owned()),
         }
         why_not.extend(node.drained.as_ref().map(|_| "it is drained".to_owned()));
         why_not.extend((tree.is_disabled && tree.node.is_none()).then(|| "the group is stopped".to_owned()));
@@ -321,6 +361,10 @@ fn parse_timestamp(text: &str) -> Option<u64> {
     let month = MONTHS.iter().position(|name| *name == month)? + 1;
     let moment = format!("{year}-{month:02}-{:02}T{time}.000Z", day.parse::<u8>().ok()?);
     crate::record::format::from_rfc3339(&moment).map(|ms| ms / 1000)
+}
+
+fn has_quorum(root: Element<'_, '_>) -> bool {
+    root.descendants().any(|element| element.has_tag_name("current_dc") && is_true(element, "with_quorum"))
 }
 
 fn is_true(element: Element<'_, '_>, name: &str) -> bool {

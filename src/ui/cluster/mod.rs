@@ -23,7 +23,8 @@ pub fn page(report: &ClusterReport, style: Style) -> String {
         let gap = THIRD_COLUMN_END.saturating_sub(width(&left) + width(third));
         style.paint(Colour::Dim, format!("{left}{}{third}   {last}", blanks(gap)).trim_end()) + "\n"
     };
-    out.push_str(&heading("node", "", "last heartbeat", "groups"));
+    let heartbeat = if sheet.engine.is_some() { "" } else { "last heartbeat" };
+    out.push_str(&heading("node", "", heartbeat, "groups"));
     for node in &sheet.nodes {
         out.push_str(&node_line(sheet, node, style));
     }
@@ -187,6 +188,8 @@ fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
     let (mark, colour, state) = match node.state {
         Seen::Alive if node.drained.is_some() => ("-", Colour::Dim, String::new()),
         Seen::Alive => (dot(style), Colour::Green, String::new()),
+        Seen::Silent if sheet.engine.is_some() => ("!", Colour::BoldRed, "unclean".to_owned()),
+        Seen::Absent if sheet.engine.is_some() => ("-", Colour::Dim, "offline".to_owned()),
         Seen::Silent => ("!", Colour::BoldRed, "silent".to_owned()),
         Seen::Fenced => {
             let state = match node.power.as_deref() {
@@ -206,6 +209,7 @@ fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
     let drained = node.drained.as_ref().map(|word| format!("drained by {}", requester(word)));
     let beat = match (own, node.silent) {
         (true, _) if node.state == Seen::Alive => "here".to_owned(),
+        _ if sheet.engine.is_some() => String::new(),
         (_, Some(ms)) => format!("{} ago", tenths(ms)),
         _ => "-".to_owned(),
     };
@@ -318,9 +322,16 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
 /// running as far as this node knows.
 pub fn why_not_running(sheet: &Sheet, part: &Part) -> Option<String> {
     let name = part.node.as_deref()?;
+    if sheet.engine.is_some() && sheet.term.is_none() {
+        return Some("this node has no quorum, so run crm_mon -1 on another node".to_owned());
+    }
     if let Some(waits) = &part.waits {
         return Some(format!("{waits}; power off {name}, then run woodward cluster confirm {name}"));
     }
+    if sheet.engine.is_some() {
+        return None;
+    }
+
     let node = sheet.node(name)?;
     let has_no_etcd = !sheet.store.is_empty() && sheet.store.iter().all(|member| member.fault.is_some());
     match node.state {

@@ -17,7 +17,7 @@ use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::about;
 use crate::tools::operations::wait::{Timeout, WaitMonitor, attempts};
-use crate::tools::pacemaker::status::unfenced_node;
+use crate::tools::pacemaker::status::{advice_on_lost_node, unfenced_node};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::quantities;
 
@@ -386,8 +386,7 @@ pub(super) fn refuse_while_unfenced(sheet: &Sheet, action: &str) -> Result<(), F
     let Some(lost) = unfenced_node(&sheet.nodes).filter(|_| sheet.engine.is_some()) else { return Ok(()) };
     let message =
         format!("cannot {action}: Pacemaker starts nothing until {lost} is known to be powered off");
-    Err(Failure::new(Code::Failed, message)
-        .hint(format!("wait for its fencing, or power off {lost} and run `woodward cluster confirm {lost}`")))
+    Err(Failure::new(Code::Failed, message).hint(advice_on_lost_node(lost, sheet.term.is_some())))
 }
 
 /// Runs `cluster undrain`.

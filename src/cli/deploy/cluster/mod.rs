@@ -107,8 +107,9 @@ impl Connection {
     fn find(target: &Target) -> Result<Connection, Failure> {
         Connection::find_daemon(target).or_else(|failure| {
             let pacemaker = || {
-                pacemaker::status::query()
-                    .map(|sheet| Connection { backend: Backend::Pacemaker { timeout: None }, status: sheet })
+                let mut status = pacemaker::status::query()?;
+                pacemaker::status::add_scores(&mut status.groups);
+                Some(Connection { backend: Backend::Pacemaker { timeout: None }, status })
             };
             if target.has_explicit_socket() { None } else { pacemaker() }.ok_or(failure)
         })

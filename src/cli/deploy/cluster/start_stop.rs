@@ -86,6 +86,9 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
             let part = sheet.group(&group)?;
             let node = part.node.as_deref().unwrap_or("its node");
             watch.waiting_for(match part.waits {
+                Some(_) if sheet.engine.is_some() && sheet.term.is_none() => {
+                    "this node to have quorum".to_owned()
+                }
                 Some(_) => format!("{node} to be fenced, or for `woodward cluster confirm {node}`"),
                 None => format!("{group} to stop on {node}"),
             });

@@ -92,6 +92,9 @@ pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style
         let text = format!("not affected: {}", others.join(", "));
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     }
+    if sheet.engine.is_some() && !forecasts.is_empty() {
+        out.push_str("\nThis is the result of crm_simulate, which assumes the tree file on each node.\n");
+    }
 
     style.for_locale(&out)
 }

@@ -53,6 +53,10 @@ impl Applier<'_> {
                 let note = "changes to [failover] take effect only after you load the output of `woodward pacemaker generate` into Pacemaker again";
                 notes.push(note.to_owned());
             }
+            if new.pacemaker.is_some() && old.version != new.version {
+                let note = "only this node has changed; copy the new files to the other nodes, or the next move undoes the change";
+                notes.push(note.to_owned());
+            }
             for note in notes {
                 self.runtime.record().fact(FactLine::new(
                     clock::wall(),

@@ -155,7 +155,7 @@ pub fn page(
     let others = [part.by.as_deref(), part.node.as_deref()];
     let mut others: Vec<&str> = others.into_iter().flatten().filter(|node| *node != sheet.node).collect();
     others.dedup();
-    if !known && !others.is_empty() {
+    if !known && !others.is_empty() && sheet.engine.is_none() {
         say(
             "",
             &format!(
@@ -185,6 +185,7 @@ pub fn page(
             why.push_str(&format!("; avoided for {} more", compact(avoided.left)));
         }
         let able = match (&part.node, &part.waits) {
+            _ if sheet.engine.is_some() => "eligible as far as Pacemaker has reported",
             (_, Some(waits)) => &format!("eligible, but the group {waits}"),
             (Some(_), None) => "eligible, but the group already has a node",
             (None, None) => "eligible; the group is about to be assigned to a node",
@@ -192,6 +193,9 @@ pub fn page(
         say(&format!("not on {}: ", candidate.node), if why.is_empty() { able } else { &why });
     }
 
+    if sheet.engine.is_some() {
+        say("", "for Pacemaker's scores and failures, run crm_simulate -Ls and crm_mon -1Af");
+    }
     if !earlier.is_empty() {
         say("", "earlier moves");
         for fact in earlier {
@@ -206,6 +210,9 @@ pub fn page(
 fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
     let mut parts = Vec::new();
     match (&part.node, part.phase.as_deref()) {
+        (Some(_), _) if sheet.engine.is_some() && why_not_running(sheet, part).is_some() => {
+            parts.extend(why_not_running(sheet, part));
+        }
         (Some(_), _) if why_not_running(sheet, part).is_some() => {
             parts.push("not running, as far as this node knows".to_owned());
             parts.extend(why_not_running(sheet, part));
@@ -216,10 +223,14 @@ fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
         }
         (Some(_), Some(phase)) => parts.push(phase.to_owned()),
         (Some(node), None) => parts.push(format!("assigned to {node}, not started yet")),
+        (None, _) if sheet.engine.is_some() && sheet.term.is_none() => parts.push("unknown".to_owned()),
         (None, _) => parts.push("down".to_owned()),
     }
 
-    if let Some(node) = part.node.as_deref().and_then(|node| sheet.node(node)) {
+    // Pacemaker has no leases, and reports no heartbeats.
+    if sheet.engine.is_none()
+        && let Some(node) = part.node.as_deref().and_then(|node| sheet.node(node))
+    {
         let term = node.term.map(|term| format!("term {term} of {}", node.name)).unwrap_or_default();
         match (node.name == sheet.node, sheet.term, node.silent) {
             (true, Some(own), _) => {

@@ -1,0 +1,76 @@
+//! What this host shows of Pacemaker, without calling its tools.
+//!
+//! A standby has no daemon, which looks like a host whose woodward has died. Starting the tree there would run
+//! it twice, so commands must not advise that.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+
+use crate::util::atomic_file;
+
+/// The file in a history directory that says that Pacemaker started the last run.
+const MARKER: &str = "pacemaker";
+
+/// Returns whether Pacemaker is running on this host. Unlike its processes, its socket is visible to every user.
+pub(crate) fn is_running() -> bool {
+    let Ok(sockets) = File::open("/proc/net/unix") else { return false };
+    BufReader::new(sockets).split(b'\n').map_while(Result::ok).any(|line| is_its_socket(&line))
+}
+
+/// The socket is abstract or a file, depending on libqb's settings. The table shows each NUL of a name as `@`.
+fn is_its_socket(line: &[u8]) -> bool {
+    let line = String::from_utf8_lossy(line);
+    let name = line.rsplit([' ', '/']).next().unwrap_or_default();
+    name.trim_matches('@') == "pacemakerd"
+}
+
+/// Returns `hint`, which advises `woodward run`, or the hint that replaces it where Pacemaker is running.
+pub(crate) fn hint_or(hint: impl Into<String>) -> String {
+    if !is_running() {
+        return hint.into();
+    }
+    "Pacemaker runs on this host, and the tree may be on another node; see woodward cluster status, or crm_mon -1"
+        .to_owned()
+}
+
+/// Returns whether the resource agent has started this process.
+pub(crate) fn is_under_agent() -> bool {
+    std::env::var_os("OCF_RESKEY_tree").is_some()
+}
+
+/// Records whether the run that now begins in this history directory is Pacemaker's.
+pub(crate) fn mark_run(history: &Path) {
+    let marker = history.join(MARKER);
+    // Without the marker, a node only reports a tree that has left it.
+    let _ = if is_under_agent() {
+        atomic_file::replace(&marker, "", atomic_file::ORDINARY)
+    } else {
+        atomic_file::remove_unsynced(&marker)
+    };
+}
+
+/// Returns whether Pacemaker started the last run in this history directory.
+pub(crate) fn has_started_last_run(history: &Path) -> bool {
+    history.join(MARKER).is_file()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_socket_is_recognised_as_an_abstract_name_and_as_a_file() {
+        let names = [
+            ("@pacemakerd@@@@@@", true),
+            ("@pacemakerd", true),
+            ("/var/run/pacemakerd", true),
+            ("/run/pacemakerd.sock", false),
+            ("", false),
+        ];
+        for (name, is_found) in names {
+            let line = format!("0000000000000000: 00000002 00000000 00010000 0001 01 20417 {name}");
+            assert_eq!(is_its_socket(line.as_bytes()), is_found, "{name}");
+        }
+    }
+}
