@@ -50,7 +50,8 @@ async fn finish(host: Arc<Host>, caller: Option<Function>) -> (Result<(), String
 }
 
 async fn free(host: Arc<Host>, caller: Option<Function>) {
-    let control = host.take_control();
+    // Other threads keep their view of the tree until it has stopped, or `main` could exit before a cleanup.
+    let control = host.control().await;
     let mut named = HashSet::new();
     let mut name = |functions: Vec<Function>| {
         for function in functions {
@@ -79,6 +80,7 @@ async fn free(host: Arc<Host>, caller: Option<Function>) {
         name(hung);
     }
     host.calls.close();
+    host.drop_control();
 }
 
 fn stopping_tasks(control: &Control) -> Vec<Function> {

@@ -42,7 +42,7 @@ enum ControlState {
     /// The tree is starting, so callers wait for the control.
     Pending,
     Available(Box<Control>),
-    /// The tree has failed to start, or is being freed.
+    /// The tree has failed to start, or has been freed.
     Unavailable,
 }
 
@@ -104,7 +104,7 @@ impl Host {
             *tree = match builder.start().await {
                 Ok(running) => Tree { running: Some(running), result: Ok(()) },
                 Err(error) => {
-                    host.take_control();
+                    host.drop_control();
                     Tree { running: None, result: Err(error.to_string()) }
                 }
             };
@@ -143,7 +143,7 @@ impl Host {
         })?
     }
 
-    async fn control(&self) -> Option<Control> {
+    pub(crate) async fn control(&self) -> Option<Control> {
         let mut states = self.control_state.subscribe();
         match &*states.wait_for(|state| !matches!(state, ControlState::Pending)).await.ok()? {
             ControlState::Available(control) => Some(Control::clone(control)),
@@ -152,11 +152,8 @@ impl Host {
     }
 
     /// Makes later calls find no running tree.
-    pub(crate) fn take_control(&self) -> Option<Control> {
-        match self.control_state.send_replace(ControlState::Unavailable) {
-            ControlState::Available(control) => Some(*control),
-            ControlState::Unavailable | ControlState::Pending => None,
-        }
+    pub(crate) fn drop_control(&self) {
+        self.control_state.send_replace(ControlState::Unavailable);
     }
 }
 

@@ -18,7 +18,8 @@
  * library. If it is missing, the library prints a warning and falls back to a second copy of this program.
  *
  * The library's own threads block asynchronous signals. Tasks, probes and listeners get the signal mask of the thread that called
- * woodward_host_start(), and services start with an empty mask.
+ * woodward_host_start(), and services start with an empty mask. A program may block its stop signals before that call and receive
+ * them with sigwait(). A process that a task starts then inherits the mask, so reset it with posix_spawnattr_setsigmask().
  *
  * A host belongs to the process that created it. In a forked child, functions fail and woodward_host_free() does nothing.
  *
@@ -167,10 +168,14 @@ int woodward_host_finish(woodward_host *host, char *error, size_t size);
 
 /* Stops all children in order and frees the host. Blocks until the children have stopped and all tasks, probes and listeners have
  * returned, because their data may be freed next. After five seconds, it prints to standard error which function it waits for.
- * It also prints the children that did not stop cleanly, unless woodward_host_finish() has reported them.
+ * It also prints the children that did not stop cleanly, unless woodward_host_finish() has reported them. Until the tree has
+ * stopped, other threads see it as they would during woodward_host_finish(). They must begin no call after this one has returned.
  *
- * It may be called from a static destructor or an atexit() handler. A task, probe or listener must not call it, except by way of
- * exit(). `host` may be NULL. */
+ * It may be called from a static destructor or an atexit() handler. C++ destroys objects in the reverse order of their
+ * construction, so construct a global host after the objects that its functions use.
+ *
+ * A task, probe or listener must not call it, except by way of exit(). A task that calls exit() cannot return, so the stop waits for
+ * its `shutdown` timeout, and main() may exit with its own status first. `host` may be NULL. */
 void woodward_host_free(woodward_host *host);
 
 /* A task may call these functions while its own function is running. */

@@ -566,11 +566,23 @@ impl Control {
         let call = boxed(async move {
             let _protection = protection;
             match impact {
-                Some(impact) => control.start_and_confirm(verb, &target, what, impact).await,
+                Some(impact) => {
+                    let result = control.start_and_confirm(verb, &target, what, impact).await;
+                    result.map_err(|refused| control.explain_parked_task(refused))
+                }
                 None => control.stop_and_confirm(&target, what).await,
             }
         });
         self.carry_out(verb, &path, call).await.inspect_err(note_error)
+    }
+
+    /// Adds what follows from a start that has failed because the task's previous thread still runs.
+    fn explain_parked_task(&self, mut refused: Refused) -> Refused {
+        let is_lingering = self.stops.tasks.lingering().iter().any(|task| **task == refused.path);
+        if is_lingering && self.status().row(&refused.path).is_some_and(|row| row.state == State::Parked) {
+            refused.why += "; it stays parked until it is started again, so give it a `shutdown` timeout that covers its longest call";
+        }
+        refused
     }
 
     async fn start_and_confirm(

@@ -129,6 +129,8 @@
 //! paths in the tree refer to the working directory at the time of [`Builder::start`]. That needs the system
 //! call `unshare`, which Docker's default seccomp profile forbids, so use absolute paths if your program changes
 //! its directory there. Tasks, checks and destructors share the program's current directory and umask.
+//!
+#![doc = include_str!("testing.md")]
 
 /// Expands to the hidden lines of a documentation example that define the actor shown at [`Task::actor`].
 macro_rules! example_actor {

@@ -58,8 +58,8 @@ pub enum StopFailure {
     /// a failure only if messages were dropped.
     #[error("it was killed before it had finished")]
     Killed,
-    /// A thread of the task did not return, and may still be using its device.
-    #[error("its thread did not return")]
+    /// A thread of the task did not return in time, and may still be using its device.
+    #[error("its thread did not return in time")]
     Abandoned,
 }
 

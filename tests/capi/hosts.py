@@ -59,8 +59,19 @@ def from_guide(language: str) -> str:
     return (HERE / "../../docs/guides/embedding-c.md").read_text().split(f"```{language}\n")[1].split("```")[0]
 
 
+def with_tool(program: str) -> str:
+    """Lets the task of the guide's program start a tool, and stop it before the mount parks."""
+    start = 'pid_t tool = fork(); if (tool == 0) _exit(execlp("sleep", "sleep", "1000", nullptr));'
+    stop = "kill(tool, SIGTERM); waitpid(tool, nullptr, 0);"
+    for text, addition in (('std::clog << "tracking', start), ('std::clog << "parking', stop)):
+        assert text in program
+        program = program.replace(text, f"{addition} {text}")
+    return f"#include <sys/wait.h>\n#include <unistd.h>\n{program}"
+
+
 def build(built: str) -> None:
     BUILD.mkdir()
+    (BUILD / "guide-with-tool.cpp").write_text(with_tool(from_guide("cpp")))
     (BUILD / "guide.cpp").write_text(from_guide("cpp"))
     environment = {**os.environ, "PREFIX": str(PREFIX), "LIBDIR": str(PREFIX / "lib64"), "DESTDIR": ""}
     subprocess.run([HERE / "../../src/capi/install", built], env=environment, check=True)
@@ -158,6 +169,9 @@ class Hosts(unittest.TestCase):
         self.assert_exit(self.start_ending("global listener-exits"), 4, "parked")
         self.assert_exit(self.start_ending("global task-exits", QUICK_STOP), 4, "site/driver: asked to stop")
 
+    def test_other_threads_see_the_tree_running_while_its_host_is_freed(self) -> None:
+        self.assert_exit(self.start_ending("global slow-park", 'shutdown = "1m"'), 0, "the driver is up\nparked")
+
     def test_a_failed_cleanup_is_reported(self) -> None:
         failure = "site/work did not stop cleanly: the shutter is jammed"
         self.assert_exit(self.start_ending("finish"), 0, f"parked.*tree ended.*finished {STOPPED}")
@@ -253,6 +267,28 @@ class Hosts(unittest.TestCase):
         self.assert_exit(crashing, 1, "\nsite gave up: site/mount: [^\n]*cannot open the encoder")
         self.assert_exit(hung, 1, "\nsite gave up: .*the task site/mount is still running")
         self.assertEqual(self.output.count("site/mount: started"), self.output.count("tracking"), self.output)
+
+    def test_the_example_of_the_guide_stops_its_tool_and_parks_under_the_guides_unit(self) -> None:
+        (self.directory / "encoder").touch()
+        (self.directory / "site.toml").write_text(from_guide("toml").replace('"2s"', '"1m"').replace('"3s"', '"1m"'))
+        (self.directory / "mountd").write_text("#!/bin/sh\nexec sleep 1000\n")
+        (self.directory / "mountd").chmod(0o755)
+        (units := self.directory / "units").mkdir()
+        more = "[Service]\nEnvironment=LD_LIBRARY_PATH=/opt/prefix/lib64 PATH=/srv/site:/usr/bin\nStandardError=file:/srv/site/log\n"
+        (units / "control.service").write_text(from_guide("ini") + more)
+
+        binds = [f"{BUILD}/guide-with-tool:/usr/local/bin/control", f"{PREFIX}:/opt/prefix", f"{self.directory}:/srv/site"]
+        script = (
+            "systemctl start control && until grep -qs tracking /srv/site/log; do systemctl is-active -q control || exit; sleep 0.1; done"
+            " && systemctl stop control && systemctl show -P Result control"
+        )
+        bed = [HERE / "../beds/systemd/systemd-bed", "run", "-n", f"woodward-capi-{os.getpid()}", "-u", units]
+        command = [*bed, *(word for bind in binds for word in ("-b", bind)), "--", "sh", "-c", script]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=2 * TIMEOUT, check=False)
+
+        log = (self.directory / "log").read_text()
+        self.assertEqual(done.stdout.split()[-1:], ["success"], done.stderr + log)
+        self.assertRegex(log, "(?s)parking the mount.*site/driver: asked to stop")
 
     def test_no_code_of_the_host_runs_twice(self) -> None:
         hosts: list[tuple[list[str | Path], list[str]]] = [

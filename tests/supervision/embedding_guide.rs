@@ -1,4 +1,4 @@
-//! The examples of the section "Test your tree" in the embedding guide.
+//! The examples of the section "Test your tree" in the reference of `embed`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,14 +63,13 @@ async fn paused_time_skips_only_the_programs_own_timers() -> Outcome {
 }
 
 #[test]
-fn the_guide_shows_these_tests() {
-    let guide = include_str!("../../docs/guides/embedding.md");
-    let section =
-        guide.split("\n## ").find(|section| section.starts_with("Test your tree")).expect("a section");
+fn the_reference_shows_these_tests() {
+    let section = include_str!("../../src/embed/testing.md");
     let examples: Vec<&str> = section.split("```").filter_map(|part| part.strip_prefix("rust\n")).collect();
 
     assert_eq!(examples.len(), 2);
     for example in examples {
-        assert!(include_str!("embedding_guide.rs").contains(example), "{example}");
+        let shown: String = example.split_inclusive('\n').filter(|line| !line.starts_with("# ")).collect();
+        assert!(include_str!("embedding_guide.rs").contains(&shown), "{shown}");
     }
 }

@@ -41,3 +41,5 @@ target_link_libraries(released woodward::woodward pthread)
 # hosts.py copies this file from the guide.
 add_executable(guide ${CMAKE_BINARY_DIR}/guide.cpp)
 target_link_libraries(guide woodward::woodward pthread)
+add_executable(guide-with-tool ${CMAKE_BINARY_DIR}/guide-with-tool.cpp)
+target_link_libraries(guide-with-tool woodward::woodward pthread)

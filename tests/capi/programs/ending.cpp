@@ -5,11 +5,13 @@
 #include <atomic>
 #include <cstdlib>
 #include <memory>
+#include <thread>
 #include <woodward.hpp>
 
 static std::string mode;
-static std::atomic<int> calls{0}, hung{0};
+static std::atomic<int> calls{0}, hung{0}, polls{0};
 static std::unique_ptr<woodward::Host> global;
+static woodward::Host *freed;
 
 static bool has(const char *word) { return mode.find(word) != std::string::npos; }
 
@@ -27,6 +29,12 @@ static void print_mask(const char *function) {
   std::printf("mask of %s %d %d\n", function, sigismember(&mask, SIGTERM), sigismember(&mask, SIGUSR1));
 }
 
+// Takes several polls of main, each of which must find the tree running.
+static void park_slowly() {
+  for (const int first = polls; polls < first + 3;) usleep(1000);
+  std::printf("the driver is %s\n", freed->state("site/driver").c_str());
+}
+
 static void work(woodward::Task &task) {
   ++calls;
   print_mask("task");
@@ -35,6 +43,7 @@ static void work(woodward::Task &task) {
   if (has("task-exits")) std::exit(4);
   task.sleep(1000);
   if (has("jammed")) throw std::runtime_error("the shutter is jammed");
+  if (has("slow-park")) park_slowly();
   std::puts("parked");
 }
 
@@ -79,6 +88,13 @@ int main(int, char **arguments) try {
   host.ready();
   while (has("hung") && hung == 0) usleep(1000);
   std::printf("pid %d\n", getpid());
+
+  if (has("slow-park")) {
+    freed = &host;
+    std::thread([] { std::exit(0); }).detach();
+    while (!host.ended(0.5)) ++polls;
+    _exit(0);
+  }
 
   int number;
   if (has("sigwait")) sigwait(&signals, &number);
