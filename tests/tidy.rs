@@ -1,5 +1,5 @@
 //! Checks rules about the source text that the compiler and clippy cannot check. Each test is named after the
-//! invariant in docs/internals/invariants.md that it guards.
+//! invariant in tests/INVARIANTS.md that it guards.
 
 use std::collections::HashSet;
 use std::fs;
@@ -469,8 +469,7 @@ fn no_build_profile_aborts_on_panic() {
 
 #[test]
 fn invariants_name_tests_that_exist() {
-    let invariants =
-        fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the page is there");
+    let invariants = fs::read_to_string(root().join("tests/INVARIANTS.md")).expect("the page is there");
     let mut all: String = sources().iter().map(|s| s.text.as_str()).collect();
     let mut directories = vec![root().join("tests")];
     while let Some(directory) = directories.pop() {
