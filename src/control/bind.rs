@@ -84,8 +84,8 @@ pub(crate) fn check_available(socket: &Path) -> Result<(), BindError> {
     access(&directory(socket), AccessFlags::W_OK | AccessFlags::X_OK).map_err(|error| io(error.into()))
 }
 
-/// Returns whether the path is a socket left behind by a daemon that has exited. Fails if a daemon is
-/// listening on it.
+/// Returns whether the path is a socket left behind by a daemon that has exited or has been killed. Fails if a
+/// daemon is listening on it.
 fn is_stale(socket: &Path) -> Result<bool, BindError> {
     let io = |source| BindError::Io { socket: socket.to_owned(), source };
     match fs::symlink_metadata(socket) {
@@ -95,6 +95,10 @@ fn is_stale(socket: &Path) -> Result<bool, BindError> {
         Ok(_) => match UnixStream::connect(socket) {
             Ok(stream) => {
                 let pid = getsockopt(&stream, PeerCredentials).map_or(0, |peer| peer.pid());
+                // A thread that hangs on a file server keeps the socket of a killed daemon open.
+                if crate::os::is_dying(pid) {
+                    return Ok(true);
+                }
                 Err(BindError::Running { socket: socket.to_owned(), pid })
             }
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(true),

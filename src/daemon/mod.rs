@@ -27,6 +27,7 @@ mod secrets;
 mod signals;
 mod startup;
 mod status;
+pub(crate) mod surroundings;
 mod terminal;
 pub(crate) mod trees;
 pub(crate) mod trial;
@@ -55,7 +56,7 @@ use crate::record::{Places, Record};
 use crate::runtime::embedding::task::Tasks;
 use crate::runtime::faults::Faults;
 #[cfg(feature = "full")]
-use crate::runtime::systemd::own_unit::OwnUnit;
+use crate::runtime::systemd::{own_unit::OwnUnit, stop_order::StopOrder, user_timeout};
 use crate::runtime::{self, Ends, KernelConfig};
 use crate::settings::{self, Chaos, Flag, Loaded, Refused, Setting, Settings};
 use crate::util::report::{Code, Failure, MESSAGE_FORMAT, background, print_stderr};
@@ -196,6 +197,7 @@ async fn supervise(
     if !running {
         warnings.iter().for_each(print_stderr);
         capacity::warning(&plans).inspect(|warning| print_stderr(warning));
+        surroundings::unenforced_limits(&plans).inspect(|warning| print_stderr(warning));
         trees::pinned_directory(&plans).inspect(|warning| print_stderr(warning));
         trees::outside_pacemaker(&plans).inspect(|warning| print_stderr(warning));
     }
@@ -258,7 +260,15 @@ async fn supervise(
     let node = directory.as_ref().map(|directory| directory.node.as_str());
     #[cfg(not(feature = "full"))]
     let node = None;
+    #[cfg(feature = "full")]
+    let stop_order = StopOrder::prepare(os, &args.socket, args.history.clone());
     let (handle, ended) = runtime::start_with_saved(kernel_config, plans, saved, node).await;
+    #[cfg(feature = "full")]
+    if let Some(stop_order) = stop_order {
+        spawn(stop_order.follow(handle.clone()));
+    } else if args.notified {
+        spawn(user_timeout::follow(handle.clone()));
+    }
     if !is_successor {
         handle.report_invalid_trees().await;
     }
@@ -300,6 +310,8 @@ async fn supervise(
 
     let end =
         wait_for_exit(ended, wait_for_upgrade(upgrade_requests, os), signal_handler, &mut joined).await?;
+    #[cfg(feature = "full")]
+    os.release_readiness();
     if let DaemonExit::Code(_) = end {
         os.notify(&[NotifyState::Stopping]);
         notify.close();

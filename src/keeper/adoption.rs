@@ -18,7 +18,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::daemon::DaemonState;
+use crate::daemon::{DAEMON_KILL_TIMEOUT, DaemonState};
 use crate::keeper::{ENTRY_EVENT, Keeper};
 use crate::log::log_line;
 use crate::saved_table::{self, SavedEntry, Stage};
@@ -84,6 +84,7 @@ impl ProcessIdentity {
 /// Selected fields of `/proc/PID/stat`.
 pub(crate) struct ProcStat {
     pub zombie: bool,
+    pub has_main_thread_exited: bool,
     pub parent: i32,
     pub session: i32,
     /// The start time, in clock ticks since boot.
@@ -104,9 +105,11 @@ impl ProcStat {
         let rest = std::str::from_utf8(text.get(end + 2..)?).ok()?;
         // Index 0 is the third field of the file.
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
+        let has_main_thread_exited = matches!(*fields.first()?, "Z" | "X");
         Some(ProcStat {
             // If only the main thread has exited, the process is still alive.
-            zombie: matches!(*fields.first()?, "Z" | "X") && matches!(*fields.get(17)?, "0" | "1"),
+            zombie: has_main_thread_exited && matches!(*fields.get(17)?, "0" | "1"),
+            has_main_thread_exited,
             parent: fields.get(1)?.parse().ok()?,
             session: fields.get(3)?.parse().ok()?,
             started: fields.get(19)?.parse().ok()?,
@@ -281,8 +284,8 @@ fn kill_previous_daemon(saved: &SavedEntry) {
     }
     if let Some(pidfd) = saved.identity.open() {
         sys::pidfd_signal(pidfd.as_raw_fd(), libc::SIGKILL, false);
-        if !sys::readable(pidfd.as_raw_fd(), Duration::from_secs(5)) {
-            log_line("cannot kill the daemon of the previous keeper: it is still running after SIGKILL");
+        if !sys::readable(pidfd.as_raw_fd(), Duration::from_nanos(DAEMON_KILL_TIMEOUT)) {
+            log_line("the daemon of the previous keeper is stuck in the kernel; continuing without it");
         }
     }
 }

@@ -5,6 +5,9 @@
 //!   └─ping unanswered: 1 s ► the keeper drains the log pipes, 5 s ► SIGABRT, 6 s ► SIGKILL
 //! ```
 //!
+//! A daemon that is still there a second after SIGKILL has a thread that is stuck in the kernel, usually on a file
+//! server. It runs no code any more, so the keeper goes on without it, and reaps it later as an orphan.
+//!
 //! The keeper pings only while the daemon has something to do: output to read, an exit to handle, or a
 //! deadline that has passed. An idle tree therefore causes no wake-ups.
 //!
@@ -25,7 +28,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use crate::CHANNEL;
-use crate::adoption::ProcessIdentity;
+use crate::adoption::{ProcStat, ProcessIdentity};
 use crate::children::{ORPHAN_REAP_DELAY, reap_blocking, try_wait};
 use crate::keeper::{DAEMON_EVENT, Keeper, LOG_TAKEOVER_DELAY, LogMonitor, SlotOwner};
 use crate::log::log_line;
@@ -43,6 +46,9 @@ pub(crate) const MAX_MISSED_PONGS: u32 = 1;
 pub(crate) const HUNG_AFTER: u32 = 5;
 /// The time between SIGTERM and SIGKILL when the keeper stops the services itself.
 pub(crate) const STOP_GRACE: u64 = 10 * SECOND;
+
+/// How long the keeper waits for a daemon to exit after SIGKILL.
+pub(crate) const DAEMON_KILL_TIMEOUT: u64 = SECOND;
 
 /// How long the keeper waits for killed processes to disappear before it exits, in milliseconds.
 const KILL_WAIT_MS: u32 = 5000;
@@ -190,7 +196,7 @@ impl Keeper {
                     starting: Some(child.slot),
                 };
                 if self.attach_channel(ours).is_err() {
-                    sys::kill(child.pid, libc::SIGKILL, false);
+                    self.kill_daemon(now);
                 }
             }
             Err(failure) => {
@@ -229,8 +235,51 @@ impl Keeper {
             }
         }
 
-        let Some(status) = try_wait(pidfd, pid) else { return };
-        // The daemon has been reaped, so its PID may be reused and must not be signalled.
+        if let Some(status) = try_wait(pidfd, pid) {
+            self.release_daemon(Some(status), now);
+        }
+    }
+
+    /// Sends SIGKILL to the daemon, and limits the wait for its exit.
+    pub fn kill_daemon(&mut self, now: u64) {
+        if let DaemonState::Alive { pid, .. } = self.daemon.state {
+            sys::kill(pid, libc::SIGKILL, false);
+            self.daemon.abandon_at.get_or_insert(now + DAEMON_KILL_TIMEOUT);
+        }
+    }
+
+    /// Kills a daemon whose main thread has exited. Linux reports no exit while another thread is stuck.
+    pub fn kill_daemon_without_main_thread(&mut self, now: u64) {
+        if let DaemonState::Alive { pid, .. } = self.daemon.state
+            && ProcStat::read(pid).is_some_and(|stat| stat.has_main_thread_exited)
+        {
+            self.kill_daemon(now);
+        }
+    }
+
+    /// Stops waiting for a daemon that has not exited after SIGKILL.
+    pub fn abandon_daemon(&mut self, now: u64) {
+        self.reap_daemon(now);
+        if self.daemon.abandon_at.take().is_none() {
+            return;
+        }
+
+        match self.daemon.state {
+            // Until its exec, the process shares the keeper's memory and occupies a starter slot.
+            DaemonState::Alive { starting: Some(_), .. } => self.kill_daemon(now),
+            DaemonState::Alive { pid, .. } => {
+                log_line(&format!(
+                    "the daemon (pid {pid}) is stuck in the kernel, usually on an unresponsive disk or file server; continuing without it"
+                ));
+                self.release_daemon(None, now);
+            }
+            DaemonState::HostProgram | DaemonState::Backoff { .. } | DaemonState::Gone => {}
+        }
+    }
+
+    /// Continues after the daemon has been reaped with this `status`, or has been abandoned.
+    fn release_daemon(&mut self, status: Option<Status>, now: u64) {
+        // Its PID may be reused, and must not be signalled any more.
         let DaemonState::Alive { pidfd, since, .. } =
             std::mem::replace(&mut self.daemon.state, DaemonState::Gone)
         else {
@@ -240,7 +289,8 @@ impl Keeper {
 
         // Carry out the requests that the daemon sent before it exited.
         self.receive(now, usize::MAX);
-        if self.daemon.exit_code.is_none()
+        if let Some(status) = status
+            && self.daemon.exit_code.is_none()
             && self.shutdown.stage == ShutdownStage::NotRequested
             && !self.is_being_replaced()
         {
@@ -257,6 +307,7 @@ impl Keeper {
     }
 
     fn handle_daemon_exit(&mut self, since: u64, now: u64) {
+        self.daemon.abandon_at = None;
         self.close_channel();
         match (self.daemon.exit_code, self.shutdown.stage) {
             (Some(_), _) if self.init && self.table.alive_count() == 0 => {}
@@ -296,10 +347,17 @@ impl Keeper {
                 channel.log_reader_changed = true;
             }
         }
-        let DaemonState::Alive { pid, .. } = &self.daemon.state else { return };
-        if self.shutdown.stage == ShutdownStage::NotRequested && seconds >= HUNG_AFTER {
+
+        self.kill_daemon_without_main_thread(now);
+        let DaemonState::Alive { pid, .. } = self.daemon.state else { return };
+        if self.shutdown.stage != ShutdownStage::NotRequested || self.daemon.abandon_at.is_some() {
+            return;
+        }
+        if seconds == HUNG_AFTER {
             log_line("killing the daemon because it is not responding");
-            sys::kill(*pid, if seconds == HUNG_AFTER { libc::SIGABRT } else { libc::SIGKILL }, false);
+            sys::kill(pid, libc::SIGABRT, false);
+        } else if seconds > HUNG_AFTER {
+            self.kill_daemon(now);
         }
     }
 
@@ -320,6 +378,10 @@ impl Keeper {
 
             let signal = info.ssi_signo as i32;
             if signal == libc::SIGCHLD {
+                // A client sends this signal when it gets no response, because an idle tree causes no ping.
+                if info.ssi_code == libc::SI_USER {
+                    self.kill_daemon_without_main_thread(now);
+                }
                 self.orphans.due = self.orphans.due.or(Some(now + ORPHAN_REAP_DELAY));
                 continue;
             }
@@ -358,7 +420,7 @@ impl Keeper {
         self.shutdown.next_tick = Some(now + SECOND);
         if self.daemon.exit_code.is_some() {
             match &self.daemon.state {
-                DaemonState::Alive { pid, .. } => sys::kill(*pid, libc::SIGKILL, false),
+                DaemonState::Alive { .. } => self.kill_daemon(now),
                 _ => self.kill_all(now),
             }
             return;
@@ -384,9 +446,7 @@ impl Keeper {
         self.close_reconnect_socket();
         self.shutdown.stage = ShutdownStage::Terminated { until: now + STOP_GRACE };
         self.shutdown.next_tick = Some(now + SECOND);
-        if let DaemonState::Alive { pid, .. } = &self.daemon.state {
-            sys::kill(*pid, libc::SIGKILL, false);
-        }
+        self.kill_daemon(now);
         self.cancel_queued_starts();
         let mut living: Vec<_> =
             self.table.iter().filter(|(_, e)| e.is_alive()).map(|(_, e)| (e.start_order, e)).collect();

@@ -8,6 +8,7 @@
 //! | A process exits, or the daemon's deadline passes | Ping the daemon 1 s later | | |
 //! | No answer for 1 s | Take over the log pipes | | Take over the log pipes |
 //! | No answer for 5 s | Kill the daemon | | |
+//! | No exit for 1 s after SIGKILL | Continue as if the daemon had exited | | |
 //! | The channel closes | Count it as silence | | Stop the services, or wait for the next program |
 //! | The daemon exits | Back off, unless the keeper is stopping the services | | |
 //! | The backoff ends | | Start the daemon, or replace the keeper first | |
@@ -111,6 +112,8 @@ pub(crate) struct Daemon {
     pub ping_after_exit: Option<u64>,
     /// When to ping the daemon because the deadline that it has announced is over.
     pub ping_after_deadline: Option<u64>,
+    /// After SIGKILL: when the keeper stops waiting for the daemon's exit.
+    pub abandon_at: Option<u64>,
     /// The exit code from the daemon's `Exit` request, once it has sent one.
     pub exit_code: Option<u8>,
     /// Whether the daemon has requested that an init leaves the remaining processes alone at the exit.
@@ -186,7 +189,7 @@ struct Timer {
 }
 
 /// All timers. Timers that are due at the same time run in this order.
-const TIMERS: [Timer; 12] = [
+const TIMERS: [Timer; 13] = [
     Timer {
         at: |keeper| keeper.orphans.due,
         act: |keeper, now| {
@@ -202,7 +205,8 @@ const TIMERS: [Timer; 12] = [
     Timer { at: Keeper::watchdog_due, act: Keeper::feed_watchdog_if_safe },
     Timer { at: |keeper| keeper.logs.held_until(), act: |keeper, _| keeper.logs.close_unregistered() },
     Timer { at: Keeper::state_check_due, act: Keeper::restore_state_dir },
-    Timer { at: Keeper::replace_due, act: |keeper, _| keeper.kill_daemon_for_replacement() },
+    Timer { at: Keeper::replace_due, act: Keeper::kill_daemon },
+    Timer { at: |keeper| keeper.daemon.abandon_at, act: Keeper::abandon_daemon },
     Timer { at: Keeper::daemon_start_due, act: Keeper::start_daemon_or_replace },
     Timer {
         at: |keeper| keeper.trim_at,
@@ -334,6 +338,7 @@ impl Keeper {
             silence: None,
             ping_after_exit: None,
             ping_after_deadline: None,
+            abandon_at: None,
             exit_code: None,
             spares_leftovers: false,
             pending_signals: 0,

@@ -91,6 +91,8 @@ impl Keeper {
             && self.daemon.exit_code.is_none()
         {
             self.replace.pending = Some((file, now + TIMEOUT));
+            // The channel of a daemon with a stuck thread stays open, so only its silence shows its exit.
+            self.daemon.silence = Some((now + SECOND, 0));
         }
     }
 
@@ -101,14 +103,8 @@ impl Keeper {
     /// Returns the deadline for the daemon to exit, if a replacement is waiting for it.
     pub fn replace_due(&self) -> Option<u64> {
         let (_, until) = self.replace.pending.as_ref()?;
-        matches!(self.daemon.state, DaemonState::Alive { .. }).then_some(*until)
-    }
-
-    /// Kills a daemon that has not exited in time for the replacement.
-    pub fn kill_daemon_for_replacement(&mut self) {
-        if let DaemonState::Alive { pid, .. } = &self.daemon.state {
-            sys::kill(*pid, libc::SIGKILL, false);
-        }
+        let is_running = matches!(self.daemon.state, DaemonState::Alive { .. });
+        (is_running && self.daemon.abandon_at.is_none()).then_some(*until)
     }
 
     /// Executes the new binary after the daemon has exited. Returns if the exec must wait for starts in

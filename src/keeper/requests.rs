@@ -14,7 +14,6 @@ use crate::hosted::StandIn;
 use crate::keeper::{CHANNEL_EVENT, Disconnect, Keeper, LogMonitor};
 use crate::log::log_line;
 use crate::start::Failure;
-use crate::sys;
 use crate::table::{EntryImage, EntryState};
 use crate::wire::{Malformed, Order, Records};
 
@@ -78,9 +77,9 @@ impl Keeper {
     fn hang_up(&mut self, end: Disconnect, now: u64) {
         self.close_channel();
         match (&self.daemon.state, end) {
-            (DaemonState::Alive { pid, .. }, Disconnect::Malformed) => {
+            (DaemonState::Alive { .. }, Disconnect::Malformed) => {
                 log_line("killing the daemon because it sent an invalid message");
-                sys::kill(*pid, libc::SIGKILL, false);
+                self.kill_daemon(now);
             }
             (DaemonState::Alive { .. }, Disconnect::Closed) => self.daemon.silence = Some((now + SECOND, 0)),
             (DaemonState::HostProgram, _) => self.handle_host_disconnect(now),

@@ -32,6 +32,7 @@ use std::sync::Arc;
 
 use sd_notify::NotifyState;
 
+pub(crate) use cgroups::own_cgroup::SharedService;
 pub use cgroups::pressure;
 pub(crate) use cgroups::shared_memory_limit::SharedMemoryLimit;
 pub use cgroups::tree_group::TreeGroup;
@@ -57,7 +58,7 @@ pub use own_process::detach;
 pub use own_process::library_thread::spawn_library_thread;
 pub use own_process::memory;
 pub use process::process_list::Members;
-pub(crate) use process::process_tree::{Stat, lacks_pidfd_open};
+pub(crate) use process::process_tree::{Stat, is_dying, lacks_pidfd_open};
 pub use process::process_tree::{ends_within, is_suspended};
 pub use process::program::{group_number, make_directories, user_numbers};
 pub use woodward_keeper::wire::Status as ExitStatus;
@@ -68,6 +69,7 @@ use process::process_tree;
 
 use crate::plan::resources::{Controller, Home};
 use crate::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin};
+use crate::util::sync::Locked;
 
 /// A handle to the keeper client. It is cheap to clone and can be used from any thread. Sinks are always
 /// called on the daemon's main thread.
@@ -326,6 +328,16 @@ impl Os {
         self.client.limits.take_unenforced(path)
     }
 
+    /// Returns the systemd service whose cgroup has kept a limit from being enforced.
+    pub(crate) fn shared_service(&self) -> Option<SharedService> {
+        self.client.limits.shared_service()
+    }
+
+    /// Returns a receiver that changes shortly after [`Os::killed_for_memory`] may have changed.
+    pub(crate) fn watch_oom_kills(&self, path: &str) -> Option<tokio::sync::watch::Receiver<()>> {
+        self.client.limits.watch_oom_kills(self.client.cgroups.as_ref(), path)
+    }
+
     /// Makes `pid` the main process of this generation. `Started` is delivered again with the new PID, and
     /// that process's exit then counts as the exit of the service. Returns false if `pid` does not belong to
     /// this generation.
@@ -411,7 +423,28 @@ impl Os {
     /// Sends sd_notify states, such as `READY=1`, to the service manager that started woodward.
     pub fn notify(&self, states: &[NotifyState<'_>]) {
         let lines: Vec<String> = states.iter().map(NotifyState::to_string).collect();
+        if let ([NotifyState::Ready], Some(is_ready)) =
+            (states, &mut *self.client.deferred_readiness.locked())
+        {
+            *is_ready = true;
+            return;
+        }
         self.client.notify(&lines.join("\n"));
+    }
+
+    /// Keeps `READY=1` from the service manager until [`Os::release_readiness`] is called.
+    #[cfg(feature = "full")]
+    pub(crate) fn defer_readiness(&self) {
+        *self.client.deferred_readiness.locked() = Some(false);
+    }
+
+    /// Sends the `READY=1` that was deferred, if there is one.
+    #[cfg(feature = "full")]
+    pub(crate) fn release_readiness(&self) {
+        let deferred = self.client.deferred_readiness.locked().take();
+        if deferred == Some(true) {
+            self.notify(&[NotifyState::Ready]);
+        }
     }
 
     /// Tells the keeper how soon this daemon next has to act, so that the keeper notices if it hangs instead.

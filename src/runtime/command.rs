@@ -124,6 +124,18 @@ pub(crate) async fn run_program(
     descriptors: Vec<(RawFd, Arc<OwnedFd>)>,
     within: Duration,
 ) -> Result<Completed, String> {
+    run_keeping(os, program, additions, descriptors, within, MAX_OUTPUT).await
+}
+
+/// Runs a program like [`run_program`] does, and keeps the last `max_output` bytes of its output.
+pub(super) async fn run_keeping(
+    os: &Os,
+    program: Program,
+    additions: Vec<(&'static str, String)>,
+    descriptors: Vec<(RawFd, Arc<OwnedFd>)>,
+    within: Duration,
+    max_output: usize,
+) -> Result<Completed, String> {
     let until = Instant::now() + within;
     let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
     let (reader, writer) = std::io::pipe().map_err(|error| cannot(&error))?;
@@ -146,7 +158,7 @@ pub(crate) async fn run_program(
         }),
     });
 
-    let mut kept = OutputTail::default();
+    let mut kept = OutputTail { bytes: Vec::new(), max: max_output };
     let mut piece = [0; 4096];
     let mut open = true;
     let mut status = None;
@@ -220,22 +232,24 @@ fn next_generation() -> u64 {
     LAST.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-/// The last [`MAX_OUTPUT`] bytes of a command's output.
-#[derive(Default)]
-struct OutputTail(Vec<u8>);
+/// The last `max` bytes of a command's output.
+struct OutputTail {
+    bytes: Vec<u8>,
+    max: usize,
+}
 
 impl OutputTail {
     /// Appends the result of a read. Returns `false` at the end of the output or on an error.
     fn append(&mut self, piece: &[u8], length: std::io::Result<usize>) -> bool {
         let length = length.unwrap_or(0);
-        self.0.extend_from_slice(&piece[..length]);
-        let excess = self.0.len().saturating_sub(MAX_OUTPUT);
-        self.0.drain(..excess);
+        self.bytes.extend_from_slice(&piece[..length]);
+        let excess = self.bytes.len().saturating_sub(self.max);
+        self.bytes.drain(..excess);
         length > 0
     }
 
     fn text(&self) -> String {
-        String::from_utf8_lossy(&self.0).into_owned()
+        String::from_utf8_lossy(&self.bytes).into_owned()
     }
 }
 

@@ -21,7 +21,7 @@
 //! | `durable` | Writes what must survive a reboot, and reports what it cannot read or write. |
 //! | `supervisord` | Changes the groups of a `supervisord.conf`, and serves its event listeners. |
 //! | `command` | Runs helper commands for woodward itself. |
-//! | `systemd` | Records which unit runs a tree, and keeps systemd from restarting it after a shutdown. |
+//! | `systemd` | Records which unit runs a tree, orders its stop, and keeps systemd from restarting it after a shutdown. |
 //!
 //! Other modules reach all of this through a [`Handle`]. Changes, revisions and supervisord's groups have
 //! types of their own, which its methods `changes`, `revisions` and `program_groups` return.

@@ -2,6 +2,7 @@
 
 use std::ffi::CString;
 use std::fs::{self, File};
+use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -56,6 +57,40 @@ impl Share {
             libc::mount(c"hung".as_ptr(), path.as_ptr(), c"fuse".as_ptr(), 0, options.as_ptr().cast())
         });
         self.server = Some(server);
+    }
+
+    /// Completes the handshake, so that the kernel passes requests to the server.
+    fn hang_after_handshake(&mut self) {
+        self.hang();
+        let init = self.accept_request();
+        let mut reply = [0u8; 80];
+        reply[..4].copy_from_slice(&80u32.to_ne_bytes());
+        reply[8..16].copy_from_slice(&init[8..16]);
+        reply[16..20].copy_from_slice(&7u32.to_ne_bytes());
+        reply[20..24].copy_from_slice(&31u32.to_ne_bytes());
+        self.server.as_ref().unwrap().write_all(&reply).unwrap();
+    }
+
+    /// Reads the next request. Not even SIGKILL ends the wait for its answer, as with some calls on NFS.
+    fn accept_request(&self) -> Vec<u8> {
+        let mut server = self.server.as_ref().unwrap();
+        let mut ready = libc::pollfd { fd: server.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+        let deadline = crate::support::wait::Deadline::long();
+        // SAFETY: the call writes only to `ready`.
+        while unsafe { libc::poll(&mut ready, 1, 0) } != 1 {
+            deadline.pause(|| "waiting for a request to the file system".to_owned());
+        }
+
+        let mut request = vec![0; 1 << 16];
+        let length = server.read(&mut request).unwrap();
+        request.truncate(length);
+        request
+    }
+
+    /// Accepts requests until one is from a thread of this process.
+    fn trap_thread_of(&self, pid: i32) {
+        let thread = || u32::from_ne_bytes(self.accept_request()[32..36].try_into().unwrap());
+        while !Path::new(&format!("/proc/{pid}/task/{}", thread())).exists() {}
     }
 
     /// Does `umount -l`. Calls that are already hanging continue to hang.
@@ -139,6 +174,71 @@ fn every_kind_of_path_delays_only_its_own_service() {
     }
     share.server = None;
     bed.wait("all services", |bed| paths[..7].iter().all(|path| bed.state(path) == "up"));
+    bed.stop();
+}
+
+/// Starts a tree with a service that logs to the share whenever it starts, and then makes the share hang.
+fn with_a_hung_log(share: &mut Share) -> Bed {
+    let logger = "[[child]]\nid = \"logger\"\noutput.file = \"SHARE/log\"\n\
+                  command = [\"sh\", \"-c\", \"echo started; exec sleep 1000\"]\n";
+    let bed = Bed::up(&share.fill_in(&format!("{BASE_TREE}{logger}")));
+    share.hang_after_handshake();
+    bed
+}
+
+/// Leaves a thread of the current daemon stuck on the share, and returns that daemon.
+fn trap_daemon(bed: &Bed, share: &Share) -> i32 {
+    let daemon = daemon_pid(bed).expect("a daemon runs");
+    crash_and_wait(bed, "t/logger");
+    share.trap_thread_of(daemon);
+    daemon
+}
+
+fn is_stuck(pid: i32) -> bool {
+    fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1)
+}
+
+#[test]
+fn a_daemon_that_cannot_exit_is_replaced_after_a_kill_and_after_an_upgrade() {
+    let mut share = Share::new();
+    let mut bed = with_a_hung_log(&mut share);
+
+    // The tree is idle, so only the client's request makes the keeper look at its daemon.
+    let killed = trap_daemon(&bed, &share);
+    kill(killed, libc::SIGKILL);
+    bed.wait("another daemon", |bed| bed.client(&["status"]).status.success());
+    crash_and_wait(&bed, "t/other");
+
+    let upgraded = trap_daemon(&bed, &share);
+    let other = bed.pid("t/other");
+    bed.client_ok(&["upgrade"]);
+    assert_eq!(bed.pid("t/other"), other);
+    crash_and_wait(&bed, "t/other");
+
+    let last = trap_daemon(&bed, &share);
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    assert_eq!(bed.wait_for_exit().code(), Some(0), "{}", bed.output());
+    assert!([killed, upgraded, last].into_iter().all(is_stuck));
+    assert_eq!(bed.output().matches("is stuck in the kernel").count(), 3, "{}", bed.output());
+    share.recover();
+}
+
+#[test]
+fn a_new_keeper_takes_over_the_socket_of_a_daemon_that_cannot_exit() {
+    let mut share = Share::new();
+    let mut bed = with_a_hung_log(&mut share);
+    let daemon = trap_daemon(&bed, &share);
+    let other = bed.pid("t/other");
+
+    kill(daemon, libc::SIGKILL);
+    bed.kill_keeper();
+    let file = bed.path().join("tree.toml");
+    bed.run(&[file]);
+    bed.wait_until_up();
+    assert!(is_stuck(daemon));
+    assert_eq!(bed.pid("t/other"), other);
+
+    share.recover();
     bed.stop();
 }
 

@@ -79,6 +79,26 @@ fn an_oom_kill_is_explained_for_a_limit_set_at_run_time() {
 }
 
 #[test]
+fn an_oom_kill_that_the_main_process_survives_is_reported_once_and_restarts_nothing() {
+    let bed = Bed::up(
+        "id = \"t\"\n[[child]]\nid = \"s\"\nmemory_max = \"48M\"\ncommand = [\"sh\", \"-c\", \
+         \"until [ -e go ]; do sleep 0.05; done; python3 -c 'bytearray(400 << 20)'; exec sleep 1000\"]\n",
+    );
+    let pid = bed.pid("t/s");
+    crate::support::daemon::kill_the_daemon(&bed);
+    bed.write("go", "");
+
+    let text = "still running after the kernel killed 1 of its processes: out of memory, memory_max is 48M";
+    bed.wait("the event", |bed| bed.client_ok(&["events", "--json"]).contains(text));
+    assert_eq!(bed.pid("t/s"), pid);
+    bed.client_ok(&["is-up"]);
+
+    bed.client_ok(&["stop", "t/s"]);
+    assert_eq!(bed.client_ok(&["events", "--json"]).matches("\"kind\":\"out_of_memory\"").count(), 1);
+    bed.stop();
+}
+
+#[test]
 fn tasks_max_stops_a_fork_bomb() {
     let bed = Bed::up(
         "id = \"t\"\n[[child]]\nid = \"s\"\ntasks_max = 12\noutput = \"inherit\"\nready.log = \"that is all\"\n\

@@ -6,6 +6,7 @@ mod journey;
 mod named_files;
 mod packages;
 mod sessions;
+mod shutdown;
 mod supervised;
 mod unit_apply;
 mod unit_claim;

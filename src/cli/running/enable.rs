@@ -302,6 +302,7 @@ fn enable_unit(
              hint: set output = { file = \"...\" } in the tree, or run sudo mkdir /var/log/journal && sudo journalctl --flush",
         );
     }
+    unit.stop_timeout_warning(plan).inspect(|warning| print_stderr(warning));
     lingers?;
 
     let now = if is_running {

@@ -108,7 +108,13 @@ pub fn run(mut args: Args) -> ExitCode {
     };
     #[cfg(feature = "full")]
     if detached {
-        let check = || crate::cli::develop::check::plans_and_warnings(&args.trees);
+        let check = || {
+            use crate::daemon::surroundings::{unenforced_limits, unordered_shutdown};
+
+            let (plans, mut warnings) = crate::cli::develop::check::plans_and_warnings(&args.trees);
+            warnings.extend(unenforced_limits(&plans).into_iter().chain(unordered_shutdown(&plans)));
+            (plans, warnings)
+        };
         match crate::tools::operations::detach::fork_and_wait(&places, &timeout, check) {
             Ok(None) => {}
             Ok(Some(code)) => return code,
@@ -383,6 +389,10 @@ pub(in crate::cli) fn state_name(trees: &mut Trees, state: Option<&Path>) -> Res
 /// another session, or be named after another tree.
 fn ensure_trees_are_not_running(ids: &[String], host: &Host) -> Result<(), Failure> {
     for socket in host.own_sockets() {
+        // The socket of a killed daemon may accept a request, and would never answer it.
+        if check_available(&socket).is_ok() {
+            continue;
+        }
         let Ok(client) = Client::find(Some(&socket), host) else { continue };
         for daemon in client.endpoints().iter().map(|endpoint| &endpoint.daemon) {
             let pid = daemon.pid.cast_signed();

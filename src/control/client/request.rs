@@ -6,6 +6,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::{Method, Response};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
@@ -15,6 +17,7 @@ use crate::control::compat;
 use crate::control::message::Problem;
 use crate::control::places::check_listener;
 use crate::control::transport::{self, Incoming, TransportError};
+use crate::os;
 use crate::util::report::Code;
 use crate::util::values::durations;
 
@@ -167,8 +170,7 @@ impl RequestError {
 /// Returns the PID of the process that listens on `socket`, if it is a daemon that a keeper would replace.
 /// Returns `None` for a program that embeds woodward.
 pub(crate) async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
-    let pid =
-        check_listener(socket, UnixStream::connect(socket).await.ok()?).ok()?.peer_cred().ok()?.pid()?;
+    let pid = listener_pid(socket).await?;
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut words = words.split(|byte| *byte == 0).skip(1);
     (words.next()? == b"daemon" && words.next()? == b"--socket").then_some(pid)
@@ -196,8 +198,27 @@ pub(super) async fn fetch(
     let answer = async { read_body(send(method, socket, uri).await?).await };
     match timeout(time, answer).await {
         Ok(answer) => answer,
-        Err(_) => Err(RequestError::TimedOut(time, replaceable_daemon_pid(socket).await)),
+        Err(_) => {
+            wake_keeper_of_killed_daemon(socket).await;
+            Err(RequestError::TimedOut(time, replaceable_daemon_pid(socket).await))
+        }
     }
+}
+
+/// Sends the SIGCHLD that Linux holds back while a thread of a killed daemon is stuck in the kernel. The keeper of
+/// an idle tree has no other reason to look at its daemon.
+async fn wake_keeper_of_killed_daemon(socket: &Path) {
+    if let Some(pid) = listener_pid(socket).await
+        && os::is_dying(pid)
+        && let Some(keeper @ 1..) = os::Stat::of(pid).parent()
+    {
+        // Only the daemon's user and root are permitted to do this.
+        let _ = kill(Pid::from_raw(keeper), Signal::SIGCHLD);
+    }
+}
+
+async fn listener_pid(socket: &Path) -> Option<i32> {
+    check_listener(socket, UnixStream::connect(socket).await.ok()?).ok()?.peer_cred().ok()?.pid()
 }
 
 async fn forward_lines(

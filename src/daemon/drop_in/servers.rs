@@ -4,6 +4,7 @@
 use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tokio::net::UnixListener;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -22,6 +23,9 @@ use crate::runtime::Handle;
 use crate::runtime::supervisord::ServerReload;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::task::{spawn, spawn_blocking};
+
+/// The time between two attempts to bind a port that is in use.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The bound socket and the bound port.
 #[derive(Default)]
@@ -81,6 +85,7 @@ impl Listeners {
                 tree: tree_id(args).cloned().unwrap_or_default(),
                 own_socket: args.socket.clone(),
                 run: args.run.clone(),
+                awaited_port: options.port.clone().filter(|_| self.port.is_none()),
                 options,
                 socket: None,
                 port: None,
@@ -119,6 +124,9 @@ struct Servers {
     options: DropIn,
     socket: Running<Socket>,
     port: Running<Port>,
+    /// The port that this daemon could not bind at its start. A killed daemon keeps it while one of its threads
+    /// hangs on a file server.
+    awaited_port: Option<Port>,
 }
 
 impl Servers {
@@ -126,6 +134,11 @@ impl Servers {
         loop {
             let (file, answer) = tokio::select! {
                 Some(reload) = reloads.recv() => reload,
+                () = tokio::time::sleep(RETRY_DELAY), if self.awaited_port.is_some() => {
+                    let (listeners, _) = Listeners::bind_each(None, self.awaited_port.clone());
+                    self.start(listeners);
+                    continue;
+                }
                 _ = &mut stopped => break,
             };
             // The client may have disconnected.
@@ -144,6 +157,7 @@ impl Servers {
         }
 
         if let Some((port, listener)) = listeners.port {
+            self.awaited_port = None;
             if port.login.is_none() {
                 self.warn(&format!(
                     "[inet_http_server] has no password, so any client that reaches port {} controls all programs",
@@ -199,9 +213,13 @@ impl Servers {
         let old_port = close(self.port.take_if(|(old, _)| Some(&*old) != port.as_ref())).await;
 
         let new_socket = if self.socket.is_none() { socket.clone() } else { None };
-        let new_port = if self.port.is_none() { port.clone() } else { None };
+        let is_awaited = *port == self.awaited_port;
+        let new_port = if self.port.is_none() && !is_awaited { port.clone() } else { None };
         let (listeners, mut errors) = Listeners::bind_each(new_socket, new_port);
         if errors.is_empty() {
+            if !is_awaited {
+                self.awaited_port = None;
+            }
             self.start(listeners);
             return Ok(());
         }

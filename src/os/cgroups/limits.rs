@@ -13,7 +13,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 
+use tokio::sync::watch;
+
 use super::cgroup::{Cgroups, Group, escape};
+use super::oom_watch::OomWatch;
+use super::own_cgroup::{self, SharedService};
 use crate::os::SpawnError;
 use crate::plan::resources::{Controller, Home, LEAVES, LIMITS, Resources};
 use crate::util::atomic_file::create_public_directory;
@@ -28,11 +32,20 @@ pub(in crate::os) struct Limits {
     missing: Mutex<HashMap<String, (bool, Vec<&'static str>)>>,
     /// The v1 hierarchies in which this instance has or had directories. Initialized on first use.
     used: OnceLock<Mutex<HashSet<PathBuf>>>,
+    /// The service in whose cgroup a controller could not be enabled.
+    shared_service: Mutex<Option<SharedService>>,
+    oom_watch: OomWatch,
 }
 
 impl Limits {
     pub fn new(id: String) -> Limits {
-        Limits { id, missing: Mutex::default(), used: OnceLock::new() }
+        Limits {
+            id,
+            missing: Mutex::default(),
+            used: OnceLock::new(),
+            shared_service: Mutex::default(),
+            oom_watch: OomWatch::default(),
+        }
     }
 
     /// Applies the limits of the service at `path`. With cgroup v2, its directory must already exist.
@@ -52,6 +65,10 @@ impl Limits {
             resources.given().next().is_none()
                 && controllers.is_some_and(|names| names.trim_ascii().is_empty())
         });
+
+        let keys_of = |controller: Controller| {
+            resources.given().filter(move |limit| limit.controller == controller).map(|limit| limit.key)
+        };
 
         for controller in Controller::ALL {
             let wanted = resources.given().any(|limit| limit.controller == controller);
@@ -76,11 +93,17 @@ impl Limits {
                 (Home::V2, Some(_)) if *is_bare => continue,
                 (Home::V2, Some((cgroups, dir))) => {
                     let given =
-                        if wanted { enable_controller(cgroups.root(), dir, controller) } else { Ok(()) };
+                        if wanted { enable_controller(cgroups.root(), dir, controller) } else { Ok(Ok(())) };
+                    if let Ok(Err(service)) = given {
+                        *self.shared_service.locked() = Some(service);
+                        missing.extend(keys_of(controller));
+                        continue;
+                    }
+                    let given = given.map(drop);
                     (dir.to_owned(), given.map_err(|e| (format!("{} controller", controller.name()), e)))
                 }
                 (Home::V2 | Home::Nowhere, _) => {
-                    missing.extend(resources.given().filter(|l| l.controller == controller).map(|l| l.key));
+                    missing.extend(keys_of(controller));
                     continue;
                 }
             };
@@ -108,7 +131,8 @@ impl Limits {
                 Home::Nowhere => None,
             };
             let Some((file, dir)) = dir.and_then(|dir| Some((limit.file(&dir)?, dir))) else {
-                return Err(format!("this host has no cgroup file for {}", limit.key));
+                let no_file = || format!("this host has no cgroup file for {}", limit.key);
+                return Err(self.shared_service().map_or_else(no_file, |service| service.explanation()));
             };
             let found = fs::read_to_string(dir.join(file)).map_err(|error| format!("{file}: {error}"))?;
             let found = found.lines().next().unwrap_or_default();
@@ -145,6 +169,11 @@ impl Limits {
         (!std::mem::replace(is_reported, true)).then(|| keys.clone())
     }
 
+    /// Returns the service whose cgroup has kept a limit from being enforced.
+    pub fn shared_service(&self) -> Option<SharedService> {
+        self.shared_service.locked().clone()
+    }
+
     fn set_unenforced(&self, path: &str, missing: Vec<&'static str>) {
         let mut noted = self.missing.locked();
         if missing.is_empty() {
@@ -163,6 +192,15 @@ impl Limits {
         }
     }
 
+    /// Returns a receiver that changes shortly after the OOM killer may have killed a process of the service.
+    pub fn watch_oom_kills(&self, cgroups: Option<&Cgroups>, path: &str) -> Option<watch::Receiver<()>> {
+        match Controller::Memory.home() {
+            Home::V1(own) => self.oom_watch.watch_v1(&self.dir(own, path)).ok(),
+            Home::V2 => self.oom_watch.watch_v2(cgroups?.root()).ok(),
+            Home::Nowhere => None,
+        }
+    }
+
     /// Returns the service's cgroup in the v1 hierarchy of a controller. It exists only if the service has
     /// such a limit.
     #[cfg(feature = "full")]
@@ -177,7 +215,9 @@ impl Limits {
     pub fn forget(&self, path: &str) {
         self.set_unenforced(path, Vec::new());
         for own in v1_hierarchies() {
-            let _ = fs::remove_dir(self.dir(own, path));
+            let dir = self.dir(own, path);
+            let _ = fs::remove_dir(&dir);
+            self.oom_watch.forget(&dir);
         }
     }
 
@@ -201,7 +241,10 @@ pub(in crate::os) fn oom_kills_in(home: &Path) -> Option<u64> {
 }
 
 pub(super) fn read_oom_kills(file: &Path) -> Option<u64> {
-    let text = fs::read_to_string(file).ok()?;
+    parse_oom_kills(&fs::read_to_string(file).ok()?)
+}
+
+pub(super) fn parse_oom_kills(text: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }
 
@@ -304,50 +347,27 @@ fn file_value(file: &str, resources: &Resources) -> String {
 ///
 /// A unit with `Delegate=` has all controllers in its own cgroup. A login session may lack them. Root can
 /// then enable them further up, so that a tree behaves the same wherever it runs.
-fn enable_controller(root: &Path, dir: &Path, controller: Controller) -> io::Result<()> {
+///
+/// The inner error is the service whose cgroup is in the way.
+fn enable_controller(
+    root: &Path,
+    dir: &Path,
+    controller: Controller,
+) -> io::Result<Result<(), SharedService>> {
     let own = root.parent().unwrap_or(root);
     let lacking = dir.ancestors().take_while(|dir| !controller.is_in(dir)).count();
     let above: Vec<&Path> = dir.ancestors().skip(1).take(lacking).collect();
-    for above in above.into_iter().rev() {
-        let give = || fs::write(above.join("cgroup.subtree_control"), format!("+{}", controller.name()));
-        match give() {
-            Err(e) if e.raw_os_error() == Some(libc::EBUSY) && above == own => {
-                move_processes_to_leaf(own)?;
-                give()?;
-            }
-            other => other?,
-        }
-    }
-    Ok(())
-}
 
-/// Moves all processes in woodward's own cgroup into a leaf. A cgroup that enables controllers for its
-/// children must not contain processes (cgroup-v2.rst, "No Internal Process Constraint").
-///
-/// Besides the keeper and the daemon, this moves the process that started them, such as a login shell or a
-/// container's PID 1.
-fn move_processes_to_leaf(own: &Path) -> io::Result<()> {
-    let leaf = own.join(LEAVES[0]);
-    match fs::create_dir(&leaf) {
-        Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
-        _ => {}
+    // Linux would accept `cpu` and `pids` beside processes, but then allow only threads in the cgroups below.
+    if above.contains(&own)
+        && let Err(service) = own_cgroup::vacate(own)?
+    {
+        return Ok(Err(service));
     }
-    // Repeat for processes that were forked meanwhile. A PID of 0 is a process that is not visible in this
-    // namespace.
-    for _ in 0..100 {
-        let text = fs::read_to_string(own.join("cgroup.procs"))?;
-        let processes: Vec<&str> = text.lines().filter(|pid| *pid != "0").collect();
-        if processes.is_empty() {
-            break;
-        }
-        for process in processes {
-            match fs::write(leaf.join("cgroup.procs"), process) {
-                Err(e) if e.raw_os_error() != Some(libc::ESRCH) => return Err(e),
-                _ => {}
-            }
-        }
+    for above in above.into_iter().rev() {
+        fs::write(above.join("cgroup.subtree_control"), format!("+{}", controller.name()))?;
     }
-    Ok(())
+    Ok(Ok(()))
 }
 
 /// Lets woodward's own cgroup accept processes again, after a keeper has died while its services keep

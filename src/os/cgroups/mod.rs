@@ -4,6 +4,8 @@ pub(super) mod cgroup;
 pub(super) mod cgroup_cache;
 pub(super) mod legacy_layout;
 pub(super) mod limits;
+mod oom_watch;
+pub(super) mod own_cgroup;
 pub mod pressure;
 pub(super) mod remover;
 pub(super) mod shared_memory_limit;

@@ -202,6 +202,24 @@ pub fn ends_within(pid: i32, time: Duration) -> bool {
     poll(&mut [PollFd::new(pidfd.as_fd(), PollFlags::POLLIN)], time).is_ok_and(|ended| ended > 0)
 }
 
+/// Returns whether a process will never run its own code again, because each of its threads is exiting or has
+/// SIGKILL pending. Its descriptors stay open for as long as one thread is stuck in the kernel.
+pub(crate) fn is_dying(pid: i32) -> bool {
+    const PF_EXITING: u64 = 0x4;
+    const PF_SIGNALED: u64 = 0x400;
+    const SIGKILL_BIT: u64 = 1 << (libc::SIGKILL - 1);
+
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let threads: Vec<i32> = threads.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    let is_doomed = |stat: Stat| {
+        let has_bits = |field, bits| stat.field::<u64>(field).is_some_and(|value| value & bits != 0);
+        stat.state().is_none() || has_bits(9, PF_EXITING | PF_SIGNALED) || has_bits(31, SIGKILL_BIT)
+    };
+    let read = |thread: &i32| Stat::from_file(&format!("/proc/{pid}/task/{thread}/stat"));
+
+    !threads.is_empty() && threads.iter().all(|thread| read(thread).is_ok_and(is_doomed))
+}
+
 /// Like [`ends_within`], for when no pidfd can be opened, such as at the descriptor limit.
 fn poll_for_exit(pid: i32, time: Duration) -> bool {
     const INTERVAL_MS: u16 = 50;
@@ -250,7 +268,11 @@ impl Stat {
     }
 
     fn read(pid: i32) -> io::Result<Stat> {
-        let text = read_proc_file(&format!("/proc/{pid}/stat"))?;
+        Stat::from_file(&format!("/proc/{pid}/stat"))
+    }
+
+    fn from_file(file: &str) -> io::Result<Stat> {
+        let text = read_proc_file(file)?;
         Ok(Stat(text.rsplit_once(") ").map_or("", |(_, rest)| rest).to_owned()))
     }
 

@@ -386,7 +386,10 @@ impl Dispatcher {
         } else {
             "stopped: it is no longer in any tree".to_owned()
         };
-        self.record.note(&path, generation, "evicted", text);
+        // The new daemon repeats an interrupted call to systemd.
+        if path != crate::runtime::systemd::HELPER {
+            self.record.note(&path, generation, "evicted", text);
+        }
 
         let within = self.evict_within;
         spawn(async move {

@@ -5,3 +5,12 @@ pub(crate) mod claim;
 pub(crate) mod own_unit;
 #[cfg(feature = "full")]
 pub(crate) mod properties;
+#[cfg(feature = "full")]
+mod queries;
+#[cfg(feature = "full")]
+pub(crate) mod stop_order;
+#[cfg(feature = "full")]
+pub(crate) mod user_timeout;
+
+/// The path of the processes that call systemd in the background. No child can have a path that starts with `+`.
+pub(super) const HELPER: &str = "+systemd";

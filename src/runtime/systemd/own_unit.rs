@@ -54,6 +54,10 @@ impl Unit {
         })
     }
 
+    pub fn is_user_unit(&self) -> bool {
+        self.is_user_unit
+    }
+
     /// Returns a `systemctl` command for this unit, as an operator would type it.
     pub fn command(&self, verb: &str) -> String {
         format!("systemctl {}{verb} {}", if self.is_user_unit { "--user " } else { "" }, self.name)

@@ -44,6 +44,15 @@ impl UnitProperties {
         self.all(name).next().unwrap_or_default()
     }
 
+    /// Returns the units in a property such as `After`. systemctl quotes a name that has a backslash.
+    pub(crate) fn units(&self, name: &str) -> Vec<String> {
+        let unquote = |word: &str| match word.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            Some(quoted) => quoted.replace("\\\\", "\\"),
+            None => word.to_owned(),
+        };
+        self.get(name).split_whitespace().map(unquote).collect()
+    }
+
     /// Returns the value of a numeric property, or 0.
     pub(crate) fn number(&self, name: &str) -> u64 {
         self.get(name).parse().unwrap_or_default()

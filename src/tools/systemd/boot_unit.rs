@@ -12,7 +12,8 @@ use nix::unistd::geteuid;
 
 use super::search_path::unit_directories;
 use super::systemctl::Manager;
-use crate::plan::accounts;
+use crate::plan::{Plan, accounts};
+use crate::runtime::systemd::user_timeout;
 use crate::settings::boot;
 use crate::units::{Scope, escape};
 use crate::util::atomic_file;
@@ -121,6 +122,16 @@ impl BootUnit {
     /// Returns a `systemctl` command for this unit, as an operator would type it.
     pub(crate) fn command(&self, verb: &str) -> String {
         format!("systemctl{} {verb} {}", self.manager().scope_flag(), self.name)
+    }
+
+    /// Returns a warning if this is a user's unit, and a shutdown of the host may not wait for its tree.
+    pub(crate) fn stop_timeout_warning(&self, plan: &Plan) -> Option<String> {
+        if self.scope == Scope::System {
+            return None;
+        }
+        let unit = user_timeout::manager_unit();
+        let shown = Manager::new(Scope::System, None).properties(user_timeout::PROPERTY, [&*unit]).ok()?;
+        user_timeout::warning(plan, shown.first()?)
     }
 
     /// Returns the variables of this process that the unit needs in order to find the same directories.

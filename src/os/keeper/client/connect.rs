@@ -103,6 +103,7 @@ impl Client {
             has_spared,
             lease,
             notify_flush: OnceLock::new(),
+            deferred_readiness: Mutex::default(),
             leftovers: Mutex::default(),
         });
 

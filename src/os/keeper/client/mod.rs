@@ -62,6 +62,8 @@ pub(in crate::os) struct Client {
     pub lease: lease::LeaseTracker,
     /// Delivers the pending sd_notify messages of the service with the given path.
     pub notify_flush: OnceLock<Box<NotifyFlush>>,
+    /// While `READY=1` is kept from the service manager: whether it is due.
+    pub deferred_readiness: Mutex<Option<bool>>,
     /// The callback set by [`crate::os::Os::on_leftovers`].
     leftovers: Mutex<Option<Arc<LeftoversCallback>>>,
 }

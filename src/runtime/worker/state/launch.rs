@@ -21,7 +21,6 @@ use crate::runtime::probes::health::WatchdogMessage;
 use crate::runtime::worker::WorkerEvent;
 use crate::runtime::worker::commands::{self, ExtraVariables};
 use crate::runtime::worker::listening::Descriptors;
-use crate::util::values::quantities::show_size;
 
 impl WorkerState {
     /// Starts the main process with the result of [`WorkerState::sockets`].
@@ -151,13 +150,7 @@ impl WorkerState {
                 } else {
                     worker.context.faults.on_started(&worker.child.path, worker.generation.0);
                 }
-                if let Some(keys) = worker.context.os.missing_limits(&worker.child.path) {
-                    let text = format!(
-                        "running without {}: this host has no cgroup controller for enforcement",
-                        keys.join(", ")
-                    );
-                    worker.report(WorkerEvent::Note("limits_missing", text));
-                }
+                worker.follow_limits();
             }
 
             if let ProcessEvent::Exited(crate::os::ExitStatus::Signal(signal)) = event
@@ -399,51 +392,6 @@ impl WorkerState {
             let text = format!("MAINPID={pid} is ignored: the process does not belong to this service");
             self.report(WorkerEvent::MainProcess(text));
         }
-    }
-
-    /// Returns how many of the child's processes the OOM killer has killed so far, or `None` if it has no
-    /// memory limit.
-    pub(super) fn oom_kills(&self) -> Option<u64> {
-        self.plan().resources.memory_max?;
-        Some(self.context.os.killed_for_memory(&self.child.path).unwrap_or(0))
-    }
-
-    /// Reports it if the OOM killer has killed a process of this generation.
-    pub(super) fn report_oom_kill(&self, exit: Exit) {
-        let now = self.oom_kills();
-        let (before, in_container) = self
-            .lock()
-            .rare
-            .as_ref()
-            .map_or((None, false), |rare| (rare.oom_kills, rare.has_container_oom_kill));
-        let is_own_limit = in_container || now.zip(before).is_some_and(|(now, before)| now > before);
-        let is_unexplained = exit == Exit::Signal(libc::SIGKILL) && self.lock().goal != super::Goal::Kill;
-        // A kill for the service's own limit may be counted in the shared cgroup too.
-        let shared = self.context.shared_memory_limit.as_ref().filter(|_| is_own_limit || is_unexplained);
-        let shared = shared.and_then(|limit| limit.explain_kill()).map(show_size);
-
-        let (text, limit) = match (self.plan().resources.memory_max.map(show_size), shared) {
-            (Some(max), _) if is_own_limit => {
-                (format!("exceeding its memory limit: memory_max is {max}"), format!("memory_max {max}"))
-            }
-            _ if is_own_limit => {
-                ("running out of memory in its container".to_owned(), "in its container".to_owned())
-            }
-            (_, Some(max)) => (
-                format!(
-                    "running out of memory, most likely: woodward's container or unit is limited to {max}"
-                ),
-                format!("most likely at the shared limit of {max}"),
-            ),
-            (_, None) => return,
-        };
-        self.report(WorkerEvent::Note("out_of_memory", format!("killed for {text}")));
-        self.report(WorkerEvent::OutOfMemory(match exit {
-            Exit::Signal(libc::SIGKILL) => {
-                format!("killed by the kernel: out of memory, {limit}")
-            }
-            _ => format!("after the kernel killed one of its processes: out of memory, {limit}"),
-        }));
     }
 
     pub(super) fn identity_variables(&self) -> ExtraVariables {

@@ -6,6 +6,7 @@
 //!
 //! * `steps` has the action and the successor of each step.
 //! * `launch` starts the processes of a generation and handles their events.
+//! * `limits` reports the limits that are not enforced, and kills for memory.
 //! * `adoption` continues a generation of an earlier daemon.
 //! * `credentials` installs and removes its credentials.
 //! * `mounts` holds its start back until its file systems are mounted, and frees them for an unmount.
@@ -23,6 +24,7 @@ mod delayed_signal;
 mod external;
 mod last_stop;
 mod launch;
+mod limits;
 mod listener;
 mod mounts;
 mod step_files;
@@ -211,6 +213,7 @@ struct Rare {
     /// The child's count of OOM kills when this generation started or first got a memory limit. It is `None`
     /// without a memory limit.
     oom_kills: Option<u64>,
+    oom_watch: Option<limits::OomWatch>,
     /// Whether the wrapper of a container has reported an OOM kill.
     has_container_oom_kill: bool,
     /// Whether a `before_start` hook of a failover group has succeeded, and may have mounted a disk.
@@ -390,7 +393,7 @@ impl WorkerState {
     }
 
     /// Applies the resource limits of the updated plan to the running processes.
-    pub(in crate::runtime) fn update_limits(&self) {
+    pub(in crate::runtime) fn update_limits(self: &Arc<WorkerState>) {
         let resources = &self.plan().cgroup_limits();
         if let Err(error) = self.context.os.limit_anew(&self.child.path, self.generation.0, resources) {
             self.report(WorkerEvent::Note(
@@ -398,6 +401,8 @@ impl WorkerState {
                 format!("cannot enforce its new limits: {error}"),
             ));
         }
+        self.follow_limits();
+
         let starved = self.oom_kills();
         let mut progress = self.lock();
         let before = progress.rare.as_ref().and_then(|rare| rare.oom_kills);

@@ -1,0 +1,59 @@
+//! Warns if a user's tree may take longer to stop than the system waits for that user's service manager. Only root
+//! can change that timeout.
+
+use std::time::Duration;
+
+use super::own_unit::Unit;
+use super::properties::UnitProperties;
+use super::queries::{self, PlanVersion};
+use crate::plan::Plan;
+use crate::plan::outline::longest_stop;
+use crate::runtime::Handle;
+use crate::units::read::values;
+use crate::util::report::print_stderr;
+use crate::util::values::durations;
+
+/// The property of [`manager_unit`] that [`warning`] needs.
+pub(crate) const PROPERTY: &str = "TimeoutStopUSec";
+
+/// Returns the system unit that runs this user's service manager.
+pub(crate) fn manager_unit() -> String {
+    format!("user@{}.service", nix::unistd::geteuid())
+}
+
+/// Returns the warning for a tree that runs under `manager`, if it needs one.
+pub(crate) fn warning(plan: &Plan, manager: &UnitProperties) -> Option<String> {
+    let text = manager.get(PROPERTY);
+    let allowed = values::span(text).filter(|time| text != "infinity" && *time != Duration::ZERO)?;
+    let needed = match longest_stop(plan) {
+        Some(time) if time <= allowed => return None,
+        Some(time) => format!("may take {} to stop", durations::show(time)),
+        None => "may take any time to stop".to_owned(),
+    };
+
+    Some(format!(
+        "warning: {} {needed}, but a shutdown of the host kills it after {}; root can raise TimeoutStopSec= with systemctl edit {}",
+        plan.tree.id,
+        durations::show(allowed),
+        manager_unit()
+    ))
+}
+
+/// Prints the warnings of a daemon that runs as a user's unit, and the new ones after each apply.
+pub(crate) async fn follow(handle: Handle) {
+    if !Unit::containing(handle.os.keeper()).is_some_and(|unit| unit.is_user_unit()) {
+        return;
+    }
+
+    let mut version = PlanVersion::current(&handle);
+    let mut printed = Vec::new();
+    loop {
+        let shown = queries::show(&handle.os, PROPERTY, &[&manager_unit()]).await.unwrap_or_default();
+        if let Some(manager) = shown.first() {
+            let warnings: Vec<String> = handle.plans().iter().filter_map(|it| warning(it, manager)).collect();
+            warnings.iter().filter(|text| !printed.contains(*text)).for_each(print_stderr);
+            printed = warnings;
+        }
+        version.wait_for_change(&handle).await;
+    }
+}

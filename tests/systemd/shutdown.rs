@@ -1,0 +1,164 @@
+//! Tests what happens to a tree at a shutdown of its host, and the warnings about what cannot be prevented.
+
+use std::ffi::OsStr;
+
+use super::sessions::{CRON, with_a_user};
+use super::{Systemd, two_service_tree, unchanged};
+
+/// Its service keeps no file open. While it stops, it notes which of the units in `/run/watched` are still active.
+const TREE: &str = r#"id = "t"
+[[child]]
+id = "writer"
+command = ["sh", "-c", """
+trap 'sleep 1; systemctl is-active $(cat /run/watched) >/run/seen; for d in /mnt/*; do echo last >$d/last; done; exit' TERM
+touch /run/up; while :; do sleep 0.1; done"""]
+shutdown = "2m"
+"#;
+
+/// Writes the unit of a `nofail` mount of `/disks/NAME` on `/mnt/NAME`, and returns its name as a shell word.
+fn disk(bed: &Systemd, name: &str, unit_keys: &str) -> String {
+    let unit = format!("'{}'", bed.sh(&format!("systemd-escape -p --suffix=mount /mnt/{name}")));
+    let text =
+        format!("[Unit]\n{unit_keys}\n[Mount]\nWhat=/disks/{name}\nWhere=/mnt/{name}\nOptions=bind,nofail");
+    bed.sh(&format!("mkdir -p /disks/{name} /mnt/{name}; echo '{text}' >/etc/systemd/system/{unit}"));
+    unit
+}
+
+fn add_to_fstab(bed: &Systemd, name: &str) {
+    bed.sh(&format!("echo '/disks/{name} /mnt/{name} none bind,nofail 0 0' >>/etc/fstab"));
+}
+
+fn service(bed: &Systemd, name: &str, keys: &str) {
+    bed.sh(&format!("echo '[Service]\n{keys}' >/etc/systemd/system/{name}.service"));
+}
+
+/// A command that prints the units that the tree is ordered after, one on each line.
+const ORDER: &str = r#"systemctl show -P After 'woodward-stop-order-*' | tr -d '"\\' | tr ' ' '\n'"#;
+
+/// Stops everything in one transaction, as a shutdown does, but leaves the mounts of the harness alone. Returns
+/// the output of `script`, which runs afterwards.
+fn shut_down(bed: &Systemd, mounts: &str, script: &str) -> String {
+    let unit = "[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target";
+    let script = format!(
+        "printf '%s\\nConflicts=%s\\n' '{unit}' \"$(printf '%s ' {mounts})\" >/run/systemd/system/down.target
+        systemctl start down.target; {script}"
+    );
+    // The shutdown would stop the scope of an ordinary command.
+    let out = bed.bed("exec", ["--raw", "--", "sh", "-c", &script].map(OsStr::new));
+    String::from_utf8_lossy(&out.stdout).trim().to_owned()
+}
+
+#[test]
+fn a_tree_stops_before_its_file_systems_and_does_not_wait_for_an_absent_one() {
+    let bed = Systemd::up(TREE, unchanged);
+    let listed = disk(&bed, "my-nas", "");
+    let late = disk(&bed, "late", "After=slow.service\nWants=slow.service");
+    let applied = disk(&bed, "applied", "");
+    let cyclic = disk(&bed, "cyclic", "After=between.service");
+    ["my-nas", "late", "cyclic"].iter().for_each(|name| add_to_fstab(&bed, name));
+    service(&bed, "slow", "Type=oneshot\nExecStart=sh -c \"until [ -e /run/there ]; do sleep 0.1; done\"");
+    service(&bed, "between", "ExecStart=sleep 1000\n[Unit]\nAfter=woodward@t.service");
+    service(&bed, "blk-availability", "Type=oneshot\nRemainAfterExit=yes\nExecStart=true");
+    bed.sh(&format!(
+        "echo blk-availability >/run/watched; systemctl daemon-reload
+        systemctl start {listed} {applied} {cyclic} blk-availability && systemctl start --no-block {late}"
+    ));
+
+    for verb in ["start", "restart"] {
+        bed.sh(&format!("systemctl {verb} woodward@t between"));
+        let order = bed.sh(ORDER);
+        assert!(order.contains("mnt-myx2dnas.mount") && !order.contains("late"), "{order}");
+    }
+
+    bed.sh("touch /run/there; echo 'directories = [\"/mnt/applied/data\"]' >>/etc/woodward/trees/t.toml");
+    bed.wait(&format!("{ORDER} | grep -x mnt-late.mount"));
+    bed.sh("systemctl reload woodward@t");
+    bed.wait(&format!("{ORDER} | grep -x mnt-applied.mount && [ -e /run/up ]"));
+    bed.wait("[ $(systemctl list-units --no-legend 'woodward-stop-order-*' | wc -l) = 1 ]");
+
+    bed.sh("rm -f /disks/*/last /run/seen");
+    let show = "cat /disks/my-nas/last /disks/late/last /disks/applied/last /run/seen
+        journalctl -o cat | grep 'ordering cycle'";
+    let mounts = [listed, late, applied, cyclic].join(" ");
+    assert_eq!(shut_down(&bed, &mounts, show), "last\nlast\nlast\nactive");
+}
+
+#[test]
+fn an_unmount_leaves_the_tree_running_and_its_stop_leaves_no_unit() {
+    let bed = Systemd::up(TREE, unchanged);
+    let [one, other] = ["one", "other"].map(|name| {
+        add_to_fstab(&bed, name);
+        disk(&bed, name, "")
+    });
+    bed.sh(&format!("systemctl daemon-reload; systemctl start {one} {other}; systemctl start woodward@t"));
+    let writer = bed.pid("t/writer");
+
+    bed.sh(&format!("systemctl stop {one} && woodward upgrade"));
+    bed.wait(&format!("[ \"$({ORDER} | grep mnt-)\" = mnt-other.mount ]"));
+    assert_eq!(bed.pid("t/writer"), writer);
+
+    bed.sh("systemctl stop woodward@t");
+    bed.wait("[ -z \"$(systemctl list-units --all --no-legend 'woodward-stop-order-*')\" ]");
+    bed.sh(&format!("systemctl is-active {other}"));
+}
+
+#[test]
+fn a_tree_with_containers_stops_before_a_docker_that_has_started_after_it() {
+    let container =
+        "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";
+    let bed = Systemd::up(&format!("{TREE}{container}"), unchanged);
+    // Only the unit's name and state matter here. The virtual machine has the real engine.
+    service(&bed, "docker", "ExecStartPre=sleep 1\nExecStart=sleep 1000");
+    bed.sh("echo docker >/run/watched; systemctl daemon-reload; systemctl start woodward@t");
+    assert!(!bed.sh(ORDER).contains("docker"));
+
+    bed.sh("systemctl start docker");
+    bed.wait(&format!("{ORDER} | grep -x docker.service && [ -e /run/up ]"));
+    let writer = bed.pid("t/writer");
+    bed.sh("systemctl stop docker");
+    bed.wait(&format!("! {ORDER} | grep -x docker.service"));
+    bed.sh("systemctl start docker");
+    bed.wait(&format!("{ORDER} | grep -x docker.service"));
+    assert_eq!(bed.pid("t/writer"), writer);
+
+    assert_eq!(shut_down(&bed, "docker.service", "cat /run/seen"), "active");
+}
+
+#[test]
+fn run_detached_warns_that_a_shutdown_ignores_the_order_unless_a_unit_runs_it() {
+    let bed = Systemd::up(&two_service_tree(), unchanged);
+    let run = "woodward run -d /etc/woodward/trees/t.toml";
+    assert!(bed.sh(&format!("{run} 2>&1 && woodward shutdown")).contains("a shutdown of the host"));
+
+    service(
+        &bed,
+        "own",
+        &format!("Type=forking\nExecStart=/usr/bin/{run}\nExecStop=/usr/bin/woodward shutdown"),
+    );
+    bed.sh("systemctl daemon-reload; systemctl start own");
+    let journal = bed.journal_of("own");
+    assert!(journal.contains("everything is up") && !journal.contains("warning"), "{journal}");
+}
+
+#[test]
+fn a_user_is_warned_about_a_stop_timeout_that_the_host_does_not_allow() {
+    let bed = with_a_user();
+    let write = |timeout: &str| {
+        let tree =
+            format!("id = \"s\"\n[[child]]\nid = \"db\"\ncommand = \"sleep 1000\"\nshutdown = \"{timeout}\"");
+        bed.sh(&format!("echo '{tree}' >/home/ana/s.toml"));
+    };
+    let enable = format!("{CRON} woodward enable /home/ana/s.toml 2>&1");
+    let warning = "s may take 5m to stop, but a shutdown of the host kills it after 2m";
+    bed.sh("loginctl enable-linger ana");
+    bed.wait("su - ana -c 'systemctl --user is-active default.target'");
+
+    write("1m");
+    assert!(!bed.sh(&enable).contains("to stop"));
+    bed.sh("su - ana -c 'systemctl --user start woodward@s'");
+
+    write("5m");
+    assert!(bed.sh(&enable).contains(warning));
+    bed.sh("su - ana -c 'systemctl --user reload woodward@s'");
+    bed.wait(&format!("journalctl -o cat | grep '{warning}'"));
+}
