@@ -92,6 +92,25 @@ fn only_a_daemon_that_replaces_a_running_one_is_an_incident() {
 }
 
 #[test]
+fn a_power_loss_is_listed_however_quiet_the_trees_were_and_whichever_path_is_selected() {
+    let started = |at| event(at, 0, "", 0, "daemon_started");
+    let ready = |at, path| event(at, 1, path, 1, "ready");
+    let ended = |at, path| event(at, 2, path, 1, "tree_ended").with("how", "stopped");
+    let listed = |before: [FactLine; 3], since| {
+        let dir = tempfile::tempdir().expect("a directory");
+        let after = [event(5, 0, "t", 0, "revision"), started(100), ready(101, "t/a")];
+        write(&dir.path().join("history.jsonl"), before.into_iter().chain(after));
+        let query = Query { paths: vec!["t/a".to_owned()], ..range(since, None) };
+        let found = of_history(Some(dir.path()), None, &query).expect("readable").incidents;
+        found.iter().map(|incident| incident.began).collect::<Vec<_>>()
+    };
+
+    assert_eq!(listed([started(1), ready(2, "t/a"), ready(3, "t")], 50), [100]);
+    assert_eq!(listed([ready(1, "t/a"), ready(2, "u/a"), ended(3, "u")], 0), [100]);
+    assert_eq!(listed([started(1), ready(2, "t/a"), ended(3, "t")], 50), [] as [u64; 0]);
+}
+
+#[test]
 fn events_after_the_range_are_decoded_only_until_its_incidents_have_ended() {
     let [ended, ready] = crash(MINUTE, "t/a");
     let later = (10..1000).flat_map(|n| crash(n * MINUTE, "t/b"));

@@ -14,7 +14,16 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::history_tail::{self, Mark};
 use crate::record::events::steady::clock_jump;
 
-/// The events from a given time on, and the last event before it.
+/// How many events before the window are searched for the one that shows how the previous run has ended.
+const MAX_LOOK_BACK: usize = 10_000;
+
+/// Returns whether an event shows that its tree was running, or has ended.
+pub(super) fn is_from_engine(fact: &FactLine) -> bool {
+    fact.generation != 0 && fact.incident != 0
+}
+
+/// The events from a given time on, and the last event before it. If a run begins in the window, it also has the
+/// engine's last event before that run, because a tree can be quiet for weeks before a power loss.
 pub(super) struct Window {
     /// The JSON of each event and the correction of its time, newest first. Events are decoded only when they
     /// are needed.
@@ -31,21 +40,29 @@ impl Window {
         let mut events = Vec::new();
         let mut correction = 0i64;
         let mut is_complete = false;
+        let mut look_back = 0;
         let mut take = |Mark { at, .. }: Mark, json: &[u8]| {
-            if is_complete {
+            if is_complete && look_back == 0 {
                 return ControlFlow::Break(());
             }
 
-            events.push((Box::from(json), correction));
-            is_complete = at.saturating_add_signed(correction) < since;
-
             let decoded = || serde_json::from_slice::<FactLine>(json).ok();
+            let ends_run = look_back > 0 && decoded().is_some_and(|fact| is_from_engine(&fact));
+            look_back = if ends_run { 0 } else { usize::saturating_sub(look_back, 1) };
+            if !is_complete || ends_run {
+                events.push((Box::from(json), correction));
+            }
+            is_complete |= at.saturating_add_signed(correction) < since;
+
             if clock_set.find(json).is_some() {
                 let jump = decoded().map(|fact| clock_jump(&fact));
                 correction = correction.saturating_add(jump.unwrap_or(0));
             } else if started.find(json).is_some() && decoded().is_some_and(|fact| fact.begins_run()) {
                 // Earlier events are from another boot, which had its own clock.
                 correction = 0;
+                if !is_complete {
+                    look_back = MAX_LOOK_BACK;
+                }
             }
             ControlFlow::Continue(())
         };

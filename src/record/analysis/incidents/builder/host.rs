@@ -1,6 +1,8 @@
 //! Builds the incidents of woodward itself, its host and its cluster.
 
+use super::super::window::is_from_engine;
 use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
+use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::{self, EventKind, Weight};
 use crate::record::events::typed::Event;
@@ -22,6 +24,23 @@ const LASTING: [(EventKind, &[EventKind]); 12] = [
 ];
 
 impl Builder {
+    pub(super) fn note_running_trees(&mut self, fact: &FactLine) {
+        if is_from_engine(fact) {
+            self.is_running = !fact.has_kind(EventKind::TreeEnded);
+        }
+
+        let tree = ChildPath::new(&fact.path).tree();
+        match fact.event_kind() {
+            EventKind::Ready if !self.running_trees.contains(tree) => {
+                self.running_trees.insert(tree.to_owned());
+            }
+            EventKind::TreeEnded | EventKind::GroupDown => {
+                self.running_trees.remove(tree);
+            }
+            _ => {}
+        }
+    }
+
     pub(super) fn daemon_started(&mut self, fact: &FactLine, follows: bool) {
         // A new daemon reports again whatever is still wrong with the host.
         for (_, number) in std::mem::take(&mut self.lasting) {
@@ -37,10 +56,12 @@ impl Builder {
         } else {
             "woodward started again without having been shut down, as after a power loss"
         };
-        if self.is_running {
+        if self.is_running || !self.running_trees.is_empty() {
             let number = self.begin(fact, Kind::Host, cause.to_owned());
             self.drafts[number].incident.planned = is_upgrade;
+            self.drafts[number].affects_all = !follows;
         }
+        self.running_trees.clear();
 
         // The problems of services are stored, so they stay open even after a reboot.
         if !follows {

@@ -60,6 +60,8 @@ struct Draft {
     is_parking: bool,
     /// When one of its services last failed.
     last_failed: u64,
+    /// It has interrupted every service of the host.
+    affects_all: bool,
 }
 
 impl Draft {
@@ -110,6 +112,8 @@ pub(super) struct Builder {
     shutting_down: HashSet<String>,
     /// Whether the last event of the engine left a tree running.
     is_running: bool,
+    /// The trees of the current daemon that have been ready, and have not ended since.
+    running_trees: HashSet<String>,
 }
 
 /// Appends to a list of limited length. A full list loses its middle, because its beginning and end explain
@@ -127,9 +131,7 @@ impl Builder {
         if fact.is_report() {
             return;
         }
-        if fact.generation != 0 && fact.incident != 0 {
-            self.is_running = !fact.has_kind(EventKind::TreeEnded);
-        }
+        self.note_running_trees(&fact);
         if fact.starts_supervisor() || fact.has_kind(EventKind::Stopping) {
             self.supervisors.insert(fact.path.clone());
         }
@@ -245,6 +247,7 @@ impl Builder {
             last_summary: None,
             is_parking: false,
             last_failed: fact.at,
+            affects_all: false,
         });
         self.drafts.len() - 1
     }
@@ -617,7 +620,10 @@ impl Builder {
                 && !draft.is_merged
                 && (draft.down > 0 || draft.changed >= query.since)
                 && query.until.is_none_or(|until| incident.began <= until)
-                && (tops.is_empty() || is_selected(&incident.path) || draft.affected.iter().any(is_selected))
+                && (tops.is_empty()
+                    || draft.affects_all
+                    || is_selected(&incident.path)
+                    || draft.affected.iter().any(is_selected))
         };
 
         let complete = |Draft { mut incident, affected, down, changed, .. }| {
