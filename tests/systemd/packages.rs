@@ -102,7 +102,11 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     check_tree_packages(&host, directory.path());
     // Also cover a tree with its own woodward instance, which systemd restarts after any exit.
     host.sh(&run.replace("start woodward;", "enable --now woodward@t;"));
-    host.sh("dpkg -r woodward 2>&1");
+    host.sh(
+        "printf '[Service]\\nExecStart=+/usr/bin/woodward units\\n' >/etc/systemd/system/shop-db.service",
+    );
+    let output = host.sh("dpkg -r woodward 2>&1");
+    assert!(output.contains("cannot start without woodward: shop-db.service\n"), "{output}");
     let left = "pgrep -x sleep || true; ls /usr/bin/woodward 2>/dev/null || true";
     assert_eq!(host.sh(left), "");
     assert_eq!(host.sh("ls /etc/woodward/trees"), "t.toml", "the operator's files are kept");
