@@ -18,7 +18,7 @@ use super::size::Totals;
 use super::{Asked, Imported, Remark};
 use crate::plan::schedule::{Calendar, Expression, Zone};
 use crate::tree::syntax::write::{Node, id, list, string, table};
-use crate::units::read::import::stop_process_group;
+use crate::units::service::stop_process_group;
 use session::Session;
 
 /// The `PATH` of a job, unless the crontab sets one.

@@ -12,7 +12,7 @@ use super::{Deviation, Options, Rendering, surroundings};
 use crate::plan::{Output, Plan, WorkerPlan};
 
 /// The names of former deviations, which `--accept` still allows.
-const RETIRED: [&str; 2] = ["manual-start-counts", "stop-while-waiting"];
+const RETIRED: [&str; 3] = ["manual-start-counts", "signals-group", "stop-while-waiting"];
 
 pub(super) const DEPENDENTS_COUNT: &str = "dependents-count";
 pub(super) const TRANSIENT_STAYS_DOWN: &str = "transient-stays-down";

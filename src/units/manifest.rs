@@ -175,8 +175,10 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
         .map(|unit| {
             let text = text_with_markers(&plan.tree.id, options, unit);
             let joined = super::wrapping::join(&text);
-            let values: String =
-                joined.split_inclusive(' ').filter(|word| !is_name(word.trim_end())).collect();
+            // `LoadCredential=` has the form of a secret too, but only names a file.
+            let lines = joined.split_inclusive('\n').filter(|line| !line.starts_with("LoadCredential="));
+            let words = lines.flat_map(|line| line.split_inclusive(' '));
+            let values: String = words.filter(|word| !is_name(word.trim_end())).collect();
             let mode = if secrets.occurs_in(&joined) || crate::util::secrets::are_in(&values) {
                 0o600
             } else {

@@ -256,3 +256,81 @@ fn a_local_acs_project_starts_only_its_own_containers_on_the_managers_host() {
         assert_eq!(report.matches("omits do not start").count(), manual, "{report}");
     }
 }
+
+#[test]
+fn an_environment_file_that_becomes_optional_is_reported() {
+    let bed = Bed::new();
+    let file = bed.write("a.env", "A=1\n");
+
+    for (prefix, is_reported) in [("", true), ("-", false)] {
+        let unit = format!("{ONE_SHOT}EnvironmentFile={prefix}{}\n", file.display());
+        let (_, _, report) = import_units(&bed, &[("a.service", &unit)]);
+        assert_eq!(report.contains("a.env is now optional"), is_reported, "{report}");
+    }
+}
+
+#[test]
+fn sigpipe_is_reported_once_for_all_services() {
+    let unit = "[Service]\nExecStart=/bin/true\n";
+    let (_, tree, report) = import_units(&Bed::new(), &[("a.service", unit), ("b.service", unit)]);
+
+    assert_eq!([&tree, &report].map(|text| text.matches("SIGPIPE").count()), [1, 1], "{tree}{report}");
+    assert!(report.contains("systemd: note: systemd ignores SIGPIPE"), "{report}");
+}
+
+#[test]
+fn an_import_follows_the_release_of_systemd() {
+    let bed = Bed::new();
+    let home = bed.path().display().to_string();
+    bed.write("a.service", "[Service]\nExecStart=/bin/echo %S/a %L/a %E/a\n");
+    write(&bed, ".config/systemd/user.conf", "[Manager]\nDefaultEnvironment=TOOLS=%h/tools SHARE=5%%\n");
+
+    let import = |flags: &str| {
+        let mut command = bed.command();
+        command.env("HOME", &home).env_remove("XDG_CONFIG_HOME").env_remove("XDG_STATE_HOME");
+        let output = command.args(["units", "import", "./a.service"]).args(flags.split(' ')).output();
+        let output = output.expect("the program can be started");
+
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).replace(&home, "~")
+    };
+    let check = |flags: &str, expected: &[&str]| {
+        let text = import(flags);
+        assert!(expected.iter().all(|part| text.contains(part)), "{flags}: {text}");
+    };
+
+    check("--user-scope --systemd=247", &[r#"SHARE = "5%%", TOOLS = "%h/tools""#]);
+    check(
+        "--user-scope --systemd=253",
+        &[
+            r#""~/.config/a", "~/.config/log/a", "~/.config/a""#,
+            r#"SHARE = "5%" }"#,
+            "TOOLS from DefaultEnvironment=",
+        ],
+    );
+    check(
+        "--user-scope --systemd=254",
+        &[r#""~/.local/state/a", "~/.local/state/log/a", "~/.config/a""#, r#"TOOLS = "~/tools""#],
+    );
+
+    check("--systemd=255", &[r#"USER = "root""#]);
+    assert!(!import("--systemd=254").contains("USER"));
+}
+
+#[test]
+fn the_jobs_of_debians_packages_are_named_after_their_programs() {
+    let bed = Bed::new();
+    bed.write(
+        "jobs",
+        r"0 */12 * * * root test -x /usr/bin/certbot && perl -e 'sleep int(rand(43200))' && certbot -q renew
+57 0 * * 0 root if [ -x /usr/share/mdadm/checkarray ] && [ $(date +\%d) -le 7 ]; then /usr/share/mdadm/checkarray --all; fi
+9 * * * * root [ -x /usr/lib/php/sessionclean ] && if [ ! -d /run/systemd/system ]; then /usr/lib/php/sessionclean; fi
+25 6 * * * root test -x /usr/sbin/anacron || { cd / && run-parts --report /etc/cron.daily; }
+0 1 * * * root if [ -d /srv/data ]; then backup /srv/data; fi
+",
+    );
+
+    let (_, tree, _) = run(&bed, "import crontab --system jobs");
+    let ids: Vec<&str> = tree.lines().filter_map(|line| line.trim().strip_prefix("id = ")).collect();
+    assert_eq!(ids.join(" ").replace('"', ""), "jobs certbot checkarray sessionclean run-parts backup");
+}

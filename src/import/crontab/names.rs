@@ -50,15 +50,26 @@ fn words(command: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Names a job after its program. Leading steps such as `cd /` and `test -x ...` are passed over.
+/// Names a job after its program. Leading steps such as `cd /` and `test -x ...` are passed over, and a program that
+/// such a test names is preferred to those that run before it.
 fn program_name(command: &str) -> &str {
-    let programs = command.split(['&', '|', ';', '(', '{']).filter_map(|step| {
-        let word = step.split_whitespace().find(|word| !word.contains('='))?;
-        word.rsplit('/').next()
-    });
-    let mut names =
-        programs.filter(|name| name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.len() <= 64);
-    names.find(|name| !["cd", "test", "command"].contains(name)).unwrap_or("job")
+    const KEYWORDS: [&str; 6] = ["!", "elif", "else", "fi", "if", "then"];
+
+    let mut tested = HashSet::new();
+    let mut first = None;
+    for step in command.split(['&', '|', ';', '(', '{']) {
+        let words = step.split_whitespace().skip_while(|word| word.contains('=') || KEYWORDS.contains(word));
+        let mut names = words.filter_map(|word| word.rsplit('/').next());
+
+        match names.next() {
+            None | Some("cd") => {}
+            Some("[" | "[[" | "command" | "test") => tested.extend(names),
+            Some(name) if !name.starts_with(|c: char| c.is_ascii_alphabetic()) || name.len() > 64 => {}
+            Some(name) if tested.contains(name) => return name,
+            Some(name) => first = first.or(Some(name)),
+        }
+    }
+    first.unwrap_or("job")
 }
 
 #[cfg(test)]

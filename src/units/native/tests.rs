@@ -61,7 +61,7 @@ fn the_strategy_is_expressed_with_part_of() {
 fn each_child_starts_after_all_earlier_siblings() {
     let units = abc("one_for_one", "");
     let behind = words(&units, "t-c.service", Section::Unit, "After");
-    assert_eq!(behind, ["t-a.service", "t-b.service", "t.service"]);
+    assert_eq!(behind, ["blk-availability.service", "t-a.service", "t-b.service", "t.service"]);
 }
 
 #[test]

@@ -22,11 +22,11 @@ use woodward_engine::spec::{Kind, Shutdown};
 use super::Writer;
 use super::environment::variables_needing_env;
 use super::streams::redirection;
-use super::without_pipe;
+use super::{KEEPS_DAEMON, keeps_daemon, without_pipe};
 use crate::plan::ChildPath;
 use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Probe, Reload, Stdin, WorkerPlan, background};
-use crate::units::{Deviation, Options, Scope, escape, names, readiness};
+use crate::units::{Deviation, Options, Scope, Section, escape, names, readiness};
 use crate::util::values::quantities::{SIGRTMIN, signal_name};
 
 /// The `PATH` for woodward's own scripts, which must work regardless of the service's `PATH`.
@@ -144,7 +144,9 @@ impl Writer<'_> {
         let stop = &self.plan.stop;
         let shutdown = self.child.shutdown;
         let brutal = shutdown == Shutdown::BrutalKill;
-        if let Some(command) = super::waiting_stop_command(self.plan).filter(|_| !brutal) {
+        let keeps_daemon = keeps_daemon(self.plan);
+        let runs_command = stop.command.is_some() && !brutal && !keeps_daemon;
+        if runs_command && let Some(command) = super::waiting_stop_command(self.plan) {
             let limit = self.wrapper_stop_timeout().map(|time| {
                 ["timeout".to_owned(), "--signal=KILL".to_owned(), time.as_secs_f64().to_string()]
             });
@@ -167,15 +169,26 @@ impl Writer<'_> {
                 "The main process receives the stop signal, and all remaining processes receive SIGKILL.",
             ),
             KillMode::Group => ("control-group", "All processes receive the stop signal, then SIGKILL."),
+            KillMode::Process if keeps_daemon => {
+                ("control-group", "The daemon of an imported one-shot runs until the unit stops.")
+            }
             KillMode::Process => ("process", "Only the main process receives the stop signal and SIGKILL."),
         };
         self.set("KillMode", kill, "stop.kill", rule);
+        if keeps_daemon {
+            let rule = "`units import` restores the `stop` keys of an imported one-shot.";
+            self.unit.set(Section::Woodward, KEEPS_DAEMON, "yes", "stop.command", rule);
+        }
         if stop.kill == KillMode::Group {
             let text = "with `stop.kill = \"group\"`, processes left after a crash get the stop signal and timeout instead of being killed at once";
             self.add_deviation(Deviation::LeftoversAsked, text);
         }
         if self.plan.oneshot && background::instead(without_pipe(&self.plan.command)).is_some() {
-            let text = "`command`: it leaves background processes, which woodward kills and systemd does not";
+            let text = if keeps_daemon {
+                "`command`: it leaves background processes, which run unsupervised until the unit stops"
+            } else {
+                "`command`: it leaves background processes, which woodward kills and systemd does not"
+            };
             self.add_deviation(Deviation::BackgroundLives, text);
         }
 
@@ -196,7 +209,7 @@ impl Writer<'_> {
             ),
         };
         self.set("TimeoutStopSec", time, "shutdown", rule);
-        if stop.command.is_some() && !brutal {
+        if runs_command {
             let rule = "A stop command that times out is not followed by a second stop timeout.";
             self.set("TimeoutStopFailureMode", "kill", "shutdown", rule);
         }

@@ -8,6 +8,7 @@
 //! | `environment.rs` | `environment`, `environment_file`, `pass_environment` |
 //! | `streams.rs` | `stdin`, `output`, `stderr`, `log_rate_limit`; journal fields |
 //! | `reopening.rs` | commands that open `/dev/stdout` or `/dev/stderr` |
+//! | `start_script.rs` | the `stop` keys of an imported one-shot |
 //! | `limits.rs` | `memory_max` ... `harden` |
 //!
 //! [`super::native`] writes the supervision lines (`Restart=`, `After=`, ...), and `readiness` writes
@@ -26,6 +27,7 @@ mod environment;
 mod identity;
 mod limits;
 mod reopening;
+mod start_script;
 mod stop_wait;
 mod streams;
 #[cfg(test)]
@@ -35,14 +37,20 @@ use woodward_engine::spec;
 
 use super::{Deviates, Deviation, Options, Scope, Section, Unit, escape, slices};
 use crate::plan::WorkerPlan;
+use crate::plan::container::Engine;
 pub(super) use command::{directories_command, exec_statement, overlaps_directories};
 pub(super) use environment::with_variables_in_probes;
 pub(super) use reopening::{with_pipes, without_pipe};
+pub(super) use start_script::{KEEPS_DAEMON, keeps_daemon};
 pub(super) use stop_wait::{split_stop_wait, waiting_stop_command};
 pub(super) use streams::{NO_RATE_LIMIT, files_opened_by_systemd};
 
 pub(crate) use environment::COPIES_PREFIX;
 pub use environment::holds_secrets;
+pub(crate) use start_script::stop_process_group;
+
+/// The unit of lvm2 whose stop unmounts LVM and LUKS volumes, without waiting for the units that require them.
+pub(super) const BLOCK_DEVICES: &str = "blk-availability.service";
 
 /// Writes the lines of one worker's unit.
 struct Writer<'w> {
@@ -64,6 +72,7 @@ pub fn lines(
     let mut writer = Writer { unit, plan, child, options, deviations };
     writer.add_description();
     writer.add_mounts();
+    writer.add_host_order();
     writer.add_commands();
     writer.add_stop();
     writer.add_identity();
@@ -132,6 +141,18 @@ impl Writer<'_> {
             let value = escape::words(paths.iter().map(String::as_str));
             let rule = "Keeps the service from writing below a mount point that is not mounted.";
             self.unit.set(Section::Unit, "RequiresMountsFor", value, "directories", rule);
+        }
+    }
+
+    /// Makes the service stop before the services of the host that it needs.
+    fn add_host_order(&mut self) {
+        if self.options.scope == Scope::System {
+            let rule = "At a shutdown, that unit unmounts LVM and LUKS volumes even if they are required.";
+            self.unit.set(Section::Unit, "After", BLOCK_DEVICES, "", rule);
+        }
+        if self.plan.container.as_ref().is_some_and(|container| container.engine == Engine::Docker) {
+            let rule = "The container starts after Docker, and stops before it at a shutdown.";
+            self.unit.set(Section::Unit, "After", "docker.service", "container", rule);
         }
     }
 

@@ -85,7 +85,8 @@ def unit(name: str, lines: str) -> str:
 
 
 def system() -> None:
-    write("/etc/systemd/system.conf.d/site.conf", '[Manager]\nDefaultEnvironment="SITE=far north"\nDefaultLimitCORE=1M\n')
+    variables = '"SITE=far north" SHARE=5%% CACHE=%V/a TOOLS=%h/tools SOCKET=%t/a'
+    write("/etc/systemd/system.conf.d/site.conf", f"[Manager]\nDefaultEnvironment={variables}\nDefaultLimitCORE=1M\n")
     write("/etc/default/shell", SHELL_FILE)
     write("/etc/default/quoted", QUOTED_FILE)
     for name, lines in SERVICES.items():
@@ -102,7 +103,7 @@ def user() -> None:
     os.environ.update(HOME="/root", XDG_RUNTIME_DIR="/run/user/0")
     # The import only reports environment.d, whose contents depend on the installed packages.
     shutil.rmtree("/usr/lib/systemd/user-environment-generators")
-    write("/etc/systemd/user/probe.service", unit("own", "RuntimeDirectory=probe\nCacheDirectory=probe"))
+    write("/etc/systemd/user/probe.service", unit("own", "RuntimeDirectory=probe\nCacheDirectory=probe\nStateDirectory=probe\nLogsDirectory=probe"))
 
     run("systemctl", "start", "user@0.service")
     run("systemctl", "--user", "start", "probe.service")

@@ -89,11 +89,14 @@ fn lint_has_no_false_findings_in_the_units_of_this_machine() {
 
 #[test]
 fn every_pitfall_is_documented() {
-    let text =
-        fs::read_to_string(crate::support::bed::repository("docs/reference/unit-lints.md")).expect("read");
-    let row = |p: &lint::Pitfall| format!("| `{}` | {} | {} |", p.name, p.level, p.means);
-    let missing: Vec<String> = lint::all().map(row).filter(|row| !text.contains(row)).collect();
-    assert!(missing.is_empty(), "docs/reference/unit-lints.md lacks\n{}", missing.join("\n"));
+    let text = crate::support::bed::Bed::new().client_ok(&["units", "lint", "--pitfalls"]);
+    let words = |text: &str| text.split_whitespace().collect::<String>();
+    let listed = words(&text);
+
+    for pitfall in lint::all() {
+        let entry = format!("{} ({}) {}", pitfall.name, pitfall.level, pitfall.means);
+        assert!(listed.contains(&words(&entry)), "--pitfalls lacks {entry}");
+    }
 }
 
 /// Imports the manually written units of a real deployment, and checks the tree and the strategies found.

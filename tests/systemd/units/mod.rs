@@ -38,6 +38,7 @@ mod sides;
 mod sockets;
 mod stack;
 mod stand_ins;
+mod start_scripts;
 mod surroundings;
 mod trace;
 mod user;

@@ -158,7 +158,8 @@ fn a_disabled_child_stays_down_until_it_is_enabled() {
     };
     let boot = "systemctl stop t && systemctl start t.target";
     let disabled = "inactive inactive inactive inactive active";
-    assert_eq!(bed.sh_unchecked("woodward units import t.service 2>&1 | grep left:"), "");
+    let import = bed.sh("woodward units import t.service");
+    assert!(import.contains("id = \"inner\"") && !import.contains("left:"), "{import}");
 
     assert_eq!(states_after(&mut bed, "systemctl disable --now t-a t-job.timer t-s-inner"), disabled);
     assert_eq!(states_after(&mut bed, boot), disabled);

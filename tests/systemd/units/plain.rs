@@ -341,3 +341,89 @@ fn a_service_starts_a_one_shot_that_has_not_run_but_not_one_that_was_stopped_mea
     bed.wait(&format!("[ $(journalctl -u t-web-app | grep -c status=255) -gt $(({before} + 2)) ]"));
     assert_eq!(bed.sh("wc -l </run/runs"), "3");
 }
+
+#[test]
+fn a_stop_leaves_the_other_processes_and_a_second_signal_to_systemd() {
+    let mut bed = started(
+        r#"mkdir /run/up /run/stopped /etc/systemd/system/t-fast.service.d
+        printf '[Service]\nKillSignal=SIGINT\n' >/etc/systemd/system/t-fast.service.d/site.conf
+        printf 'trap "" TERM\ntrap "touch /run/stopped/$1; exit" $2\ntouch /run/up/$1\nwhile :; do sleep 0.1; done\n' >/run/server"#,
+        "[[child]]\nid = 'fast'\nshutdown = '5s'\ncommand = 'sh /run/server fast INT'
+        [[child]]\nid = 'timed'\ncommand = ['sh', '-c', 'timeout 1h sh /run/server timed TERM; true']
+        [[child]]\nid = 'session'\ncommand = 'setsid -fw sh /run/server session TERM'
+        [[child]]\nid = 'worker'\nenvironment.PATH = '/opt/venv/bin'\ncommand = ['/bin/sh', '-c', '''
+            PATH=/usr/bin; trap 'touch /run/term' TERM
+            (touch /run/up/job; until [ -e /run/term ]; do sleep 0.1; done; sleep 0.5; touch /run/stopped/job) & wait; wait''']",
+    );
+    bed.wait("[ $(ls /run/up | wc -l) = 4 ]");
+
+    bed.sh("systemctl stop 't-*.service'");
+    assert_eq!(bed.sh("ls /run/stopped | xargs"), "fast job session timed");
+
+    let report = bed.sh(&format!("{EXPORT} --all-deviations --accept signals-group"));
+    assert!(report.contains("slower-restart") && !report.contains("signals-"), "{report}");
+}
+
+#[test]
+fn each_start_of_a_manual_one_shot_runs_it() {
+    let mut bed = started(
+        "",
+        "strategy = 'rest_for_one'\n[[child]]\nid = 'db'\ncommand = 'sleep infinity'
+        [[child]]\nid = 'dump'\nkind = 'oneshot'\nautostart = false\nafter = ['db']
+        command = ['sh', '-c', 'echo run >>/run/runs']\nstop.command = 'rm /run/runs'
+        [[child]]\nid = 'unlock'\nkind = 'oneshot'\nautostart = false\ncommand = 'true'
+        [[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'true'\nafter = ['unlock']\nschedule = '2099-01-01'",
+    );
+
+    assert_eq!(bed.sh("systemctl start t-dump && systemctl start t-dump && wc -l </run/runs"), "2");
+    assert!(bed.sh(EXPORT).contains("not-run-again"));
+
+    bed.sh("! systemctl start t-job");
+    bed.sh("systemctl start t-unlock && systemctl start t-job");
+}
+
+#[test]
+fn a_service_waits_for_a_one_shot_without_a_shell_and_keeps_its_start_limit() {
+    let mut bed = started(
+        "mkdir -p /srv/app/bin /run/lib; ln -s /bin/sleep /srv/app/bin/sleep
+        for name in $(ldd /bin/systemctl | grep -o 'lib[a-z]*[.]so[.0-9]* =' | grep -v '^libc[.]' | tr -d =); do echo >/run/lib/$name; done",
+        "defaults.backoff = false\nintensity = 0
+        [[child]]\nid = 'migrate'\nkind = 'init'\ncommand = 'test -e /run/fixed'
+        [[child]]\nid = 'app'\nworking_directory = '/srv/app'\ncommand = './bin/sleep infinity'
+        environment.LD_LIBRARY_PATH = '/run/lib'
+        [[child]]\nid = 'lenient'\ncommand = 'sleep infinity'\nsuccess_exit_status = [3]",
+    );
+    assert_eq!(bed.sh("grep -c '^ExecStart.*/bin/sh' /etc/systemd/system/t-app.service; true"), "0");
+    bed.sh("! LD_LIBRARY_PATH=/run/lib systemctl --version");
+
+    bed.wait("[ $(journalctl -u t-app | grep -c status=3/) -gt 2 ]");
+    assert_eq!(bed.sh("systemctl show -P ExecMainPID t-app t-lenient | xargs"), "0 0");
+
+    bed.sh("touch /run/fixed; systemctl start t-migrate");
+    bed.wait("systemctl -q is-active t-app && systemctl -q is-active t-lenient");
+    bed.sh("systemctl kill --kill-whom=main -s KILL t-app");
+    bed.wait("systemctl -q is-failed t-app");
+}
+
+#[test]
+fn services_share_the_unit_that_creates_their_directories_unless_a_one_shot_is_between_them() {
+    let mut bed = started(
+        "",
+        "defaults = { user = 'games', directories = ['/run/t/data'], restart = 'temporary' }
+        [[child]]\nid = 'a'\ncommand = 'sleep infinity'
+        [[child]]\nid = 'b'\nafter = ['a']\ncommand = 'sleep infinity'
+        [[child]]\nid = 'clean'\nafter = ['b']\nkind = 'oneshot'\nuser = 'root'\ncommand = 'rm -r /run/t'
+        [[child]]\nid = 'c${n}'\neach.n = 2\nafter = ['clean']\ncommand = 'sleep infinity'",
+    );
+
+    assert_eq!(
+        bed.sh("cd /etc/systemd/system; echo t-*.directories.service"),
+        "t-a.directories.service t-c0.directories.service t-clean.directories.service"
+    );
+    assert_eq!(bed.sh("systemctl is-active t-a t-b t-c0 t-c1 | sort -u"), "active");
+    assert_eq!(
+        bed.sh("systemctl stop t-a t-b; rm -r /run/t; systemctl start t-b; stat -c %U /run/t/data"),
+        "games"
+    );
+    assert_eq!(bed.sh_unchecked("systemctl is-active t-a"), "inactive");
+}

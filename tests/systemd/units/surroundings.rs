@@ -143,3 +143,43 @@ fn a_first_apply_reports_the_working_directory() {
         assert_eq!(output.contains("working-directory:"), is_first, "{output}");
     }
 }
+
+#[test]
+fn a_credential_is_not_reported_as_a_secret_in_the_unit() {
+    let directory = Directory::new();
+    directory.write("key", "hunter22\n");
+
+    for (arguments, is_reported) in [("", false), ("--password hunter23", true)] {
+        let service = format!("command = 'true {arguments}'\ncredentials.db_password = '${{dir}}/key'");
+        directory.write("t.toml", &format!("id = 't'\n[[child]]\nid = 'a'\n{service}"));
+
+        for flag in ["--mode=native", "--plain"] {
+            let report =
+                directory.client_ok(&["units", "generate", "t.toml", "--systemd=252", "--json", flag]);
+            assert!(report.contains("LoadCredential="), "{report}");
+            assert_eq!(report.contains("secret-in-unit"), is_reported, "{report}");
+        }
+    }
+}
+
+#[test]
+fn a_service_is_only_ordered_after_the_block_devices_and_its_docker() {
+    let directory = Directory::new();
+    let lines_with = |name: &str, keys: &str, flags: &[&str]| {
+        directory.write("t.toml", &format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'\n{keys}"));
+        let units = directory.client_ok(&[&["units", "generate", "t.toml", "--systemd=252"], flags].concat());
+
+        units.lines().filter(|line| line.contains(name)).collect::<Vec<_>>().join("\n")
+    };
+    let container = |engine: &str| format!("container = {{ image = 'debian', engine = '{engine}' }}");
+    let (devices, docker) = ("blk-availability.service", "docker.service");
+
+    assert_eq!(lines_with(devices, "", &["--mode=native"]), format!("After={devices}"));
+    assert_eq!(lines_with(devices, "", &["--plain"]), format!("After=network-online.target {devices}"));
+    assert_eq!(lines_with(devices, "", &["--mode=supervised"]), "");
+    assert_eq!(lines_with(devices, "", &["--mode=native", "--user-scope"]), "");
+
+    assert_eq!(lines_with(docker, &container("docker"), &["--mode=native"]), format!("After={docker}"));
+    assert_eq!(lines_with(docker, &container("docker"), &["--mode=supervised"]), "");
+    assert_eq!(lines_with(docker, &container("podman"), &["--mode=native"]), "");
+}

@@ -6,15 +6,15 @@
 use woodward_engine::spec::Order;
 
 use super::process::shell;
-use super::{is_service, leaders, pull_in, set, steps};
+use super::{is_manual, is_service, leaders, pull_in, set, steps};
+use crate::plan::WorkerPlan;
 use crate::units::native::layout::{Layout, Node, NodeIndex, NodeKind};
 use crate::units::native::waits::is_step;
 use crate::units::{Options, Scope, Section, Unit, escape};
 
 /// Returns the nodes whose units must be active when this node starts.
 pub(super) fn required(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
-    let starts_with_tree =
-        |other| steps(layout, other).all(|step| step == 0 || !layout.nodes[step].is_manual());
+    let starts_with_tree = |other| !is_manual(layout, other);
     // A temporary one-shot that its restart group has stopped never becomes active again.
     let stays_active = |other: NodeIndex| {
         let is_oneshot =
@@ -46,36 +46,58 @@ pub(super) fn required(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
     found
 }
 
-/// Returns a shell command for each of the `required` nodes, which succeeds if its unit is active.
-pub(super) fn commands(layout: &Layout<'_>, required: &[NodeIndex], options: &Options) -> Vec<String> {
-    required.iter().map(|&other| is_active(&layout.nodes[other], options)).collect()
-}
-
-fn is_active(node: &Node<'_>, options: &Options) -> String {
-    format!("{} -q is-active {}", systemctl(options), escape::shell(&node.unit))
+/// Returns the command that succeeds if a node's unit is active.
+pub(super) fn is_active(node: &Node<'_>, options: &Options) -> Vec<String> {
+    systemctl(options).split(' ').chain(["-q", "is-active", &*node.unit]).map(str::to_owned).collect()
 }
 
 fn systemctl(options: &Options) -> &'static str {
     if options.scope == Scope::System { "/bin/systemctl" } else { "/bin/systemctl --user" }
 }
 
-/// Returns the [`commands`] for a service with a user, whose systemctl exits with 1 on a host without D-Bus. They
-/// then read what the [`state_unit`] has recorded, which each start of the service pulls in.
-pub(super) fn unprivileged_commands(
+/// Returns whether a service's own systemctl exits with 1 on a host without D-Bus.
+pub(super) fn needs_bus(plan: &WorkerPlan, options: &Options) -> bool {
+    let user = plan.identity.user.as_deref();
+
+    options.scope == Scope::System && !matches!(user, None | Some("root" | "0"))
+}
+
+/// Makes the start fail unless the units of all `required` nodes are active. A service that [`needs_bus`] falls back
+/// on what the [`state_unit`] has recorded, which each of its starts pulls in.
+pub(super) fn add_lines(
     layout: &Layout<'_>,
     required: &[NodeIndex],
+    plan: &WorkerPlan,
     options: &Options,
     service: &mut Unit,
-) -> Vec<String> {
-    let tree = &layout.nodes[0].stem;
-    let mut commands = Vec::new();
+) {
+    // systemd applies `SuccessExitStatus=` to these commands too, so a shell must then replace their status.
+    let has_code = |statuses: &str| statuses.split(' ').any(|status| status.parse::<u8>().is_ok());
+    let allows_failure = service.values(Section::Service, "SuccessExitStatus").any(has_code);
 
+    // The service's own libraries can break systemctl.
+    let mut lines = Vec::new();
     for node in required.iter().map(|&other| &layout.nodes[other]) {
-        pull_in(service, &format!("{tree}.state@{}", node.unit));
-        let marker = escape::shell(&format!("/run/{}.active", node.unit));
-        commands.push(format!("{} 2>/dev/null || [ $? = 1 -a -e {marker} ]", is_active(node, options)));
+        let command = is_active(node, options);
+        let script = format!("LD_LIBRARY_PATH= {}", escape::shell_words(&command));
+
+        if needs_bus(plan, options) {
+            pull_in(service, &format!("{}.state@{}", layout.nodes[0].stem, node.unit));
+            let marker = escape::shell(&format!("/run/{}.active", node.unit));
+            lines.push(shell(&format!("{script} 2>/dev/null || [ $? = 1 -a -e {marker} ] || exit 255")));
+        } else if allows_failure {
+            lines.push(shell(&format!("{script} || exit 255")));
+        } else {
+            lines.push(format!(
+                "/usr/bin/env -u LD_LIBRARY_PATH {}",
+                escape::words(command.iter().map(String::as_str))
+            ));
+        }
     }
-    commands
+
+    for line in lines.into_iter().rev() {
+        service.set_first(Section::Service, "ExecStartPre", line, "after", "");
+    }
 }
 
 /// Returns the template that records in `/run` whether a unit is active. Root's systemctl needs no D-Bus.
@@ -108,15 +130,6 @@ pub(super) fn start_unit(root: &Node<'_>, target: &str, options: &Options) -> Un
     unit
 }
 
-/// Makes the start fail unless all `commands` succeed.
-pub(super) fn add_lines(commands: &[String], service: &mut Unit) {
-    for command in commands.iter().rev() {
-        // The service's own libraries can break systemctl, whose status could also be in `SuccessExitStatus=`.
-        let line = shell(&format!("LD_LIBRARY_PATH= {command} || exit 255"));
-        service.set_first(Section::Service, "ExecStartPre", line, "after", "");
-    }
-}
-
 /// Makes each start of a service pull in the [`wait_unit`].
 pub(super) fn spare_start_limit(root: &Node<'_>, service: &mut Unit) {
     pull_in(service, &format!("{}.wait@%N.service", root.stem));
@@ -127,7 +140,7 @@ pub(super) fn spare_start_limit(root: &Node<'_>, service: &mut Unit) {
 pub(super) fn wait_unit(root: &Node<'_>, target: &str, options: &Options) -> Unit {
     let systemctl = systemctl(options);
     let script = format!(
-        "{systemctl} show -P ExecStartPre $0 | grep -q 'is-active.*status=255' && {systemctl} reset-failed $0"
+        "{systemctl} show -P ExecStartPre $0 | grep -q 'LD_LIBRARY_PATH.*is-active.*status=[1-9]' && {systemctl} reset-failed $0"
     );
 
     helper(root, "wait", "Resets the start limit of %i while it waits for a one-shot", &script, target)

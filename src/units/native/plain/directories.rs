@@ -3,23 +3,25 @@
 //! `StateDirectory=` would change the owner and the mode of existing data, and a file in `tmpfiles.d` would need
 //! another step of installation.
 
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use super::process::shell;
 use super::{pull_in, set};
 use crate::plan::files::normalize;
 use crate::plan::{Sandbox, WorkerPlan};
+use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
 use crate::units::{Options, Scope, Section, Unit, escape, template};
 
 /// The directories that every host with systemd has.
 const PRESENT: [&str; 9] = ["/", "/etc", "/run", "/tmp", "/usr", "/var", "/var/lib", "/var/log", "/var/tmp"];
 
 /// Lets a service create its directories, and returns the unit that does so first if that may need root. That unit
-/// starts in the same order as the service, and only if the shell commands in `conditions` succeed.
+/// starts in the same order as the service, and only if the commands in `conditions` succeed.
 pub(super) fn unit(
     service: &mut Unit,
     plan: &WorkerPlan,
-    conditions: &[String],
+    conditions: &[Vec<String>],
     target: &str,
     options: &Options,
 ) -> Option<Unit> {
@@ -53,15 +55,77 @@ pub(super) fn unit(
 
     set(&mut unit, Section::Service, "Type", "oneshot");
     for condition in conditions {
-        set(&mut unit, Section::Service, "ExecCondition", shell(condition));
+        set(&mut unit, Section::Service, "ExecCondition", escape::command("", condition));
     }
     for command in root_commands(plan) {
         set(&mut unit, Section::Service, "ExecStart", command);
     }
     template::fill(&mut unit);
-
-    pull_in(service, &unit.name.replace("@.", "@%i."));
     Some(unit)
+}
+
+/// The units that create directories. Services share one if it does the same work after the same one-shots, which
+/// might mount or remove a directory.
+#[derive(Default)]
+pub(super) struct Creators(HashMap<Work, Creator>);
+
+#[derive(PartialEq, Eq, Hash)]
+struct Work {
+    lines: Vec<String>,
+    oneshots: Vec<NodeIndex>,
+    /// The unit of a job starts no one-shot.
+    is_for_job: bool,
+}
+
+struct Creator {
+    name: String,
+    earlier: HashSet<NodeIndex>,
+    required: HashSet<NodeIndex>,
+}
+
+impl Creators {
+    /// Makes the service at `at` pull in its `own` unit or an equivalent one, and returns `own` if it is needed. The
+    /// service starts after the nodes in `earlier`, and only if those in `required` are active.
+    pub(super) fn attach(
+        &mut self,
+        layout: &Layout<'_>,
+        at: NodeIndex,
+        (earlier, required): (&[NodeIndex], &[NodeIndex]),
+        own: Unit,
+        service: &mut Unit,
+    ) -> Option<Unit> {
+        if layout.is_template(at) {
+            pull_in(service, &own.name.replace("@.", "@%i."));
+            return Some(own);
+        }
+
+        let is_oneshot =
+            |other: &NodeIndex| matches!(layout.nodes[*other].kind, NodeKind::Worker(it) if it.oneshot);
+        let lines = own.lines.iter().filter(|line| ["ExecStart", "RequiresMountsFor"].contains(&line.key));
+        let work = Work {
+            lines: lines.map(|line| line.value.clone()).collect(),
+            oneshots: earlier.iter().copied().filter(is_oneshot).collect(),
+            is_for_job: layout.nodes[at].is_job(),
+        };
+        let creator = Creator {
+            name: own.name.clone(),
+            earlier: earlier.iter().copied().collect(),
+            required: required.iter().copied().collect(),
+        };
+
+        // The service must not wait for anything that it would not wait for with its own unit.
+        if let Some(other) = self.0.get(&work)
+            && other.earlier.is_subset(&creator.earlier)
+            && other.required.is_subset(&creator.required)
+        {
+            pull_in(service, &other.name);
+            return None;
+        }
+
+        pull_in(service, &own.name);
+        self.0.entry(work).or_insert(creator);
+        Some(own)
+    }
 }
 
 /// Creates the directories before a socket in them opens. A socket unit has none of the service's settings.

@@ -61,6 +61,10 @@ const NOTABLE: &[(&str, &str)] = &[
         "not-retried",
         "an init step or a `temporary` service stays failed if an earlier one-shot fails at first; start the target again",
     ),
+    (
+        "not-run-again",
+        "a one-shot that you start manually does not run again when its restart group restarts",
+    ),
     ("socket-starts", "a connection starts a service that you have stopped, so stop its sockets too"),
     (
         "follows-links",
@@ -103,12 +107,12 @@ const COMMON: &[(&str, &str)] = &[
         "a service that exits with an error when it is stopped, such as 143, is marked as failed",
     ),
     (
-        "signals-group",
-        "a stop signals the main process and then its process group; other processes, and those that a crash or an interrupted start leaves, are killed",
+        "slower-restart",
+        "after a crash, a remaining process that ignores SIGTERM delays the restart by the stop timeout",
     ),
     (
         "hook-rules",
-        "`after_stop` also runs after a failed check of a dependency, and `stop.command` also after a normal exit",
+        "`after_stop` also runs after a failed check of a dependency, and `stop.command` also after a normal exit, but never while a one-shot runs",
     ),
 ];
 
@@ -176,6 +180,12 @@ pub(super) fn find(
             own.extend(rules.filter(|(_, applies)| *applies).map(|(name, _)| Loss::named(path, name)));
             let stop = units.get(&*node.unit).filter(|_| !spec.is_external()).and_then(|unit| of_stop(unit));
             own.extend(stop.map(|name| Loss::named(path, name)));
+
+            let remains = |unit: &&Unit| unit.values(Section::Service, "RemainAfterExit").next().is_some();
+            if spec.oneshot && !units.get(&*node.unit).is_some_and(remains) && !leaders(layout, at).is_empty()
+            {
+                own.push(Loss::named(path, "not-run-again"));
+            }
         }
 
         let first = found.len();
@@ -191,9 +201,9 @@ pub(super) fn find(
 /// Returns the loss in which processes of a unit get the stop signal.
 fn of_stop(unit: &Unit) -> Option<&'static str> {
     match unit.values(Section::Service, "KillMode").next() {
-        Some("mixed") if process::stops_in_order(unit) => Some("signals-group"),
         Some("mixed") => Some("leftovers-killed"),
         Some(_) => None,
+        None if unit.lines.iter().any(process::stops_main_process) => Some("slower-restart"),
         None => Some("signals-all"),
     }
 }

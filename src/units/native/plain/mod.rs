@@ -21,15 +21,17 @@ pub(crate) mod losses;
 mod process;
 pub(crate) mod text;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use woodward_engine::spec::{Child, Order, Restart, Worker};
 
 use super::layout::{Layout, Node, NodeIndex, NodeKind};
 use super::{external, followers, gate, timer, waits, worker};
-use crate::plan::Plan;
+use crate::plan::{Plan, WorkerPlan};
 use crate::tree::keys::Plain;
 use crate::tree::{ExportedKey, TreeKeys};
+use crate::units::service::{BLOCK_DEVICES, keeps_daemon};
 use crate::units::{
     Error, Options, Release, Rendering, Scope, Section, Unit, escape, readiness, refuse, sockets, template,
 };
@@ -58,6 +60,9 @@ pub(crate) fn render(
     let mut needs_wait_unit = false;
     let mut needs_state_unit = false;
     let mut needs_start_unit = false;
+    let mut creators = directories::Creators::default();
+    let required: Vec<_> = (0..layout.nodes.len()).map(|at| checks::required(&layout, at)).collect();
+    let checked: HashSet<NodeIndex> = required.iter().flatten().copied().collect();
 
     for (at, node) in layout.nodes.iter().enumerate() {
         let (NodeKind::Worker(spec) | NodeKind::Template(spec), Some(child)) = (node.kind, node.child) else {
@@ -68,22 +73,26 @@ pub(crate) fn render(
         let mut service = Unit::new(node.unit.clone(), node.path.clone());
         let described = process::adapted(node, described, options, &mut rendering.deviations);
         process::add_lines(&described, child, &keys[at], options, &mut service, &mut rendering.deviations);
-        add_relations(&layout, at, &target.name, options, &mut service);
+        let earlier = add_relations(&layout, at, &target.name, options, &mut service);
         add_restarts(&layout, at, (&sockets::restarted(&described, child), spec), options, &mut service);
+        if spec.oneshot && !node.is_job() {
+            add_final_state(&layout, at, &described, checked.contains(&at), &mut service);
+        }
 
-        let required = checks::required(&layout, at);
+        let required = &required[at];
         if !node.is_job() && !required.is_empty() {
-            checks::start_oneshots(&layout, &required, &mut service);
+            checks::start_oneshots(&layout, required, &mut service);
             needs_start_unit = true;
         }
-        let mut conditions = checks::commands(&layout, &required, options);
-        let creator = directories::unit(&mut service, &described, &conditions, &target.name, options);
-        if options.scope == Scope::System && described.identity.user.is_some() && !required.is_empty() {
-            conditions = checks::unprivileged_commands(&layout, &required, options, &mut service);
-            needs_state_unit = true;
-        }
-        checks::add_lines(&conditions, &mut service);
-        if !conditions.is_empty() && start_limit(&layout, at).is_some() {
+
+        let conditions: Vec<_> =
+            required.iter().map(|&other| checks::is_active(&layout.nodes[other], options)).collect();
+        let creator = directories::unit(&mut service, &described, &conditions, &target.name, options)
+            .and_then(|own| creators.attach(&layout, at, (&earlier, required), own, &mut service));
+
+        checks::add_lines(&layout, required, &described, options, &mut service);
+        needs_state_unit |= !required.is_empty() && checks::needs_bus(&described, options);
+        if !required.is_empty() && start_limit(&layout, at).is_some() {
             checks::spare_start_limit(root, &mut service);
             needs_wait_unit = true;
         }
@@ -91,7 +100,7 @@ pub(crate) fn render(
         let sockets =
             process::sockets(&mut service, &described, &target.name, options, &mut rendering.deviations);
 
-        let is_manual = steps(&layout, at).any(|step| step != 0 && layout.nodes[step].is_manual());
+        let is_manual = is_manual(&layout, at);
         if !is_manual && node.lazy {
             wanted.extend(sockets.iter().map(|socket| socket.name.clone()));
         } else if !is_manual && !layout.is_template(at) {
@@ -190,6 +199,11 @@ fn steps<'l>(layout: &'l Layout<'_>, at: NodeIndex) -> impl Iterator<Item = Node
     layout.nodes[at].ancestors.iter().copied().chain([at])
 }
 
+/// Returns whether a node starts only on request, and not with the tree.
+fn is_manual(layout: &Layout<'_>, at: NodeIndex) -> bool {
+    steps(layout, at).any(|step| step != 0 && layout.nodes[step].is_manual())
+}
+
 /// Returns whether other units can depend on a node's unit.
 fn is_service(layout: &Layout<'_>, at: NodeIndex) -> bool {
     matches!(layout.nodes[at].kind, NodeKind::Worker(_)) && !layout.nodes[at].is_job()
@@ -210,7 +224,15 @@ fn leaders(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
 
 /// Adds the order and the restart group. A service does not want or require another service, because its restart
 /// would then start a dependency that an operator has stopped, or its start would never be tried again.
-fn add_relations(layout: &Layout<'_>, at: NodeIndex, target: &str, options: &Options, unit: &mut Unit) {
+///
+/// Returns the nodes that the unit is ordered after.
+fn add_relations(
+    layout: &Layout<'_>,
+    at: NodeIndex,
+    target: &str,
+    options: &Options,
+    unit: &mut Unit,
+) -> Vec<NodeIndex> {
     let node = &layout.nodes[at];
     let mut earlier = Vec::new();
 
@@ -227,9 +249,12 @@ fn add_relations(layout: &Layout<'_>, at: NodeIndex, target: &str, options: &Opt
         }
     }
 
-    let network = if options.scope == Scope::System { "network-online.target" } else { "" };
-    set(unit, Section::Unit, "Wants", network);
-    set(unit, Section::Unit, "After", format!("{network} {}", layout.unit_names(earlier)).trim());
+    let mut after = layout.unit_names(earlier.iter().copied());
+    if options.scope == Scope::System {
+        set(unit, Section::Unit, "Wants", "network-online.target");
+        after = format!("network-online.target {BLOCK_DEVICES} {after}");
+    }
+    set(unit, Section::Unit, "After", after.trim());
 
     let group = layout.unit_names(leaders(layout, at));
     if node.is_job() {
@@ -239,6 +264,21 @@ fn add_relations(layout: &Layout<'_>, at: NodeIndex, target: &str, options: &Opt
         set(unit, Section::Unit, "StopPropagatedFrom", group);
     } else {
         set(unit, Section::Unit, "PartOf", format!("{target} {group}").trim());
+    }
+    earlier
+}
+
+/// Decides whether a finished one-shot stays active. `systemctl start` does nothing to an active unit, so a one-shot
+/// that only an operator starts stays active only for its daemon, its `restart_with`, or a unit that checks it.
+fn add_final_state(layout: &Layout<'_>, at: NodeIndex, plan: &WorkerPlan, is_checked: bool, unit: &mut Unit) {
+    let starts_with_tree = !is_manual(layout, at) && !layout.is_template(at);
+    let follows = steps(layout, at).any(|step| !followers::followed(layout, step).is_empty());
+
+    if starts_with_tree || is_checked || follows || keeps_daemon(plan) {
+        set(unit, Section::Service, "RemainAfterExit", "yes");
+    } else {
+        // systemd would run the stop command after each successful run, and never during one.
+        unit.lines.retain(|line| line.key != "ExecStop");
     }
 }
 
@@ -277,9 +317,6 @@ fn add_restarts(
     unit: &mut Unit,
 ) {
     let node = &layout.nodes[at];
-    if spec.oneshot && !node.is_job() {
-        set(unit, Section::Service, "RemainAfterExit", "yes");
-    }
     worker::add_exit_statuses(child, spec, unit);
     if !is_restarted(node) {
         unit.lines.retain(|line| !line.key.starts_with("Restart"));

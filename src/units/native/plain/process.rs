@@ -6,16 +6,22 @@ use std::fmt::Write as _;
 use woodward_engine::spec::Child;
 
 use super::{directories, set};
-use crate::plan::{Probe, WorkerPlan};
+use crate::plan::{Probe, Reload, WorkerPlan};
 use crate::tree::ExportedKey;
 use crate::tree::keys::{Plain, find_of_service};
 use crate::units::native::external;
 use crate::units::native::layout::{Node, NodeKind};
 use crate::units::{self, Deviates, Line, Options, Section, Unit, escape, readiness, service, template};
 
-/// Stops the main process, and then the rest of its process group. `MAINPID` is unset after a crash.
-const STOP_IN_ORDER: &str = "[ -z $MAINPID ] || for p in $MAINPID -$MAINPID; do \
-                             kill -TERM $p; kill -CONT $p; while kill -0 $p; do /bin/sleep 0.1; done; done 2>&-";
+/// Stops the main process and waits for its exit. `MAINPID` is unset after a crash. The script looks up no program,
+/// because the service may have a `PATH` of its own.
+const STOP_MAIN: &str = "[ -z $MAINPID ] || { kill -TERM $MAINPID; kill -CONT $MAINPID; \
+                         while kill -0 $MAINPID; do /bin/sleep 0.1; done; } 2>&-";
+/// The comment above that line.
+pub(super) const STOP_MAIN_COMMENT: &str = "\
+# The first signal comes from this line, not from KillSignal=, and goes only to the main process.
+# When that has exited or the timeout has passed, systemd stops the remaining processes.
+";
 /// The lines that only repeat systemd's defaults.
 const REDUNDANT: [(&str, &str); 3] =
     [("StandardInput", "null"), ("StandardOutput", "journal"), ("StandardError", "inherit")];
@@ -31,9 +37,32 @@ pub(super) fn adapted(
         service::with_variables_in_probes(&external::with_command(described, options)).into_owned();
     if matches!(node.kind, NodeKind::Template(_)) {
         plan = template::argument(&plan, deviations);
+    } else {
+        make_programs_absolute(&mut plan);
     }
     plan.command_on_restart = None;
     plan
+}
+
+/// Joins each program such as `venv/bin/gunicorn` to the working directory, so that it needs no shell.
+fn make_programs_absolute(plan: &mut WorkerPlan) {
+    let Some(directory) = plan.working_directory.as_ref().filter(|path| path.is_absolute()) else { return };
+
+    let mut commands = vec![&mut plan.command];
+    commands.extend(plan.before_start.iter_mut().chain(&mut plan.after_ready).chain(&mut plan.after_stop));
+    commands.extend(&mut plan.stop.command);
+    if let Some(Reload::Command(command)) = &mut plan.reload {
+        commands.push(command);
+    }
+
+    for program in commands.into_iter().filter_map(|command| command.first_mut()) {
+        let joined = directory.join(program.strip_prefix("./").unwrap_or(program));
+        if program.contains('/')
+            && let Some(path) = joined.to_str().filter(|path| escape::is_program(path))
+        {
+            path.clone_into(program);
+        }
+    }
 }
 
 /// Adds the lines about a service's process to its empty unit.
@@ -89,16 +118,14 @@ fn signal_leftovers(plan: &WorkerPlan, unit: &mut Unit) {
         // systemd runs no `ExecStop=` for a one-shot that is still running.
         unit.lines.retain(|line| line.key != "KillMode");
     } else if plan.external.is_none() {
-        set(unit, Section::Service, "ExecStop", format!("-{}", shell(STOP_IN_ORDER)));
-        if plan.stop.command.is_none() {
-            set(unit, Section::Service, "TimeoutStopFailureMode", "kill");
-        }
+        unit.lines.retain(|line| !["KillMode", "TimeoutStopFailureMode"].contains(&line.key));
+        set(unit, Section::Service, "ExecStop", format!("-{}", shell(STOP_MAIN)));
     }
 }
 
-/// Returns whether a stop of this unit signals the process group after the main process has exited.
-pub(super) fn stops_in_order(unit: &Unit) -> bool {
-    unit.values(Section::Service, "ExecStop").any(|line| line.contains(STOP_IN_ORDER))
+/// Returns whether a line stops the main process before systemd signals the others.
+pub(super) fn stops_main_process(line: &Line) -> bool {
+    line.key == "ExecStop" && line.value.contains(STOP_MAIN)
 }
 
 /// Returns whether a line of the native writers belongs in a plain unit.

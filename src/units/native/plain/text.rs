@@ -1,5 +1,6 @@
 //! Formats a plain unit for the administrator who will maintain it.
 
+use super::process::{STOP_MAIN_COMMENT, stops_main_process};
 use crate::units::{Line, Unit, wrapping};
 use crate::util::sort::StableSort;
 use crate::util::values::quantities::show_size;
@@ -48,6 +49,9 @@ pub(crate) fn format(unit: &Unit) -> String {
     for (_, line) in lines {
         if section.replace(line.section) != Some(line.section) {
             text += &format!("\n[{}]\n", line.section);
+        }
+        if stops_main_process(line) {
+            text += STOP_MAIN_COMMENT;
         }
         text += &wrapping::wrap_between_words(line.key, &readable_value(line));
         text.push('\n');

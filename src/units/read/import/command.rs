@@ -66,13 +66,6 @@ const SET_AT_START: &[&str] = &[
 /// The error for a variable whose value is known only at start.
 struct KnownOnlyAtStart;
 
-/// Returns the `stop.command` of a one-shot whose background processes are kept by `stop.kill = "process"`. While
-/// the one-shot still runs, a stop or a timeout must reach the programs that its script waits for.
-pub(crate) fn stop_process_group(signal: i32) -> [String; 3] {
-    let script = format!("kill -{signal} -$MAINPID; while kill -0 -$MAINPID 2>&-; do /bin/sleep 0.1; done");
-    ["/bin/sh".to_owned(), "-c".to_owned(), script]
-}
-
 impl Variables {
     fn value(&self, name: &str) -> Result<Option<String>, KnownOnlyAtStart> {
         match self.known.get(name) {

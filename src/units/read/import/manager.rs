@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use super::super::Loaded;
 use super::super::graph::UnitGraph;
 use super::super::quoting::{self, Escapes};
 use super::super::values::{self, INFINITY};
@@ -31,22 +32,28 @@ pub(crate) struct Manager {
 }
 
 impl Manager {
-    /// Returns the variables of `DefaultEnvironment=`.
-    pub(super) fn default_environment(&self) -> BTreeMap<String, String> {
+    /// Returns the variables of `DefaultEnvironment=`, and a note for each assignment that is left out.
+    pub(super) fn default_environment(&self, graph: &UnitGraph) -> (BTreeMap<String, String>, Vec<String>) {
         let mut variables = BTreeMap::new();
+        let mut notes = Vec::new();
         for (_, line) in self.defaults.iter().filter(|(key, _)| key == "DefaultEnvironment") {
             if line.is_empty() {
                 variables.clear();
+                notes.clear();
             }
             for word in quoting::split(line, Escapes::C).0 {
-                if let Some((name, value)) = word.text.split_once('=')
-                    && escape::is_variable(name, value)
-                {
-                    variables.insert(name.to_owned(), value.to_owned());
+                let Some((name, value)) = word.text.split_once('=') else { continue };
+                if !escape::is_variable(name, value) {
+                    continue;
+                }
+
+                match expand_specifiers(value, graph) {
+                    Ok(value) => drop(variables.insert(name.to_owned(), value)),
+                    Err(why) => notes.push(format!("{name} from DefaultEnvironment= is not set: {why}")),
                 }
             }
         }
-        variables
+        (variables, notes)
     }
 
     /// Returns the variables that every service gets.
@@ -60,7 +67,7 @@ impl Manager {
             }
         }
 
-        let configured = self.default_environment();
+        let (configured, _) = self.default_environment(graph);
         variables.retain(|(name, _)| !configured.contains_key(name));
         variables.extend(configured);
         variables
@@ -81,7 +88,7 @@ impl Manager {
         root.set("defaults.ready.within", "\"90s\"");
         root.set("defaults.stop.kill", "\"group\"");
 
-        let mut notes = Vec::new();
+        let (_, mut notes) = self.default_environment(graph);
         for (key, value) in &self.defaults {
             if key == "DefaultEnvironment" || key.ends_with("Accounting") {
                 continue;
@@ -104,6 +111,25 @@ impl Manager {
         }
         notes
     }
+}
+
+/// Expands a value of `DefaultEnvironment=`. Fails with the reason if a specifier has no known value, or if systemd
+/// ignores the assignment because of it.
+fn expand_specifiers(value: &str, graph: &UnitGraph) -> Result<String, String> {
+    let known = match graph.release.0 {
+        ..248 => return Ok(value.to_owned()),
+        248..254 => "aAbBHlmMoqTvVwW",
+        254.. => "aAbBHlmMoqTvVwWgGhsuU",
+    };
+
+    let no_unit = Loaded::default();
+    for (range, _) in no_unit.name.expand(value).1 {
+        let specifier = &value[range];
+        if specifier.ends_with(|c: char| c.is_ascii_alphanumeric() && !known.contains(c)) {
+            return Err(format!("systemd {} ignores an assignment with {specifier}", graph.release));
+        }
+    }
+    graph.host.fill(&no_unit, value)
 }
 
 /// Returns the key of the root, and its value, for one of the manager's defaults.

@@ -33,7 +33,6 @@ use crate::util::diagnostic::Place;
 use crate::tree::syntax::write::{self, Node, string};
 use crate::util::sort::CollectMap;
 use activation::Activation;
-pub(crate) use command::stop_process_group;
 use group::{Group, Strategy};
 use ledger::KeyLedger;
 pub(crate) use manager::Manager;
@@ -278,6 +277,12 @@ fn import_foreign_units(
         |at: &usize| (*at, ServiceImporter::new(graph, manager, *at, members, false, follows.contains(at)));
     let mut services: BTreeMap<usize, ServiceImporter<'_>> = members.iter().map(convert).collect_map();
     let hooks = activation.apply(&mut services, &after, &groups);
+    if services.values().any(|service| service.ignores_sigpipe) {
+        let text = "systemd ignores SIGPIPE, and a tree does not; if a program dies when its peer disconnects, \
+                    put `env --ignore-signal=PIPE` before its command";
+        root.comments.push(format!("note: {text}"));
+        imported.remarks.push(("systemd".to_owned(), text.to_owned()));
+    }
 
     for group in &groups {
         let mut node = |at: usize, imported: &mut Imported| {

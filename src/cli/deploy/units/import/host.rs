@@ -5,14 +5,14 @@ use std::fs;
 use std::path::Path;
 
 use crate::safe_path;
-use crate::units::Scope;
 use crate::units::read::Host;
 use crate::units::read::import::Manager;
+use crate::units::{Release, Scope};
 use crate::util::sort::CollectMap;
 
 /// Returns the specifier values and the locale of this host, for the system manager or the caller's user
 /// manager.
-pub fn read(scope: Scope) -> Host {
+pub fn read(scope: Scope, release: Release) -> Host {
     let mut host = Host::default();
     if let Some(program) = std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned)) {
         host.program = program;
@@ -20,7 +20,7 @@ pub fn read(scope: Scope) -> Host {
 
     let file = |path: &str| fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let full = file("/proc/sys/kernel/hostname").filter(|name| name.contains('.'));
-    let release = read_assignments("/etc/os-release", "/usr/lib/os-release");
+    let os = read_assignments("/etc/os-release", "/usr/lib/os-release");
     let machine = read_assignments("/etc/machine-info", "");
     let known = [
         ('H', full),
@@ -40,7 +40,7 @@ pub fn read(scope: Scope) -> Host {
         ('M', "IMAGE_ID"),
         ('A', "IMAGE_VERSION"),
     ];
-    let fields = fields.into_iter().map(|(c, name)| (c, release.get(name).cloned().unwrap_or_default()));
+    let fields = fields.into_iter().map(|(c, name)| (c, os.get(name).cloned().unwrap_or_default()));
     host.specifiers.extend(fields);
 
     let locale = read_assignments("/etc/locale.conf", "/etc/default/locale").into_iter();
@@ -51,7 +51,7 @@ pub fn read(scope: Scope) -> Host {
     }
 
     if scope == Scope::User {
-        host.specifiers.extend(user_specifiers());
+        host.specifiers.extend(user_specifiers(release));
     }
     host
 }
@@ -91,7 +91,7 @@ pub fn manager(scope: Scope, host: &Host) -> Manager {
 }
 
 /// Returns the specifiers that differ for a user manager: the user, the group and their directories.
-fn user_specifiers() -> Vec<(char, String)> {
+fn user_specifiers(release: Release) -> Vec<(char, String)> {
     let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let id = |id: u32| id.to_string();
     let (uid, gid) = (nix::unistd::getuid(), nix::unistd::getgid());
@@ -101,6 +101,9 @@ fn user_specifiers() -> Vec<(char, String)> {
     let home = home.unwrap_or_else(|| "/".to_owned());
     let below = |name: &str, default: &str| set(name).unwrap_or_else(|| format!("{home}/{default}"));
     let config = below("XDG_CONFIG_HOME", ".config");
+    let state =
+        if release >= Release(254) { below("XDG_STATE_HOME", ".local/state") } else { config.clone() };
+
     vec![
         ('u', user.map_or_else(|| id(uid.as_raw()), |user| user.name)),
         ('U', id(uid.as_raw())),
@@ -108,8 +111,8 @@ fn user_specifiers() -> Vec<(char, String)> {
         ('G', id(gid.as_raw())),
         ('t', set("XDG_RUNTIME_DIR").unwrap_or_else(|| format!("/run/user/{uid}"))),
         ('C', below("XDG_CACHE_HOME", ".cache")),
-        ('L', format!("{config}/log")),
-        ('S', config.clone()),
+        ('L', format!("{state}/log")),
+        ('S', state),
         ('E', config),
         ('h', home.clone()),
     ]

@@ -35,7 +35,7 @@ pub struct Args {
 /// Runs `woodward units import`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let mut graph = args.named.read()?;
-    graph.host = host::read(args.named.scope());
+    graph.host = host::read(args.named.scope(), graph.release);
     let manager = host::manager(args.named.scope(), &graph.host);
     let Some(imported) = import::import_from(&graph, &manager, args.id.as_deref()) else {
         let templates = import::templates(&graph);

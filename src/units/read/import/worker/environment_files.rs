@@ -43,7 +43,7 @@ impl ServiceImporter<'_> {
                 Ok(path) if path.contains(['*', '?', '[']) => {
                     self.skip_line(line, "wildcards are not supported; list each file");
                 }
-                Ok(path) if self.generated => files.entries.push(format!("-{path}")),
+                Ok(path) if self.generated => self.add_optional_file(line, &path, &mut files),
                 Ok(path) => self.add_environment_file(line, &path, &mut files),
                 Err(why) => self.skip_line(line, why),
             }
@@ -69,8 +69,6 @@ impl ServiceImporter<'_> {
     fn add_environment_file(&mut self, line: &Assignment, path: &str, files: &mut EnvironmentFiles) {
         self.report_writers(line);
 
-        let is_required = !line.value.starts_with('-');
-        let mut is_missing = false;
         match self.manager.read_file.map(|read| read(path)) {
             Some(Ok(bytes)) => {
                 let is_usable = self.compare_parsers(line, &bytes, files);
@@ -78,7 +76,7 @@ impl ServiceImporter<'_> {
                     return;
                 }
             }
-            Some(Err(error)) if error.kind() == ErrorKind::NotFound => is_missing = true,
+            Some(Err(error)) if error.kind() == ErrorKind::NotFound => {}
             Some(Err(error)) => {
                 let why = describe_io_error(&error);
                 self.ledger
@@ -87,15 +85,22 @@ impl ServiceImporter<'_> {
             None => {}
         }
 
-        files.entries.push(format!("-{path}"));
-        if is_required {
-            let text = format!(
-                "the tree starts the service even if {path} is missing; under systemd the start fails"
-            );
-            if is_missing { self.ledger.notes.push(text) } else { self.ledger.comments.push(text) }
-        }
+        self.add_optional_file(line, path, files);
         let text = "after you edit an environment file, run `woodward apply`; a restart does not read the file again";
         self.ledger.notes.push(text.to_owned());
+    }
+
+    /// Adds an entry with the prefix `-`. A required file that is missing would keep the whole tree from starting,
+    /// where systemd fails only one service.
+    fn add_optional_file(&mut self, line: &Assignment, path: &str, files: &mut EnvironmentFiles) {
+        files.entries.push(format!("-{path}"));
+
+        if !line.value.starts_with('-') {
+            self.ledger.notes.push(format!(
+                "{path} is now optional, so the service starts even if it is missing; to require it, remove the `-` in \
+                 `environment_file`, and the whole tree will not start without it"
+            ));
+        }
     }
 
     /// Adds the variables of a file. Returns false if the tree cannot use the file, because it would refuse it

@@ -17,10 +17,11 @@ use super::super::quoting::{self, Escapes};
 use super::super::specifiers::Percent;
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
-use super::command::{Variables, stop_process_group};
+use super::command::Variables;
 use super::ledger::{INVALID, KeyLedger, no_equivalent};
 use super::{Manager, accepted, relations};
 use crate::tree::syntax::write::{list, string, table};
+use crate::units::service::{KEEPS_DAEMON, stop_process_group};
 use crate::util::values::durations::show;
 use crate::util::values::quantities::signal_name;
 pub use process::rlimit;
@@ -44,6 +45,8 @@ pub struct ServiceImporter<'s> {
     pub ledger: KeyLedger<'s>,
     /// Whether `lines` has values from environment files.
     pub has_copied_values: bool,
+    /// Whether the service runs with SIGPIPE ignored only because that is systemd's default.
+    pub ignores_sigpipe: bool,
     manager: &'s Manager,
     /// The services that are imported together with this one.
     members: &'s [usize],
@@ -70,6 +73,7 @@ impl<'s> ServiceImporter<'s> {
             command: Vec::new(),
             ledger: KeyLedger::new(&graph.units[at].loaded),
             has_copied_values: false,
+            ignores_sigpipe: false,
             manager,
             members,
             restarted_by_others,
@@ -491,11 +495,7 @@ impl<'s> ServiceImporter<'s> {
             // The services of a tree start with the default action for every signal.
             let _ =
                 self.take_parsed("IgnoreSIGPIPE", |text| values::boolean(text).filter(|ignores| !ignores));
-            if service.kind != "oneshot" && self.take("IgnoreSIGPIPE").is_none() {
-                let text = "systemd ignores SIGPIPE, and a tree does not; if a program dies when its peer disconnects, \
-                            put `env --ignore-signal=PIPE` before its command";
-                self.ledger.notes.push(text.to_owned());
-            }
+            self.ignores_sigpipe = service.kind != "oneshot" && self.take("IgnoreSIGPIPE").is_none();
         }
 
         match time {
@@ -516,7 +516,7 @@ impl<'s> ServiceImporter<'s> {
     }
 
     fn import_kill_mode(&mut self, service: &Service) {
-        if self.remains_active(service) {
+        if self.remains_active(service) || self.unit().loaded.last("X-Woodward", KEEPS_DAEMON).is_some() {
             self.set("stop.kill", "\"process\"");
             if self.take("KillMode").is_none_or(|mode| !matches!(&*mode.value, "process" | "none")) {
                 let signal = self.take("KillSignal").and_then(|line| values::signal(&line.value));

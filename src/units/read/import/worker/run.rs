@@ -78,8 +78,16 @@ impl<'s> ServiceImporter<'s> {
             && !self.generated
             && let Some((name, _)) = fixed.iter().find(|(name, _)| PRESET_VARIABLES.contains(&&**name))
         {
-            self.ledger.comments
+            self.ledger.notes
                 .push(format!("in the tree, {name} from `Environment=` overrides the environment files; under systemd the files override it"));
+        }
+
+        let has_user = fixed.iter().any(|(name, _)| name == "USER")
+            || is_inherited(&"USER".to_owned())
+            || passed.iter().any(|name| name == "USER")
+            || from_files.under_systemd.contains_key("USER");
+        if self.gets_user_of_root() && !has_user {
+            fixed.push(("USER".to_owned(), "root".to_owned()));
         }
 
         if !files.is_empty() {
@@ -97,7 +105,7 @@ impl<'s> ServiceImporter<'s> {
             assigned.iter().chain(&passed).chain(from_files.under_systemd.keys()).any(|name| name == "PATH");
         let has_own_path = !self.generated
             && self.unit().loaded.last("Service", "ExecSearchPath").is_none()
-            && (sets_path || self.manager.default_environment().contains_key("PATH"));
+            && (sets_path || self.manager.default_environment(self.graph).0.contains_key("PATH"));
         // A command line can use the manager's variables. Their values are known unless something may change them.
         inherited.retain(|(name, _)| !more && !PRESET_VARIABLES.contains(&&**name));
 
@@ -110,6 +118,15 @@ impl<'s> ServiceImporter<'s> {
             forced: given.into_iter().collect(),
             unset,
         };
+    }
+
+    /// Returns whether systemd sets `USER=root`, as it does since 255 for a system service without a user.
+    fn gets_user_of_root(&self) -> bool {
+        let loaded = &self.unit().loaded;
+        let is_dynamic = values::boolean(&loaded.text("Service", "DynamicUser", "no")) == Some(true);
+        let has_user = is_dynamic || loaded.last("Service", "User").is_some();
+
+        self.graph.release.0 >= 255 && !self.generated && !self.manager.is_user && !has_user
     }
 
     /// Returns the value of `$PIDFILE`, which systemd sets for a service with `PIDFile=`.
