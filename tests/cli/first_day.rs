@@ -188,3 +188,20 @@ fn the_plan_of_a_large_tree_names_only_its_first_stops() {
     let summary = summary.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(summary.contains("(w99 5s, ") && summary.contains("w92 5s and 92 more)"), "{summary}");
 }
+
+#[test]
+fn the_log_of_a_detached_run_is_created_again_by_every_daemon() {
+    let bed = Bed::new();
+    assert!(run_detached(&bed, TREE).status.success());
+    let log = bed.find("woodward.log");
+
+    for command in [&["restart", "web"][..], &["upgrade"]] {
+        std::fs::remove_file(&log).expect("the log exists");
+        bed.client_ok(command);
+        bed.client_ok(&["restart", "web"]);
+        bed.wait("the new log", |_| {
+            std::fs::read_to_string(&log).is_ok_and(|text| text.contains("t/web ready"))
+        });
+    }
+    check(&bed, &["shutdown"], 0, &[]);
+}

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use super::detached_log::{detached_log, prepare_write};
 use super::init_log::InitLog;
 use super::sink_thread::JobHandler;
 use super::supervisord::Entry;
@@ -53,8 +54,7 @@ pub(in crate::record) struct Console {
     colour: bool,
     /// Whether standard output is a terminal.
     is_output_terminal: bool,
-    /// The log file of a detached woodward, if standard error points to it. No other program rotates that
-    /// file.
+    /// The log file of a detached woodward, if standard error points to it.
     log: Option<PathBuf>,
     raw: RawLines,
     /// The stream and the pipe of the raw line that was written last, if it has no newline yet.
@@ -67,19 +67,12 @@ pub(in crate::record) struct Console {
 
 /// The name of the file, next to the history, to which a detached woodward writes its standard error.
 pub const LOG: &str = "woodward.log";
-/// The size above which the log of a detached woodward is rotated.
-const MAX_LOG: u64 = 4 << 20;
 /// The output of a service that waits is written in pieces of about this size, so that an exiting daemon can
 /// tell a slow reader from a stalled one.
 const PIECE: usize = 8 << 10;
 
 /// The kinds of events that the console omits, because an adjacent event reports the same thing better.
 const HIDDEN_KINDS: [EventKind; 2] = [EventKind::Starting, EventKind::DraggedAlong];
-
-/// Returns the log file of a detached woodward, if standard error points to it.
-pub(in crate::record) fn detached_log() -> Option<PathBuf> {
-    std::fs::read_link("/proc/self/fd/2").ok().filter(|path| path.ends_with(LOG))
-}
 
 fn is_shown(line: &FactLine) -> bool {
     !line.is_report() && !HIDDEN_KINDS.into_iter().any(|kind| line.has_kind(kind))
@@ -108,17 +101,6 @@ impl Console {
         Console { init_log: Some(InitLog::default()), ..self }
     }
 
-    /// Rotates the log by copying and truncating it, because both the keeper and the daemon have it open. If
-    /// the copy fails, the log keeps growing.
-    fn rotate(&self) {
-        let Some(log) = &self.log else { return };
-        if std::fs::metadata(log).is_ok_and(|meta| meta.len() > MAX_LOG)
-            && std::fs::copy(log, log.with_extension("log.old")).is_ok()
-        {
-            let _ = nix::unistd::ftruncate(std::io::stderr(), 0);
-        }
-    }
-
     fn write(&self, out: StdStream, text: &[u8]) {
         // Other text begins on a line of its own.
         if !text.is_empty()
@@ -127,12 +109,12 @@ impl Console {
             self.write(open, b"\n");
         }
 
+        if let Some(log) = &self.log {
+            prepare_write(log);
+        }
         match out {
             StdStream::Output => write_all(&std::io::stdout(), text),
-            StdStream::Error => {
-                write_all(&std::io::stderr(), text);
-                self.rotate();
-            }
+            StdStream::Error => write_all(&std::io::stderr(), text),
         }
     }
 

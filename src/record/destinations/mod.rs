@@ -1,6 +1,7 @@
 //! Routes output and events to the journal, the console and files.
 
 pub mod console;
+pub(super) mod detached_log;
 pub(super) mod diagnostics;
 mod init_log;
 pub(super) mod journal;

@@ -55,7 +55,7 @@ impl Record {
     pub(crate) async fn stores(&self, paths: &[String], planned: Vec<&WorkerPlan>) -> Vec<Store> {
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.files_flushed()).await;
         let uid = nix::unistd::geteuid().as_raw();
-        let detached_log = crate::record::destinations::console::detached_log();
+        let detached_log = crate::record::destinations::detached_log::detached_log();
         let streams = self.0.streams.locked();
         let mut writers: HashMap<&Path, HashSet<&str>> = HashMap::new();
         let mut stores = Vec::new();
