@@ -14,7 +14,7 @@ use crate::control::offline::{self, LastKnown};
 use crate::control::resolve::listed;
 use crate::control::target::{self, Target};
 use crate::os::clock;
-use crate::record::analysis::condition::{Condition, Report, Status};
+use crate::record::analysis::condition::{Report, Status};
 use crate::record::format::parent;
 use crate::record::view::State;
 use crate::runtime::verdict::Proof;
@@ -160,11 +160,11 @@ impl Progress {
     }
 }
 
-/// Returns the trees that gave up since this host booted and are not among `running`.
+/// Returns the trees that gave up or lost their woodward since this host booted, and are not among `running`.
 fn failed_since_boot(target: &Target, state: Option<&Path>, running: &[String]) -> Vec<LastKnown> {
     let booted = clock::wall().saturating_sub(clock::lasting().0);
     let mut trees = offline::not_running(&target::host(), state, target.has_explicit_socket(), running);
-    trees.retain(|last| last.last_seen >= booted && last.report().condition() == Condition::Failed);
+    trees.retain(|last| last.last_seen >= booted && last.is_lost());
     trees
 }
 
@@ -174,7 +174,7 @@ pub(crate) fn gave_up_failure(paths: &[&str], target: &Target, state: Option<&Pa
         paths.is_empty() || paths.iter().any(|path| offline::locate(std::slice::from_ref(last), path).is_ok())
     };
     let trees = failed_since_boot(target, state, &[]);
-    let last = trees.iter().find(is_meant)?;
+    let last = trees.iter().filter(|last| last.end_event().is_some()).find(is_meant)?;
     let report = last.report();
     let root = report.iter().next()?;
     let tree = &root.row.path;
@@ -287,7 +287,7 @@ impl UpCheck {
         self.missing().all(|status| status.row.state == State::Stopped)
     }
 
-    /// Counts trees as missing that gave up and whose daemon has exited, although other daemons answer.
+    /// Counts trees as missing that gave up or whose woodward has died, although other daemons answer.
     pub(crate) fn add_failed_trees(&mut self, target: &Target, state: Option<&Path>) {
         let failed = offline::failed(&failed_since_boot(target, state, &self.trees));
         self.up.missing.extend(failed.roots().map(|root| root.row.path.clone()));

@@ -8,6 +8,8 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,6 +17,7 @@ import pytest
 
 import woodward
 from woodward import _places, client, service
+from woodward._program import find_program
 from woodward.testing import TreeFactory
 
 # Each line of input ends the block of one worker.
@@ -82,6 +85,37 @@ def test_a_service_can_lock_its_own_busy_file(tmp_path: Path) -> None:
 
     with pytest.raises(FileNotFoundError), service.busy(tmp_path / "missing/busy"):
         pass
+
+
+def test_a_tree_whose_woodward_has_died_is_not_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(*args: str) -> int:
+        return subprocess.run([find_program(), *args], cwd=directory, check=False).returncode
+
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        monkeypatch.delenv("WOODWARD_SOCKET", raising=False)
+        monkeypatch.setenv("WOODWARD_RUNTIME_DIRECTORY", str(directory / "run"))
+        monkeypatch.setenv("WOODWARD_STATE_DIRECTORY", str(directory / "state"))
+        monkeypatch.setattr(_places, "_SYSTEM", directory / "run")
+        try:
+            for tree in ("dome", "mount"):
+                (directory / f"{tree}.toml").write_text(f'id = "{tree}"\n[[child]]\nid = "a"\ncommand = "sleep 1000"')
+                assert run("run", "-d", f"{tree}.toml") == 0
+            assert woodward.Client().is_up()
+
+            os.kill(int((directory / "run/mount/keeper.pid").read_text()), signal.SIGKILL)
+            deadline = time.monotonic() + 60
+            while (directory / "run/mount.sock").exists():
+                assert time.monotonic() < deadline, "the daemon outlives its keeper"
+                time.sleep(0.05)
+            assert (woodward.Client().is_up(), run("is-up")) == (False, 1)
+
+            assert (run("sweep", "mount.toml"), run("forget", "mount")) == (0, 0)
+            assert (woodward.Client().is_up(), run("is-up")) == (True, 0)
+        finally:
+            for tree in ("dome", "mount"):
+                run("shutdown", tree)
+                run("sweep", f"{tree}.toml")
 
 
 def test_a_frozen_daemon_is_not_taken_to_be_up(woodward_tree: TreeFactory, monkeypatch: pytest.MonkeyPatch) -> None:

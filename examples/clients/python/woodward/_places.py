@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import socket
@@ -35,6 +36,31 @@ def sockets() -> list[str]:
         # Containers may share such a directory. The daemons of other containers are ignored.
         found += [str(path) for path in here if directory not in _shared() or not _is_of_another(str(path))]
     return found
+
+
+def has_dead_tree() -> bool:
+    """Returns whether the woodward of a tree has died since this host booted."""
+    return any(_has_died(log.parent) for directory in searched() for log in _state_logs(directory))
+
+
+def _state_logs(directory: Path) -> list[Path]:
+    """Returns the state logs of the trees in a runtime directory. A woodward removes its log when it exits."""
+    try:
+        return list(directory.glob("*/journal"))
+    except OSError:
+        return []
+
+
+def _has_died(run: Path) -> bool:
+    try:
+        if (run / "facts.boot").read_bytes().strip() != Path("/proc/sys/kernel/random/boot_id").read_bytes().strip():
+            return False
+        # A living keeper holds this lock.
+        with open(run / "keeper.pid", "rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return True
 
 
 def _usual() -> Iterator[Path]:

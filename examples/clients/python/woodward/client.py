@@ -587,7 +587,8 @@ class _Core:
 
         living, silent = await self._discover()
         answers = [await self._get(socket, "/v1/up") for socket, _ in living]
-        return not silent and all(answer["up"] for answer in answers)
+        is_one_daemon = (self._socket or _places.named()) is not None
+        return not silent and all(answer["up"] for answer in answers) and (is_one_daemon or not _places.has_dead_tree())
 
     async def why(self, path: str) -> Why:
         socket, full = await self._where(path)
