@@ -17,6 +17,8 @@ use trees::Random;
 use world::{Service, World};
 
 const TREES: u64 = 300;
+/// Few ordinary trees let a failure climb three levels, so these further trees escalate every failure.
+const FRAGILE_TREES: u64 = 60;
 const STEPS: usize = 10;
 
 /// What the test has recorded before a step.
@@ -61,17 +63,20 @@ impl Before {
 
 #[test]
 fn forecasts_and_figures_agree_with_what_happens() {
-    let forecasts: Vec<Forecast> = (0..TREES).flat_map(play).collect();
+    let forecasts: Vec<Forecast> = (0..TREES + FRAGILE_TREES).flat_map(play).collect();
 
     let count = |applies: fn(&Forecast) -> bool| forecasts.iter().filter(|it| applies(it)).count();
-    assert!(count(|it| it.gave_up.len() > 1) > 10, "too few escalations over several levels");
+    assert!(count(|it| it.gave_up.len() > 2) > 10, "too few escalations over three or more levels");
     assert!(count(|it| it.gave_up.is_empty() && it.services(Change::Stops).count() > 1) > 10);
 }
 
 /// Takes random steps in one tree, checks each, and returns their forecasts.
 fn play(seed: u64) -> Vec<Forecast> {
     let mut random = Random(seed);
-    let tree = trees::tree(&mut random);
+    let mut tree = trees::tree(&mut random);
+    if seed >= TREES {
+        trees::make_fragile(&mut tree.root);
+    }
     let mut world = World::boot(&tree, seed);
     let mut forecasts = Vec::new();
 

@@ -27,6 +27,18 @@ pub fn tree(random: &mut Random) -> Tree {
     Tree { id: "t".into(), root: supervisor(random, 1), shutdown: None, seed: 1 }
 }
 
+/// Makes every supervisor give up at the first failure, and pass it on.
+pub fn make_fragile(supervisor: &mut Supervisor) {
+    (supervisor.intensity, supervisor.exhausted) = (0, Exhausted::Escalate);
+
+    let Children::List(children) = &mut supervisor.children else { return };
+    for child in children {
+        if let Kind::Supervisor(inner) = &mut child.kind {
+            make_fragile(inner);
+        }
+    }
+}
+
 fn supervisor(random: &mut Random, level: usize) -> Supervisor {
     let order = random.pick(&[Order::Listed, Order::Dependencies]);
     let mut children: Vec<Child> = Vec::new();
