@@ -7,10 +7,10 @@ use std::sync::Arc;
 use woodward_keeper::image::Step;
 use woodward_keeper::wire::{self, Order, State};
 
-use super::{Client, LocalEvent};
+use super::{Client, LocalEvent, ProcessSet};
 use crate::os::cgroups::cgroup::Group;
 use crate::os::keeper::slots::{Slot, SlotState, Staging, StopCommand, Table, exit_status};
-use crate::os::process::program;
+use crate::os::process::{process_tree, program};
 use crate::os::stage::Outcome;
 use crate::os::{ExitStatus, ProcessEvent, Role, SpawnError};
 use crate::plan::KillMode;
@@ -60,12 +60,27 @@ impl Slot {
 /// Kills the probes, hooks and `exec` commands of a generation. They are not part of the application, and an
 /// operator's shell would ignore the stop signal and delay the stop.
 fn kill_helpers(table: &Table, path: &str, generation: u64) {
-    for &slot in table.helpers.values() {
-        let place = &table.slots[slot as usize];
-        if place.generation == generation && *place.path == *path && place.stage == SlotState::Running {
-            woodward_keeper::kill(place.pid, libc::SIGKILL, true);
-        }
+    for pid in running_helpers(table, path, generation) {
+        woodward_keeper::kill(pid, libc::SIGKILL, true);
     }
+}
+
+/// Returns the PIDs of the probes, hooks and `exec` commands of a generation. Each leads a session.
+fn running_helpers(table: &Table, path: &str, generation: u64) -> Vec<i32> {
+    let places = table.helpers.values().map(|&slot| &table.slots[slot as usize]);
+    let own = places.filter(|place| place.generation == generation && *place.path == *path);
+
+    own.filter(|place| place.stage == SlotState::Running).map(|place| place.pid).collect()
+}
+
+/// Returns whether the service itself has left any of these processes, as opposed to its `helpers`.
+fn has_own_process(left: &ProcessSet, helpers: &[i32]) -> bool {
+    let pids = match left {
+        ProcessSet::Group(group) => group.all_processes(),
+        ProcessSet::ProcessTree(tree) => tree.members(),
+    };
+
+    pids.into_iter().map(process_tree::session).any(|session| session != 0 && !helpers.contains(&session))
 }
 
 impl Client {
@@ -300,6 +315,7 @@ impl Client {
         if stop.is_some() {
             kill_helpers(&table, path, generation);
         }
+        let helpers = running_helpers(&table, path, generation);
         drop(table);
 
         if let Some(stop) = stop {
@@ -308,7 +324,10 @@ impl Client {
             left.signal(libc::SIGCONT);
             (stop.on_sent)();
         }
-        if let Some(description) = left.describe().filter(|_| kill) {
+        if kill
+            && has_own_process(&left, &helpers)
+            && let Some(description) = left.describe()
+        {
             let callback = self.leftovers.locked().clone();
             callback.inspect(|callback| callback(generation, description));
         }
