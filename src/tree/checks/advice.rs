@@ -154,7 +154,7 @@ pub fn worker(
     let ends_all = plan.kill_mode() != KillMode::Process;
     if let Some(instead) = background::instead(&plan.command).filter(|_| ends_all && plan.unit.is_none()) {
         let message = format!(
-            "{program} goes into the background, where it is killed as soon as the main process of {} exits",
+            "{program} goes into the background, where it is killed as soon as the main process of {} exits; without cgroups, it may instead keep running unsupervised",
             plan.path
         );
         report.warning(span, message).hint(format!("run it in the foreground: {instead}"));

@@ -88,9 +88,9 @@ function describeCause({ path, root, cause }) {
 
 /** @param {OpenProblem} problem */
 function renderProblem(problem) {
-  const { path, tree, root, severity, affected, silence, last_lines: lines = [] } = problem;
+  const { path, tree, root, severity, affected, silence, recovering, last_lines: lines = [] } = problem;
   const host = hostOf(tree);
-  const tone = silence ? "stopped" : severity === "critical" ? "failed" : "degraded";
+  const tone = silence || recovering ? "stopped" : severity === "critical" ? "failed" : "degraded";
   const names = affected.slice(0, FIRST_AFFECTED).flatMap((other, index) => [index > 0 && ", ", linkTo(other, other.startsWith(`${path}/`) ? other.slice(path.length + 1) : other)]);
   const more = affected.length > FIRST_AFFECTED && ` and ${affected.length - FIRST_AFFECTED} more`;
 
@@ -99,13 +99,14 @@ function renderProblem(problem) {
     el("div", {},
       el("p", {}, el("strong", {}, host && `${host}: `, linkTo(path, problem.summary)), " ",
         el("span", { class: "muted" }, el("time", { "data-since": problem.since, title: `Since ${dateTime(problem.since)}` }),
-          problem.failures > 1 && ` · ${plural(problem.failures, "failure")}`, problem.recovering && " · recovering")),
-      el("p", {}, describeCause(problem)),
-      lines.length > 0 && outputLines(lines.map((text) => ({ text }))),
-      escalationSteps(problem),
+          problem.failures > 1 && ` · ${plural(problem.failures, "failure")}`, recovering && " · recovering")),
+      // The cause and the consequences of a problem that is recovering no longer apply.
+      !recovering && el("p", {}, describeCause(problem)),
+      !recovering && lines.length > 0 && outputLines(lines.map((text) => ({ text }))),
+      !recovering && escalationSteps(problem),
       el("p", { class: "details" },
-        el("span", {}, host ? `Next, on ${host}: ` : "Next: ", el("code", {}, problem.next_step)),
-        affected.length > 0 && el("span", {}, "Also down: ", names, more), runbookLink(problem.runbook ?? undefined),
+        !recovering && el("span", {}, host ? `Next, on ${host}: ` : "Next: ", el("code", {}, problem.next_step)),
+        !recovering && affected.length > 0 && el("span", {}, "Also down: ", names, more), runbookLink(problem.runbook ?? undefined),
         silence && el("span", {}, describeSilence(silence)))),
     el("span", { class: "actions" }, isLeftDown(problem) && repairButton(path),
       silence ? endButton({ ...silence, tree }) : silenceButton(problem, "Silence …", { class: "small" })));
