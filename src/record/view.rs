@@ -125,6 +125,9 @@ struct Checks {
     /// The number of checks missed since the last successful one. Older daemons do not report it.
     #[serde(default)]
     failing: u32,
+    /// How many of those checks a dependency excuses. They count toward no restart and no problem.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    excused: u32,
     /// The number of checks that woodward could not run since the last one that it could.
     #[serde(default, skip_serializing_if = "is_zero")]
     not_run: u32,
@@ -223,9 +226,15 @@ impl HealthRecord {
         self.lock().health.clone()
     }
 
-    /// Returns the number of checks missed since the last successful one.
+    /// Returns the number of checks missed since the last successful one, without those that are excused.
     pub(crate) fn failing(&self) -> u32 {
-        self.lock().failing
+        let checks = self.lock();
+        checks.failing.saturating_sub(checks.excused)
+    }
+
+    /// Returns the number of checks missed since the last successful one that a dependency excuses.
+    pub(crate) fn excused(&self) -> u32 {
+        self.lock().excused
     }
 
     /// Returns the number of checks that woodward could not run since the last one that it could.
@@ -264,11 +273,34 @@ impl HealthRecord {
         self.lock().worked_for = uptime;
     }
 
-    /// Forgets the checks that have not succeeded, because a dependency is to blame.
+    /// Forgets the latest checks that have not succeeded, because the service is not expected to work.
     pub(crate) fn forget_misses(&self) {
         let mut checks = self.lock();
         checks.failing = 0;
+        checks.excused = 0;
         checks.not_run = 0;
+    }
+
+    /// Like [`HealthRecord::forget_misses`], for the excused checks alone.
+    pub(crate) fn forget_excused(&self) {
+        let mut checks = self.lock();
+        checks.failing = checks.failing.saturating_sub(checks.excused);
+        checks.excused = 0;
+    }
+
+    /// Counts a failed check that a dependency excuses.
+    pub(crate) fn count_excused(&self) {
+        let mut checks = self.lock();
+        checks.not_run = 0;
+        checks.health.asked = checks.health.asked.saturating_add(1);
+        checks.failing = checks.failing.saturating_add(1);
+        checks.excused = checks.excused.saturating_add(1);
+    }
+
+    /// Excuses all checks that have failed since the last successful one.
+    pub(crate) fn excuse_misses(&self) {
+        let mut checks = self.lock();
+        checks.excused = checks.failing;
     }
 
     /// Counts a check that woodward could not run.
@@ -285,6 +317,7 @@ impl HealthRecord {
         checks.health.asked = checks.health.asked.saturating_add(1);
         checks.health.good = checks.health.good.saturating_add(succeeded.into());
         checks.failing = if succeeded { 0 } else { checks.failing.saturating_add(1) };
+        checks.excused = checks.excused.min(checks.failing);
     }
 
     fn lock(&self) -> MutexGuard<'_, Checks> {

@@ -1,5 +1,5 @@
 //! Finds the work that a command would interrupt, and collects the work that it has interrupted. *Work* is the
-//! busy period of a service, or the run of a scheduled job.
+//! busy period of a service, the run of a scheduled job, or a stop whose time has run out.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -72,6 +72,7 @@ impl CutWork {
 pub(crate) fn is_about_cut_work(event: &FactLine) -> bool {
     match event.event_kind() {
         EventKind::WorkCut | EventKind::BusyExpired => true,
+        EventKind::Killed => event.marks().cut_off,
         EventKind::JobFailed => matches!(event.event(), Event::JobFailed { cut: true, .. }),
         _ => false,
     }

@@ -275,3 +275,41 @@ fn a_probe_is_marked_until_it_has_found_its_service_busy() {
     assert!(is_marked(&bed));
     bed.stop();
 }
+
+/// Starts a tree with a dome that has these keys, and that restarts with the service `power`.
+fn dome(keys: &str) -> Bed {
+    Bed::up(&format!(
+        "id = 't'\nstrategy = 'rest_for_one'\n[[child]]\nid = 'power'\ncommand = 'sleep 1000'\n\
+         [[child]]\nid = 'dome'\n{keys}\n"
+    ))
+}
+
+#[test]
+fn a_stop_says_that_its_wait_has_run_out() {
+    let bed = dome("command = 'sleep 1000'\nstop = { command = 'true', wait = '200ms' }\nshutdown = '1m'");
+
+    for command in [["restart", "dome"], ["restart", "power"], ["stop", "dome"]] {
+        let output = bed.client_ok(&command);
+        assert!(output.contains("`stop.wait` of 200ms ran out"), "{command:?}: {output}");
+    }
+    assert!(bed.client_ok(&["why", "dome"]).contains("`stop.wait`"));
+    assert!(bed.row("t")["problems"].is_null());
+
+    bed.client_ok(&["start", "dome"]);
+    assert_eq!(cut(&bed.client_ok(&["shutdown", "--json"])), json!(["t/dome"]));
+}
+
+#[test]
+fn a_stop_lists_a_service_that_it_has_killed_unless_that_is_how_it_stops() {
+    let deaf = "command = ['sh', '-c', 'trap \"\" TERM; echo ready; exec sleep 1000']\nready.log = 'ready'";
+
+    for (keys, expected) in [
+        (format!("{deaf}\nshutdown = '200ms'"), json!(["t/dome"])),
+        (format!("{deaf}\nshutdown = 'brutal_kill'"), json!([])),
+        ("command = 'sleep 1000'\nstop = { command = 'true', wait = '0s' }".to_owned(), json!([])),
+    ] {
+        let bed = dome(&keys);
+        assert_eq!(cut(&bed.client_ok(&["restart", "power", "--json"])), expected, "{keys}");
+        bed.stop();
+    }
+}

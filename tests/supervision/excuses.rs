@@ -469,3 +469,41 @@ fn the_runs_that_a_job_misses_during_one_stop_are_one_incident() {
     assert_eq!(all.iter().filter(|it| it["kind"] == "operator").count(), 1, "{found}");
     bed.stop();
 }
+
+#[test]
+fn a_restart_for_a_failed_check_is_not_blamed_on_a_dependency_that_is_back() {
+    let lamp = "[[child]]\nid = 'lamp'\ncommand = 'sleep 1000'\n";
+    let server = checked("server", "restart", "after = ['lamp']\nbefore_start = 'rm -f ${dir}/server.hangs'");
+    let bed = Bed::up(&format!("id = 't'\norder = 'dependencies'\n{lamp}{server}"));
+    let pid = bed.pid("t/server");
+
+    bed.client_ok(&["restart", "lamp"]);
+    bed.write("server.hangs", "");
+    bed.wait("the restart", |bed| {
+        bed.row("t/server")["pid"].as_i64().is_some_and(|now| now != i64::from(pid))
+    });
+    bed.wait_until_up();
+
+    assert!(bed.client_ok(&["events", "--json"]).contains("dependency_down"));
+    assert_eq!(bed.row("t/server")["cause"]["kind"], "unhealthy");
+    let why = bed.client_ok(&["why", "server"]);
+    assert!(why.starts_with("t/server was restarted because it failed its health check"), "{why}");
+    assert!(!why.contains("lamp"), "{why}");
+    bed.stop();
+}
+
+#[test]
+fn a_probe_is_not_taken_for_a_background_process_of_its_service() {
+    let bed = Bed::started(
+        "id = 't'\n[[child]]\nid = 'a'\nlimit.intensity = 0\n\
+         command = ['sh', '-c', 'until [ -e ${dir}/exit ]; do sleep 0.1; done']\n\
+         ready = { exec = ['sh', '-c', 'touch ${dir}/probing; exec sleep 1000'], within = '1h' }\n",
+    );
+    bed.wait("the probe", |bed| bed.path().join("probing").exists());
+    assert_eq!(bed.state("t/a"), "starting");
+
+    bed.write("exit", "");
+    bed.wait("the failed start", |bed| bed.state("t/a") == "parked");
+    assert_eq!(bed.row("t/a")["cause"]["last"]["kind"], "exited_before_ready");
+    bed.stop();
+}

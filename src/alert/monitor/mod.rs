@@ -21,6 +21,7 @@ mod message;
 #[cfg(test)]
 mod outage_tests;
 mod related;
+mod siblings;
 mod silences;
 mod state;
 mod store;

@@ -106,6 +106,9 @@ pub(super) struct Problem {
     /// The paths that it has kept down earlier. A service that waits for it is up for a moment at each try.
     #[serde(skip)]
     pub affected_before: BTreeSet<String>,
+    /// The services that were stopped for its failure, if only they keep the problem active.
+    #[serde(skip)]
+    left_down: Option<Box<RowFault>>,
     /// Earlier releases cannot read a stored problem without this time.
     last_active: u64,
     last_critical: u64,
@@ -152,6 +155,7 @@ impl Problem {
             opened: now,
             failures: 0,
             affected_before: BTreeSet::new(),
+            left_down: None,
             last_active: now,
             last_critical: now,
             calm_since: None,
@@ -178,6 +182,11 @@ impl Problem {
 
     /// Returns the headline, which does not claim a fault that is gone.
     pub(super) fn summary(&self) -> String {
+        if let Some(siblings) = &self.left_down {
+            let failed = siblings.stopped_for.as_ref().unwrap_or(&self.fault.culprit);
+            return format!("{} is still down after the failure of {failed}", siblings.path);
+        }
+
         match self.phase {
             Phase::Recovering if self.fault.path.is_empty() => {
                 format!("Recovering from: {}", self.fault.summary())
@@ -207,6 +216,11 @@ impl Problem {
         if self.phase == Phase::Recovering && self.fault.kind == ProblemKind::FailedRelease {
             entry.next_step = "woodward revisions".to_owned();
         }
+        if let Some(siblings) = &self.left_down {
+            entry.cause = format!("{} is not back. {}", siblings.path, siblings.cause);
+            entry.affected = std::iter::once(&siblings.path).chain(&siblings.affected).cloned().collect();
+            entry.next_step.clone_from(&siblings.next_step);
+        }
 
         OpenProblem {
             kind: self.label.current_kind().clone(),
@@ -230,6 +244,7 @@ impl Problem {
         self.is_flapping |= self.was_calm;
         self.is_repaired &= self.phase != Phase::Recovering;
         self.phase = Phase::Active;
+        self.left_down = None;
         self.last_active = now;
         self.calm_since = None;
 
@@ -287,9 +302,23 @@ impl Problem {
         }
     }
 
+    /// Continues without a fault of its own, while services that were stopped for the failure are held back.
+    fn await_siblings(&mut self, now: u64, siblings: &RowFault) {
+        self.phase = Phase::Active;
+        self.left_down = Some(Box::new(siblings.clone()));
+        self.last_active = now;
+        self.calm_since = None;
+
+        if siblings.is_failure {
+            self.label.severity = Severity::Critical;
+            self.last_critical = now;
+        }
+    }
+
     /// Continues without a fault of its own. `is_covered` is set if another problem accounts for its fault,
     /// and `is_in_doubt` if the service has yet to show that it works.
     fn miss(&mut self, now: u64, condition: Option<Condition>, is_covered: bool, is_in_doubt: bool) {
+        self.left_down = None;
         if condition == Some(Condition::Unknown) {
             self.calm_since = None;
             return;
@@ -513,10 +542,12 @@ impl Tracker {
         }
     }
 
-    /// Returns the faults of a survey by key, together with those that events have reported.
+    /// Returns the faults of a survey by key, together with those that events have reported. It leaves out the
+    /// stopped siblings, which usually have no problem of their own.
     fn merge_reported(&mut self, now: u64, survey: &Survey) -> BTreeMap<String, Finding> {
+        let own = survey.faults.iter().filter(|fault| fault.stopped_for.is_none());
         let mut faults: BTreeMap<String, Finding> =
-            survey.faults.iter().map(|fault| (fault.key(), fault.clone())).collect_map();
+            own.map(|fault| (fault.key(), fault.clone())).collect_map();
 
         for (key, signs) in &mut self.signs {
             if survey.conditions.get(key).is_some_and(|condition| condition.stays_down()) {
@@ -572,7 +603,8 @@ impl Tracker {
     /// Opens, updates and resolves problems. With `is_last`, the daemon is exiting and cannot wait to see
     /// what lasts.
     pub(super) fn observe(&mut self, now: u64, survey: &Survey, is_last: bool) {
-        let faults = self.merge_reported(now, survey);
+        let mut faults = self.merge_reported(now, survey);
+        let awaited = self.assign_siblings(survey, &mut faults);
         let explained = self.explained_supervisors(&faults);
         let affected: HashSet<&String> = faults.values().flat_map(|fault| &fault.affected).collect();
         self.unconfirmed.clear();
@@ -611,7 +643,16 @@ impl Tracker {
                     || problem.label.kind == ProblemKind::CrashLoop;
                 let is_in_doubt = survey.unproven.contains(&problem.fault.culprit)
                     || is_looping && now < signs.outlived_at();
-                problem.miss(now, survey.condition_after(&problem.fault), is_covered, is_in_doubt);
+                let condition = survey.condition_after(&problem.fault);
+
+                match awaited.get(key).filter(|_| !is_covered) {
+                    Some(siblings) if siblings.certainty == Certainty::Tentative => {
+                        problem.calm_since = None;
+                        problem.miss(now, condition, false, true);
+                    }
+                    Some(siblings) => problem.await_siblings(now, siblings),
+                    None => problem.miss(now, condition, is_covered, is_in_doubt),
+                }
             }
         }
 

@@ -115,7 +115,7 @@ impl FactLine {
         let event = self.event();
         let cause = stated_cause(&event).or_else(|| compat::cause(&event, self));
         match event {
-            Event::DependencyDown { .. } if self.marks().own_failure => None,
+            Event::DependencyDown { .. } if self.keeps_own_cause() => None,
             _ if cause.is_some() => Some(CauseAndIntent { cause, wanted: None }),
             // A requested exit keeps the cause of its request, and ends that of an earlier incident.
             Event::Ended { .. } if self.incident != previous => Some(CauseAndIntent::default()),

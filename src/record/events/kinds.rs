@@ -483,7 +483,7 @@ kinds! {
         "The keeper process cannot guarantee to kill failover groups when this node loses contact with the cluster, so none run on this node. The message gives the reason.";
     WorkCut "work_cut" Warning
         "A stop has interrupted work"
-        "The service was busy, or a run of the job had not finished, when woodward had to stop it. The events before this one show why it was stopped.";
+        "The service was busy, or a run of the job had not finished, when woodward had to stop it, or the service did not exit within its `stop.wait`. The events before this one show why it was stopped.";
     WorkerFailed "worker_failed" Error
         "Internal error in woodward"
         "A part of the daemon failed and was restarted. Services are not affected. Please report this bug and include this record.";

@@ -290,6 +290,12 @@ impl FactLine {
         matches!(self.meaning(), Meaning::Failure(_) | Meaning::NormalExit)
     }
 
+    /// Returns whether the event takes a failure off the restart count without naming a dependency as its cause.
+    pub(crate) fn keeps_own_cause(&self) -> bool {
+        let marks = self.marks();
+        marks.own_failure || marks.keeps_cause
+    }
+
     /// Returns the data of an `ended` event.
     pub(crate) fn exit(&self) -> Option<End<'_>> {
         if let Event::Ended { end } = self.event() { Some(end) } else { None }

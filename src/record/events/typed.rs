@@ -140,6 +140,10 @@ parts! {
         up_ms: Option<u64>,
         /// Whether a failure is the service's own, although a dependency keeps it off the restart count.
         own_failure: bool,
+        /// Whether a dependency excuses a failure, but is not known to be its cause.
+        keeps_cause: bool,
+        /// Whether a kill cuts off a service that was meant to get time to stop.
+        cut_off: bool,
         /// Whether a child that was added at run time leaves the tree with this end of its run.
         removed: bool,
         /// Whether woodward exits although that data is not written.

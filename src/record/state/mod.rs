@@ -50,6 +50,11 @@ pub(crate) struct ChildState {
     pub proof: Option<Proof>,
     /// Whether the dependency that it waits for does not explain its exit. Only its own daemon knows this.
     pub has_failed_by_itself: bool,
+    /// The last change of a child whose `cause` is the dependency that it waits for. Only its own daemon knows
+    /// this.
+    pub earlier_cause: Option<Box<Cause>>,
+    /// Set from its stop for the failure of another service until it is back. Only its own daemon knows this.
+    pub stopped_for: Option<Box<StoppedFor>>,
     /// Set for a scheduled job that is idle or running.
     pub job: Option<Box<JobState>>,
     /// The planned operation that waits until the service is no longer busy.
@@ -68,6 +73,15 @@ pub(crate) struct ChildState {
     /// Whether an apply has started the service, and no earlier process has run steadily since. Only its own
     /// daemon knows this.
     pub is_on_trial: bool,
+}
+
+/// A stop by woodward because another service has failed without an excuse.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct StoppedFor {
+    /// The path of that service.
+    pub failed: String,
+    /// The time of the stop, on the monotonic clock.
+    pub since: Time,
 }
 
 /// What a child is supposed to do. A stop or a hold of a supervisor above it shows in its [`RootCause`].
@@ -171,6 +185,8 @@ impl ChildState {
             failing_since: None,
             proof: None,
             has_failed_by_itself: false,
+            earlier_cause: None,
+            stopped_for: None,
             job: None,
             delayed: None,
             is_busy: false,
@@ -222,6 +238,17 @@ impl ChildState {
     /// Returns whether the child is a supervisor that gave up and has not been started since.
     pub(crate) fn has_given_up(&self) -> bool {
         matches!(self.cause(), Some(Cause::GaveUp { .. }))
+    }
+
+    /// Returns the dependency without which a service that has failed by itself is not started again. A service
+    /// that is tried once a minute needs none.
+    pub(crate) fn dependency_to_start(&self) -> Option<&str> {
+        match self.cause() {
+            Some(Cause::WaitingFor { path }) if self.has_failed_by_itself && self.next.is_none() => {
+                Some(path)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the subcommand that brings the child back when it is down. The `start` of a supervisor that gave

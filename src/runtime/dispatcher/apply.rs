@@ -16,11 +16,9 @@ use super::super::apply::{
 };
 use super::super::changes::machine::Revision;
 use super::{Dispatcher, ReplyChannel, ShutdownState, started_files};
-use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::{self, Change, Effect};
 use crate::plan::{Plan, WorkerPlan, instantiate, outline};
-use crate::record::events::fact::FactLine;
 use crate::record::format::is_within;
 use crate::runtime::hosts::groups::Happening;
 use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
@@ -283,8 +281,7 @@ impl Dispatcher {
             if let Err(error) = applied.keep() {
                 let text =
                     format!("cannot record that it still runs with its previous configuration: {error}");
-                let fact = FactLine::note(clock::wall(), 0, &path, generation.0, "not_kept", text);
-                self.record.fact(fact);
+                self.report_unsaved(&path, generation, text);
             }
             self.configuration.applied.store(Arc::new(applied));
         }

@@ -36,6 +36,7 @@ fn previous_run(annotation: Option<&Annotation>) -> PreviousRun {
     match annotation.cause.as_deref() {
         // A failure that a dependency explains is not among the failed runs.
         _ if annotation.failed_runs.is_some() => PreviousRun::Failed,
+        _ if annotation.is_excused => PreviousRun::Excused,
         Some(Cause::DependencyDown { .. }) => PreviousRun::Excused,
         _ => PreviousRun::Fine,
     }

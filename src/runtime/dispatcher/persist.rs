@@ -9,10 +9,11 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use woodward_engine::{Effect, Gen, Output, PathId};
+use woodward_engine::{Effect, Gen, Output, PathId, Time};
 
 use super::{Dispatcher, LiveGeneration};
 use crate::os::channels::notify::NotifyServer;
+use crate::os::clock;
 use crate::runtime::durable::Durable;
 use crate::runtime::probes::busy::{SavedOperations, SavedWait};
 use crate::runtime::recovery::generations::GenerationBound;
@@ -20,6 +21,8 @@ use crate::runtime::recovery::state_log::{
     LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog, StopSent,
 };
 use crate::util::task::spawn;
+
+const SAVED_AGAIN: &str = "saving the run state works again";
 
 /// The files that the next daemon continues from, and the changes that are not in them yet.
 pub(super) struct Persistence {
@@ -36,6 +39,8 @@ pub(super) struct Persistence {
     pub(super) unsaved_notifications: BTreeSet<Gen>,
     /// The generations that have passed a step in this turn, each with what it was sent to make it stop.
     pub(super) passed_steps: Vec<(Gen, Option<StopSent>)>,
+    /// When to try the run state again after a file other than the state log could not be written.
+    retry_at: Option<Time>,
 }
 
 impl Persistence {
@@ -49,6 +54,7 @@ impl Persistence {
             restored_notifications: BTreeMap::new(),
             unsaved_notifications: BTreeSet::new(),
             passed_steps: Vec::new(),
+            retry_at: None,
         }
     }
 }
@@ -222,6 +228,34 @@ impl Dispatcher {
         } else if self.persistence.state_log.needs_rewrite() {
             self.save_everything();
         }
+        self.retry_other_files();
+    }
+
+    /// Reports that a file of the run state other than the state log could not be written. The problem ends
+    /// when a retry succeeds.
+    pub(super) fn report_unsaved(&mut self, path: &str, generation: Gen, text: String) {
+        self.record.note(path, generation.0, "not_kept", text);
+        if self.persistence.retry_at.is_none() {
+            self.plan_retry_of_other_files();
+        }
+    }
+
+    fn retry_other_files(&mut self) {
+        if self.persistence.retry_at.take_if(|at| *at <= clock::now()).is_none() {
+            return;
+        }
+
+        // Both failures are one problem, so the state log must work too.
+        if !self.persistence.state_log.has_failed() && self.configuration.applied.load().keep().is_ok() {
+            self.record.note("", 0, "kept_again", SAVED_AGAIN.to_owned());
+        } else {
+            self.plan_retry_of_other_files();
+        }
+    }
+
+    fn plan_retry_of_other_files(&mut self) {
+        self.persistence.retry_at = Some(clock::now() + RETRY_DELAY);
+        self.schedule_retry();
     }
 
     /// Records the stop signals of this turn, and releases the hooks that the state log now shows to be over.
@@ -280,9 +314,12 @@ impl Dispatcher {
             Ok(false) => {}
             Ok(true) => {
                 // The disk may have been full, so the applied configuration is saved again too.
-                let _ = self.configuration.applied.load().keep();
-                let text = "saving the run state works again".to_owned();
-                self.record.note("", 0, "kept_again", text);
+                if self.configuration.applied.load().keep().is_ok() {
+                    self.persistence.retry_at = None;
+                    self.record.note("", 0, "kept_again", SAVED_AGAIN.to_owned());
+                } else {
+                    self.plan_retry_of_other_files();
+                }
             }
             Err(error) => self.report_write_error(Err(error)),
         }

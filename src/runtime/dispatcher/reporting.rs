@@ -2,6 +2,7 @@
 //! view.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use woodward_engine::spec::Restart;
 use woodward_engine::view::{Row, State};
@@ -15,7 +16,7 @@ use crate::record::Stream;
 use crate::record::events::fact::{Extras, FactContext, FactLine};
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{CauseAndIntent, Marks};
-use crate::record::format::is_within;
+use crate::record::format::{is_within, span};
 use crate::record::state::Cause;
 use crate::runtime::plans::running_plan::RunningPlan;
 use crate::runtime::status::annotations::Circumstances;
@@ -49,6 +50,15 @@ fn leftovers_event(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
     }
     let text = format!("killed its remaining processes: {who}");
     FactLine::note(at, incident, path, generation, "leftovers_killed", text)
+}
+
+/// Returns the event that precedes the `exit` of a service whose `stop.wait` has run out.
+fn cut_off_event(exit: &FactLine, wait: Duration) -> FactLine {
+    let text = format!(
+        "its stop was cut short: it had not exited when its `stop.wait` of {} ran out, so it got the stop signal",
+        span(wait)
+    );
+    FactLine::note(exit.at, exit.incident, &exit.path, exit.generation, EventKind::WorkCut.name(), text)
 }
 
 /// Returns whether the event reports a failed start or an exit other than an orderly stop.
@@ -116,14 +126,16 @@ impl Dispatcher {
         let dependency = self.engine.path(blame.dependency);
         let missing = self.engine.row(blame.dependency).filter(|row| row.state != State::Up);
         let is_unhealthy = missing.is_none() && self.engine.failing_since(blame.dependency).is_some();
-        let own_failure = self.annotations.blame(blame, &self.engine, clock::now());
         let marks = Marks {
             down_dependency: is_unhealthy.then_some(dependency.as_str()),
-            own_failure,
-            ..Marks::default()
+            ..self.annotations.blame(blame, &self.engine, clock::now())
         };
-        self.record
-            .fact(FactLine::of_blame(clock::wall(), blame.incident, &path, &dependency).with_part(marks));
+
+        let mut line = FactLine::of_blame(clock::wall(), blame.incident, &path, &dependency).with_part(marks);
+        if line.keeps_own_cause() {
+            "the failure is not counted, because a dependency is or has been down".clone_into(&mut line.text);
+        }
+        self.record.fact(line);
     }
 
     /// Notes the start of a run. Nothing is known about the earlier checks of a run that was adopted.
@@ -232,6 +244,15 @@ impl Dispatcher {
             line.text = hide(secrets, &line.text);
         }
 
+        // A start that has timed out is killed too, but has no work to lose.
+        let had_work = live.is_some_and(|live| live.run.is_some() || live.worker.is_asked_to_stop());
+        if fact.what == What::Killed && had_work && !extras.is_brutal_kill {
+            line.add_part(Marks { cut_off: true, ..Marks::default() });
+        }
+        if let Some(wait) = details.and_then(|it| it.expired_stop_wait).filter(|_| line.ends_run()) {
+            self.record.fact(cut_off_event(&line, wait));
+        }
+
         let has_failed = live.is_some_and(|live| is_failed_exit(live, fact.what));
         if let Some(stream) = stream.filter(|_| has_failed) {
             if let Some(entry) = entry.filter(|it| it.plan.path.is_empty() || !it.arguments.is_empty()) {
@@ -266,6 +287,9 @@ impl Dispatcher {
         let run = live.and_then(|live| live.run);
         let circumstances = Circumstances { extras: &extras, engine, now: *now, budget, detail, run };
         self.annotations.update(&line.path, fact, &circumstances);
+        if line.is_planned_exit() {
+            self.annotations.excuse_exit(&line.path);
+        }
         self.dynamic.observe(&line, fact, &self.annotations, *now);
 
         if let What::TreeEnded { .. } = fact.what
@@ -335,6 +359,9 @@ impl Dispatcher {
     pub(super) fn publish(&mut self) {
         self.context.supervisord.follow_plans();
         let applied = self.follow_applied();
+        for path in self.annotations.take_stale() {
+            self.publisher.touch(self.engine.find(&path));
+        }
 
         let Dispatcher {
             engine,

@@ -127,7 +127,7 @@ impl Dispatcher {
 
             if let Err(error) = applied.keep() {
                 let text = format!("cannot record which files it was started from: {error}");
-                self.record.note(&first, 0, "not_kept", text);
+                self.report_unsaved(&first, woodward_engine::Gen(0), text);
             }
             self.configuration.applied.store(Arc::new(applied));
         }

@@ -62,6 +62,8 @@ pub(super) struct Details {
     pub(super) forwarded_signal: Option<(i32, Time)>,
     /// A description of the processes that were killed after its main process exited.
     pub(super) leftovers: Option<String>,
+    /// Its `stop.wait`, if that has run out.
+    pub(super) expired_stop_wait: Option<Duration>,
     pub(super) evidence: super::evidence::Evidence,
     /// The task that watches the device of an external child.
     pub(super) device_watch: Option<OwnedTask>,
@@ -95,7 +97,7 @@ impl Dispatcher {
         if let Err(error) = self.persistence.generation_bound.reserve(generation) {
             let text = format!("cannot save the generation number that identifies this run: {error}");
             let path = self.engine.path(path);
-            self.record.note(&path, generation.0, "not_kept", text);
+            self.report_unsaved(&path, generation, text);
         }
         self.note_if_outdated(generation, path, key);
         let Some(child) = self.shared_child(path, key) else {
@@ -183,6 +185,7 @@ impl Dispatcher {
                 self.feed_engine(Event::Ready { generation });
             }
             WorkerEvent::StopSignalDue => self.deliver_due_stop_signal(generation),
+            WorkerEvent::StopWaitExpired(wait) => live.details_mut().expired_stop_wait = Some(wait),
             WorkerEvent::StopInputTyped => {
                 self.persistence.passed_steps.push((generation, Some(StopSent::Input)))
             }

@@ -13,11 +13,13 @@ use woodward_engine::{
 };
 
 use super::outage::{FailedRuns, Outage, Run, RunEnd, Work};
+use super::siblings::StoppedSiblings;
 use crate::plan::ChildPath;
 use crate::record::analysis::condition::PROBLEM_AFTER;
 use crate::record::events::fact::Extras;
+use crate::record::events::typed::Marks;
 use crate::record::format::parent;
-use crate::record::state::{Cause, STEADY_AFTER, compat};
+use crate::record::state::{Cause, STEADY_AFTER, StoppedFor, compat};
 use crate::runtime::Who;
 use crate::runtime::plans::table::RestartBudget;
 use crate::runtime::recovery::state_log::SavedAnnotation;
@@ -36,6 +38,9 @@ pub(in crate::runtime) struct Annotations {
     by_path: FastMap<Box<str>, Annotation>,
     /// The paths whose annotation has changed since it was written to the state log.
     changed: Vec<Box<str>>,
+    siblings: StoppedSiblings,
+    /// The paths whose rows are out of date because of a fact about another path.
+    stale: Vec<Box<str>>,
 }
 
 #[derive(Default)]
@@ -54,6 +59,10 @@ pub(in crate::runtime) struct Annotation {
     pub(in crate::runtime) has_failed_by_itself: bool,
     /// The time of the last such exit. The tries that follow it in the same outage continue that failure.
     failed_by_itself_at: Option<Time>,
+    /// Whether its last failure is charged to a dependency or to a planned stop, whatever its cause says.
+    pub(in crate::runtime) is_excused: bool,
+    /// When it last exited, and when it was ready again. They are equal until then.
+    absence: (Time, Time),
     /// Whether the main process exited successfully and its background processes were killed.
     daemonized: bool,
     /// The operator who stopped the child.
@@ -126,6 +135,8 @@ impl Annotations {
     pub(in crate::runtime) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
         self.follow_runs(path, fact, known);
         self.follow_outage(path, fact, known);
+        self.follow_absence(path, fact.what, known.now);
+        self.follow_siblings(path, fact, known);
 
         let is_stuck = || self.cause(path) == Some(&Cause::Unkillable);
         match fact.what {
@@ -181,21 +192,29 @@ impl Annotations {
     /// Makes a dependency the cause of the child's failure, so that the child has no outage of its own.
     ///
     /// The engine counts no failure while a dependency is down. But a dependency does not explain the exit of a
-    /// service that has worked without it. Returns whether the failure is therefore the service's own.
-    pub(in crate::runtime) fn blame(&mut self, blame: &Blame, engine: &Engine, now: Time) -> bool {
+    /// service that has worked without it, and never replaces a failed check as the cause. Returns the marks
+    /// that record this in the event.
+    pub(in crate::runtime) fn blame(&mut self, blame: &Blame, engine: &Engine, now: Time) -> Marks<'static> {
         let path = engine.path(blame.path);
         let dependency = engine.path(blame.dependency);
         let missing_for =
             engine.down_since(blame.dependency).map(|since| now.since(since)).unwrap_or_default();
+        let (went_down, came_back) = self.get(&dependency).map(|it| it.absence).unwrap_or_default();
 
         let annotation = self.get_or_insert(&path);
-        let worked_alone =
-            annotation.failed_runs.as_ref().map_or(Duration::ZERO, |runs| runs.last).min(missing_for);
+        let worked = annotation.failed_runs.as_ref().map_or(Duration::ZERO, |runs| runs.last);
+        let worked_alone = worked.min(missing_for);
+        // An idle service may notice the restart of a dependency late, so that still excuses its failure.
+        let worked_before_return =
+            worked.saturating_sub(now.since(came_back)).min(came_back.since(went_down));
+        let has_other_cause = matches!(annotation.cause.as_deref(), Some(Cause::Unhealthy { .. }))
+            || missing_for.is_zero() && worked_before_return >= PROBLEM_AFTER;
         let is_bug = matches!(annotation.cause.as_deref(), Some(Cause::Killed { signal }) if BUG_SIGNALS.contains(signal));
         let is_own = worked_alone >= if is_bug { STEADY_AFTER } else { PROBLEM_AFTER }
             || annotation.failed_by_itself_at.is_some_and(|at| now.since(at) < missing_for);
         // A lost connection can trigger a bug. That belongs to the dependency's problem, if there is one.
         let has_failed_by_itself = is_own || is_bug && !self.has_failed(blame.dependency, engine);
+        let keeps_cause = has_failed_by_itself || has_other_cause;
 
         let annotation = self.get_or_insert(&path);
         annotation.inheritance = Some((blame.incident, Inheritance::Same));
@@ -204,11 +223,107 @@ impl Annotations {
         annotation.failed_by_itself_at = has_failed_by_itself.then_some(now);
         if !is_own {
             annotation.failed_runs = None;
+        }
+        if !keeps_cause {
             self.set_cause(&path, Some(Cause::DependencyDown { path: dependency }));
+        }
+        self.get_or_insert(&path).is_excused = !is_own;
+
+        if !has_failed_by_itself {
+            let excused = self.siblings.excuse(&path, now);
+            self.note_unmarked(excused);
         }
 
         self.changed.push(path.as_str().into());
-        is_own
+        Marks { own_failure: is_own, keeps_cause: keeps_cause && !is_own, ..Marks::default() }
+    }
+
+    /// Notes that the exit of an external child is due to a planned stop of its provider.
+    pub(in crate::runtime) fn excuse_exit(&mut self, path: &str) {
+        self.get_or_insert(path).is_excused = true;
+    }
+
+    fn follow_absence(&mut self, path: &str, what: What, now: Time) {
+        match (what, self.by_path.get_mut(path)) {
+            (What::Ended { .. }, _) => self.get_or_insert(path).absence = (now, now),
+            (What::Ready, Some(annotation)) if annotation.absence.0 != Time(0) => annotation.absence.1 = now,
+            _ => {}
+        }
+    }
+
+    /// Marks a child that is stopped for the failure of another service, or removes that mark.
+    fn follow_siblings(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+        let failed = match fact.what {
+            What::DraggedAlong { with } => self.unexcused_failure(&known.engine.path(with), fact.incident),
+            What::Ended { asked: true, .. } => self.failure_above(path, fact.incident),
+            // A parked child has a problem of its own.
+            What::Ready | What::Done | What::Declined | What::Parked { .. } => {
+                if self.siblings.remove(path) {
+                    self.changed.push(path.into());
+                }
+                None
+            }
+            What::StoppedByHand | What::ByApply { what: ByApply::Stopped } | What::TreeEnded { .. } => {
+                let unwanted = self.siblings.remove_within(path);
+                self.note_unmarked(unwanted);
+                None
+            }
+            _ => None,
+        };
+
+        // A job reports its lost run itself, and the stop of an external child stops nothing.
+        let is_job = known.extras.worker.is_some_and(|plan| plan.schedule.is_some());
+        if let Some(failed) = failed.filter(|failed| failed != path && !is_job && !known.extras.is_external) {
+            self.siblings.add(path, StoppedFor { failed, since: known.now });
+            self.changed.push(path.into());
+        }
+    }
+
+    /// Returns the service whose failure has taken `path` down, unless that has an excuse.
+    fn unexcused_failure(&self, path: &str, incident: Incident) -> Option<String> {
+        let annotation = self.get(path)?;
+        let cause = annotation.cause.as_deref()?;
+        let is_current = annotation.inheritance.is_some_and(|(own, _)| own == incident)
+            || annotation.outage.as_deref().is_some_and(Outage::is_down);
+        let has_failed = cause.is_failure() && (annotation.has_failed_by_itself || !annotation.is_excused);
+
+        match cause {
+            _ if !is_current => None,
+            _ if has_failed => Some(cause.culprit().map_or(path, |(culprit, _)| culprit).to_owned()),
+            Cause::RestartedWith { .. } => Some(self.siblings.get(path)?.failed.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns the service for whose failure a supervisor of `path` is stopped, or gives up, in this incident.
+    /// A tree that gives up has a problem of its own until it is run again.
+    fn failure_above(&self, path: &str, incident: Incident) -> Option<String> {
+        ChildPath::new(path).ancestors().filter(|above| parent(above).is_some()).find_map(|above| {
+            let annotation = self.get(above)?;
+            if let Some(cause) = self.gave_up(above)
+                && annotation.failure_below.as_ref().is_some_and(|failure| failure.0 == incident)
+            {
+                return Some(cause.culprit()?.0.to_owned());
+            }
+
+            let is_current = annotation.inheritance.is_some_and(|(own, _)| own == incident);
+            if is_current { Some(self.siblings.get(above)?.failed.clone()) } else { None }
+        })
+    }
+
+    fn note_unmarked(&mut self, paths: Vec<Box<str>>) {
+        self.changed.extend(paths.iter().cloned());
+        self.stale.extend(paths);
+    }
+
+    /// Returns the failure of another service for which `path` was stopped, until `path` is back.
+    pub(super) fn stopped_for(&self, path: &str) -> Option<&StoppedFor> {
+        self.siblings.get(path)
+    }
+
+    /// Returns the paths whose rows have changed since the last call without a fact of their own.
+    pub(in crate::runtime) fn take_stale(&mut self) -> Vec<Box<str>> {
+        std::mem::take(&mut self.stale)
     }
 
     /// Returns whether a child, or one that it waits for, has failed and was not stopped or held.
@@ -505,6 +620,7 @@ impl Annotations {
 
     fn set_cause(&mut self, path: &str, cause: Option<Cause>) {
         let annotation = self.get_or_insert(path);
+        annotation.is_excused = false;
         annotation.is_unrecorded |= cause.is_some() || annotation.cause.is_some();
         if annotation.cause.as_deref() != cause.as_ref() {
             annotation.cause = cause.map(Box::new);
@@ -535,7 +651,9 @@ impl Annotations {
         changed.dedup();
         let to_saved = |path: Box<str>| {
             let annotation = self.by_path.get(&path)?;
+            let stopped_for = self.siblings.get(&path).map(|stop| (stop.failed.clone(), stop.since.0));
             Some(SavedAnnotation {
+                stopped_for,
                 path: path.into(),
                 reason: annotation.cause.as_deref().map(Cause::to_string),
                 cause: annotation.cause.clone(),
@@ -565,7 +683,13 @@ impl Annotations {
             has_failed_by_itself,
             hand,
             holder,
+            stopped_for,
         } = annotation;
+        self.siblings.remove(&path);
+        if let Some((failed, since)) = stopped_for {
+            self.siblings.add(&path, StoppedFor { failed, since: Time(since) });
+        }
+
         let cause = cause.filter(|cause| *cause.innermost() != Cause::Unknown);
 
         let restored = self.get_or_insert(&path);
@@ -613,6 +737,7 @@ impl Annotations {
     /// Drops the annotation of a path that no longer exists.
     pub(in crate::runtime) fn forget(&mut self, path: &str) {
         self.by_path.remove(path);
+        self.siblings.remove(path);
     }
 
     pub(in crate::runtime) fn get(&self, path: &str) -> Option<&Annotation> {

@@ -8,5 +8,6 @@ pub(super) mod outage;
 pub(super) mod publish;
 pub(super) mod rows;
 mod runbooks;
+mod siblings;
 #[cfg(all(test, feature = "full"))]
 pub(crate) mod tests;

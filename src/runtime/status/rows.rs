@@ -70,6 +70,7 @@ impl Annotations {
     ) -> CompactRow {
         let path = engine.path(row.path);
         let annotation = self.get(&path);
+        let stopped_for = self.stopped_for(&path).cloned().map(Box::new);
         let worker = row.key.and_then(|key| table.worker(key));
         let budget = match worker {
             Some(worker) => worker.limit,
@@ -125,6 +126,7 @@ impl Annotations {
             && budget.is_none()
             && after.is_empty()
             && annotation.is_none_or(|annotation| annotation.cause.is_none())
+            && stopped_for.is_none()
             && running.fits_plain_row()
         {
             let planned = &worker.plan.path;
@@ -176,6 +178,7 @@ impl Annotations {
             }
             _ => None,
         };
+        let earlier_cause = if state == State::Waiting { change.clone().map(Box::new) } else { None };
         let cause = obstacle.or(change).or(row.manual.then_some(Cause::Manual));
 
         let failed_runs = annotation.and_then(|it| it.failed_runs.as_deref().copied()).unwrap_or_default();
@@ -224,6 +227,8 @@ impl Annotations {
             is_on_trial: engine.is_on_apply_trial(row.path),
             failing_since: annotation.and_then(|annotation| annotation.outage.as_ref()?.failing_since()),
             proof,
+            earlier_cause,
+            stopped_for,
             has_failed_by_itself: annotation.is_some_and(|annotation| annotation.has_failed_by_itself),
             ..ChildState::new(whole)
         }))

@@ -89,6 +89,8 @@ pub(super) enum WorkerEvent {
     OutOfMemory(String),
     /// An event to record, with its kind and text.
     Note(&'static str, String),
+    /// The service has not exited within its `stop.wait`, and is about to get the stop signal.
+    StopWaitExpired(std::time::Duration),
     /// Why a `mount` child has not released its disk.
     UnmountFailed(String),
     /// A description of how a `MAINPID=` message was handled.

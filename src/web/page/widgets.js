@@ -47,7 +47,7 @@ export function budgetGauge({ used, intensity, period, isUsedUp }) {
 /** Summarizes the health checks of a service in one word. @param {import("./api.js").Health | null} health */
 export function healthLabel(health) {
   if (!health) return null;
-  const [level, text, detail] = health.waits_for ? ["stopped", "paused", `${health.waits_for} is not up`]
+  const [level, text, detail] = health.waits_for ? ["degraded", "failing", `A restart waits for ${health.waits_for}`]
     : health.starved ? ["degraded", "starved", health.starved]
     : health.not_run ? ["degraded", "not checked", health.last_failure?.text]
     : health.failing ? ["degraded", "failing", health.last_failure?.text]

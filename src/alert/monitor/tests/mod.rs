@@ -1048,3 +1048,42 @@ fn a_service_that_is_parked_during_a_silence_is_announced_once_at_its_end() {
 
     assert_eq!(night.severities(), ["critical"]);
 }
+
+/// Returns the fault of `t/b`, which was stopped when `t/a` failed.
+fn stopped_sibling(certainty: Certainty) -> RowFault {
+    RowFault { certainty, stopped_for: Some("t/a".to_owned()), ..degraded("t/b", ProblemKind::Down) }
+}
+
+#[test]
+fn a_problem_names_a_stopped_sibling_and_stays_open_until_it_is_back() {
+    let mut night = Night::default();
+    let listed = |night: &Night| -> Vec<(String, Vec<String>, bool)> {
+        let problems = night.state.list(night.now, |at| at).problems;
+        problems.into_iter().map(|it| (it.path, it.affected, it.recovering)).collect()
+    };
+    let expected = [("t/a".to_owned(), vec!["t/b".to_owned()], false)];
+
+    night.pass(MINUTE, &[parked("t/a"), stopped_sibling(Certainty::Present)]);
+    assert_eq!(listed(&night), expected);
+    night.pass(HOUR, &[stopped_sibling(Certainty::Lasting)]);
+    assert_eq!(listed(&night), expected);
+    night.pass(10 * MINUTE, &[stopped_sibling(Certainty::Tentative)]);
+    assert_eq!(night.sent.len(), 1);
+
+    night.pass(2 * MINUTE, &[]);
+    let subjects: Vec<&str> = night.sent.iter().map(|message| message.subject.as_str()).collect();
+    assert_eq!(subjects, ["[woodward h] t/a is parked", "[woodward h] t/a is up again"]);
+}
+
+#[test]
+fn a_stopped_sibling_opens_a_problem_only_when_it_has_stayed_down() {
+    let mut night = Night::default();
+
+    night.pass(HOUR, &[stopped_sibling(Certainty::Tentative)]);
+    night.pass(HOUR, &[stopped_sibling(Certainty::Present)]);
+    assert!(night.sent.is_empty());
+
+    night.pass(HOUR, &[stopped_sibling(Certainty::Lasting)]);
+    let subjects: Vec<&str> = night.sent.iter().map(|message| message.subject.as_str()).collect();
+    assert_eq!(subjects, ["[woodward h] t/b is down"]);
+}

@@ -138,7 +138,11 @@ impl Service {
             match action {
                 WatchAction::Passed => self.record.count_check(true),
                 WatchAction::Missed(_) => self.record.count_check(false),
-                WatchAction::Excused => self.record.forget_misses(),
+                WatchAction::Excused(_) => {
+                    self.record.count_excused();
+                    self.record.excuse_misses();
+                }
+                WatchAction::Uncounted(_) => self.record.count_excused(),
                 WatchAction::Suspended => self.record.change(|it| it.waits_for = Some(LAMP.to_owned())),
                 WatchAction::Resumed => self.record.change(|it| it.waits_for = None),
                 _ => {}

@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::Condition::{self, Degraded, Failed, Healthy, Stopped};
 use super::ProblemKind;
 use super::excuses::Excuse;
-use super::rules::{Forest, awaited_dependency, drained_for, failing_checks, has_finished};
+use super::rules::{
+    Forest, awaited_dependency, describe_stranded, drained_for, failing_checks, has_finished,
+};
 use crate::record::format::{from_rfc3339, parent};
 use crate::record::state::{Cause, ChildState, STEADY_AFTER};
 use crate::record::view::{Kind, State};
@@ -61,12 +63,17 @@ pub(crate) struct RowFault {
     pub lacks_space: bool,
     #[serde(skip)]
     pub certainty: Certainty,
+    /// The service for whose failure woodward has stopped these services, if that is the fault. It then belongs
+    /// to the problem of that service, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped_for: Option<String>,
 }
 
 /// Whether a fault is enough for a problem.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Certainty {
-    /// It is a single missed check, which is not enough however long the next check takes.
+    /// It is a single missed check, which is not enough however long the next check takes, or a stopped sibling
+    /// that is on its way up.
     Tentative,
     /// It is enough if it lasts.
     #[default]
@@ -206,6 +213,7 @@ impl Forest<'_> {
         }
 
         faults.extend(own_failures);
+        faults.extend(self.faults_of_stopped_siblings());
         faults
     }
 
@@ -220,8 +228,7 @@ impl Forest<'_> {
         }
 
         let dependency = &self.nodes[self.blocking_sibling(at)?].row.path;
-        let exit = row.exit.as_deref().unwrap_or("its exit status is unknown");
-        let cause = format!("It has crashed, and cannot start because {dependency} is down: {exit}.");
+        let cause = describe_stranded(row, dependency, "down");
         Some(RowFault {
             root_cause: row.cause().cloned(),
             ..RowFault::new(&row.path, ProblemKind::Ended, true, cause)
@@ -355,6 +362,7 @@ impl Forest<'_> {
             needs_work: proof.is_some_and(|proof| proof.needs_work),
             lacks_space: false,
             certainty,
+            stopped_for: None,
             needs_rollback: false,
             culprit: root.path,
             root_cause: root.cause,
@@ -445,7 +453,7 @@ fn next_step(child: &ChildState, condition: Condition, culprit: &str) -> String 
         && child.pid.is_some()
         && child.failing_since.is_none();
 
-    if let Some(Cause::WaitingFor { path }) = child.cause().filter(|_| child.has_failed_by_itself) {
+    if let Some(path) = child.dependency_to_start() {
         format!("woodward start {path}")
     } else if has_nothing_to_repair || child.job_miss().is_some() {
         format!("woodward start {}", child.path)

@@ -6,8 +6,10 @@ use woodward_engine::Time;
 
 use super::fault::{Rule, SPECIFIC_RULES};
 use super::rules::Forest;
-use super::{Condition, Conditions, Report, RowFault};
-use crate::record::state::{Cause, ChildState, Delayed, JobState, LastRun, Moment, Proof, RootCause, Wanted};
+use super::{Certainty, Condition, Conditions, Report, RowFault};
+use crate::record::state::{
+    Cause, ChildState, Delayed, JobState, LastRun, Moment, Proof, RootCause, StoppedFor, Wanted,
+};
 use crate::record::view::State::{self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting};
 use crate::record::view::{HealthRecord, Held, Kind, Row, blank};
 use crate::record::waits::Protection;
@@ -262,6 +264,81 @@ fn checks_that_fail_because_of_a_dependency_are_part_of_its_problem() {
     let [fault] = &faults(because("t/db", Parked, CRASH))[..] else { panic!("there is one fault") };
     assert_eq!(fault.affected, ["t/app"]);
     assert_eq!(faults(stopped("t/db", Stopped)), []);
+}
+
+#[test]
+fn an_excused_check_degrades_its_service_in_every_state_of_the_dependency() {
+    let app = checked("t/app", |record| {
+        record.count_excused();
+        record.change(|health| health.waits_for = Some("t/db".to_owned()));
+    });
+
+    for db in [
+        stopped("t/db", Stopped),
+        because("t/db", Backoff, CRASH),
+        child("t/db", Starting),
+        child("t/db", Up),
+    ] {
+        let tree = [child("t/", Up), db, app.clone()];
+        let conditions = Conditions::compute(tree.iter().map(Cow::Borrowed), at(1));
+
+        assert_eq!(conditions.get(&app).condition, Condition::Degraded, "{tree:#?}");
+        assert!(faults(&tree, DAY).iter().all(|fault| fault.path != "t/app"), "{tree:#?}");
+    }
+}
+
+#[test]
+fn a_hang_is_not_called_a_crash_and_a_service_that_is_tried_again_needs_no_start() {
+    let mut app = with(waits("t/app", "t/db"), |app| app.has_failed_by_itself = true);
+    app.exit = Some("SIGTERM".to_owned());
+    app.earlier_cause = Some(Box::new(Cause::Unhealthy { detail: Some("no answer".to_owned()) }));
+    let fault = |app| faults(&[child("t/", Up), stopped("t/db", Stopped), app], 1).remove(0);
+
+    let cause = "It has failed its health check, and cannot start because t/db is stopped: no answer.";
+    assert_eq!(fault(app.clone()).cause, cause);
+    assert_eq!(fault(with_timeout(app)).next_step, "woodward why t/app");
+}
+
+fn stopped_for(failed: &str, mut sibling: ChildState) -> ChildState {
+    sibling.stopped_for = Some(Box::new(StoppedFor { failed: failed.to_owned(), since: Time(0) }));
+    sibling
+}
+
+#[test]
+fn a_stopped_sibling_that_an_operators_stop_keeps_down_is_a_problem_after_a_minute() {
+    let tree = [
+        child("t/", Up),
+        stopped("t/lamp", Stopped),
+        child("t/a", Up),
+        stopped_for("t/a", waits("t/b", "t/lamp")),
+        waits("t/g/", "t/lamp"),
+        stopped_for("t/a", child("t/g/c", Stopped)),
+    ];
+
+    for (second, certainty, is_critical) in
+        [(59, Certainty::Present, false), (60, Certainty::Lasting, false), (300, Certainty::Lasting, true)]
+    {
+        let [fault] = &faults(&tree, second)[..] else { panic!("there is one fault at {second}") };
+        assert_eq!((&*fault.path, fault.certainty, fault.is_failure), ("t/b", certainty, is_critical));
+        assert_eq!(fault.affected, ["t/g/c"]);
+    }
+}
+
+#[test]
+fn a_stopped_sibling_shares_the_excuse_of_the_failed_service_or_has_its_own() {
+    let held = with(waits("t/b", "t/lamp"), |it| {
+        it.held = Some(Held { by: "ana".to_owned(), text: None, until: None })
+    });
+
+    for (a, b) in [
+        (stopped("t/a", Stopped), waits("t/b", "t/a")),
+        (waits("t/a", "t/lamp"), waits("t/b", "t/lamp")),
+        (child("t/a", Up), stopped("t/b", Stopped)),
+        (child("t/a", Up), held),
+    ] {
+        let tree = [child("t/", Up), stopped("t/lamp", Stopped), a, stopped_for("t/a", b)];
+        assert_eq!(faults(&tree, DAY), [], "{tree:#?}");
+    }
 }
 
 #[test]

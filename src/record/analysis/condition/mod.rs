@@ -18,6 +18,7 @@ mod kind;
 mod report;
 mod roots;
 mod rules;
+mod siblings;
 #[cfg(test)]
 mod tests;
 

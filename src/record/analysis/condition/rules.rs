@@ -13,7 +13,7 @@ use woodward_engine::Exit;
 use super::Condition::{self, Degraded, Failed, Healthy, Starting, Stopped};
 use super::{COMPLETED, Count, PROBLEM_AFTER, RUNNING, RowCondition};
 use crate::record::format::{self, parent, span};
-use crate::record::state::{Cause, ChildState, Moment, compat};
+use crate::record::state::{Cause, ChildState, Moment, RootCause, compat};
 use crate::record::view::{Held, Kind, Row, State};
 
 /// A service restarts often when its restart limit has counted this many restarts, or all that it allows.
@@ -159,7 +159,8 @@ impl<'a> Forest<'a> {
             && lost_provider(&row).is_none()
             && row.protection.is_none()
             && row.overdue_from.is_none()
-            && checks_wait_for(&row).is_none();
+            && checks_wait_for(&row).is_none()
+            && excused_failure(&row).is_none();
         if !is_plainly_healthy {
             self.by_path.insert(row.path.clone(), at);
             self.nodes.push(Node {
@@ -286,16 +287,12 @@ impl<'a> Forest<'a> {
         }
         let condition = self.condition_of(last);
         let path = &self.nodes[direct].row.path;
-        let waits =
-            if self.nodes[at].row.next.is_some() { "is only tried once a minute" } else { "cannot start" };
+        let row = &self.nodes[at].row;
+        let waits = describe_wait(row);
         match condition {
             Failed => RowCondition::new(Failed, format!("It {waits} because {path} has failed.")),
             Stopped if self.is_stranded(at) => {
-                let exit = self.nodes[at].row.exit.as_deref().unwrap_or_default();
-                RowCondition::new(
-                    Failed,
-                    sentence(&format!("It has crashed, and {waits} because {path} is stopped"), exit),
-                )
+                RowCondition::new(Failed, describe_stranded(row, path, "stopped"))
             }
             Stopped => RowCondition::new(Stopped, format!("It {waits} because {path} is stopped.")),
             _ => RowCondition::new(Starting, format!("It is waiting for {path}.")),
@@ -471,28 +468,39 @@ impl<'a> Forest<'a> {
             .find_map(|at| self.nodes[at].row.held.as_ref())
     }
 
-    /// Degrades the services that are drained or fail their health checks because of a dependency that stays
-    /// down. A dependency that is only being restarted degrades nothing, so that conditions do not flap.
+    /// Degrades the services that are drained or fail their health checks because of a dependency. This follows
+    /// the search for faults, because an excused check is a fact and no problem.
     fn degrade_dependents(&mut self) {
-        for (at, node) in self.nodes.iter().enumerate() {
-            let is_candidate = node.row.state == State::Up && self.verdicts[at].condition == Healthy;
-            let Some(path) = awaited_dependency(&node.row).filter(|_| is_candidate) else { continue };
-            let Some(&other) = self.by_path.get(&path) else { continue };
-            let dependency = &self.verdicts[other];
-            let state = match dependency.condition {
-                Failed => "has failed",
-                Stopped => "is stopped",
-                Degraded if dependency.is_held(&path) => "is held and does not work",
-                Degraded if failing_checks(&self.nodes[other].row).is_some() => "is unhealthy",
-                _ => continue,
-            };
+        for at in 0..self.nodes.len() {
+            let row = &*self.nodes[at].row;
+            if row.state != State::Up || self.verdicts[at].condition != Healthy {
+                continue;
+            }
 
-            let effect =
-                if drained_for(&node.row).is_some() { "It stays drained" } else { "Its health checks fail" };
-            let text = format!("{effect} because {path} {state}.");
-            self.verdicts[at] =
-                RowCondition { root: dependency.root.clone(), ..RowCondition::new(Degraded, text) };
+            if let Some(verdict) = self.dependent_verdict(row).or_else(|| unexplained_excused_check(row)) {
+                self.verdicts[at] = verdict;
+            }
         }
+    }
+
+    /// Returns the verdict for a running service whose dependency is down. A drain for a dependency that is
+    /// only being restarted degrades nothing, so that conditions do not flap.
+    fn dependent_verdict(&self, row: &ChildState) -> Option<RowCondition> {
+        let path = awaited_dependency(row)?;
+        let other = *self.by_path.get(&path)?;
+        let dependency = &self.verdicts[other];
+        let state = match dependency.condition {
+            Failed => "has failed",
+            Stopped => "is stopped",
+            Degraded if dependency.is_held(&path) => "is held and does not work",
+            Degraded if failing_checks(&self.nodes[other].row).is_some() => "is unhealthy",
+            Degraded | Starting if excused_failure(row).is_some() => "does not work yet",
+            _ => return None,
+        };
+
+        let effect = if drained_for(row).is_some() { "It stays drained" } else { "Its health checks fail" };
+        let text = format!("{effect} because {path} {state}.");
+        Some(RowCondition { root: dependency.root.clone(), ..RowCondition::new(Degraded, text) })
     }
 
     /// Adds up the service counts, and lets each running supervisor report the problem of its most urgent
@@ -548,6 +556,22 @@ impl<'a> Forest<'a> {
 /// Returns the dependency because of which failed health checks do not restart a service.
 fn checks_wait_for(row: &Row) -> Option<String> {
     row.health.as_ref()?.now().waits_for
+}
+
+/// Returns why the last check has failed, if a dependency excuses that.
+fn excused_failure(row: &Row) -> Option<String> {
+    let health = row.health.as_ref()?;
+    (health.excused() > 0).then(|| health.why())
+}
+
+/// Returns the verdict for a service whose dependency is back, and that has not passed a check since then.
+fn unexplained_excused_check(row: &Row) -> Option<RowCondition> {
+    let why = excused_failure(row)?;
+    let text = sentence("Its last health check failed while a dependency was down", &why);
+    let cause = Some(Cause::Unhealthy { detail: Some(why) });
+    let root = RootCause { path: row.path.clone(), cause, planned: false };
+
+    Some(RowCondition { root: Some(Box::new(root)), ..RowCondition::new(Degraded, text) })
 }
 
 /// Returns the dependency that must be up before a drained service is resumed.
@@ -613,6 +637,22 @@ pub(super) fn failing_checks(row: &Row) -> Option<RowCondition> {
     };
     let delay = checks_wait_for(row).map(|path| format!(", and any restart waits for {path}"));
     Some(RowCondition::new(Degraded, sentence(&(text + &delay.unwrap_or_default()), &why)))
+}
+
+fn describe_wait(row: &Row) -> &'static str {
+    if row.next.is_some() { "is only tried once a minute" } else { "cannot start" }
+}
+
+/// Describes a service that has failed by itself, and whose restart waits for a `dependency` in this `state`.
+pub(super) fn describe_stranded(row: &ChildState, dependency: &str, state: &str) -> String {
+    let (failure, detail) = match row.earlier_cause.as_deref() {
+        Some(Cause::Unhealthy { detail }) => ("failed its health check", detail),
+        Some(Cause::NotReady { detail }) => ("not become ready in time", detail),
+        _ => ("crashed", &row.exit),
+    };
+
+    let statement = format!("It has {failure}, and {} because {dependency} is {state}", describe_wait(row));
+    sentence(&statement, detail.as_deref().unwrap_or_default())
 }
 
 fn describe_parking(row: &ChildState) -> String {

@@ -59,7 +59,20 @@ fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
     if let Some(reading) = health.above_memory_mark() {
         return Some(format!("is running, but its {reading}"));
     }
-    (health.failing() > 0).then(|| format!("is running, but fails its health check: {}", health.why()))
+    if health.failing() == 0 && health.excused() == 0 {
+        return None;
+    }
+
+    let why = health.why();
+    Some(match health.now().waits_for {
+        Some(dependency) if health.failing() == 0 => {
+            format!("is running, but has failed its health check since {dependency} went down: {why}")
+        }
+        Some(dependency) => {
+            format!("is running, but fails its health check: {why}; a restart waits for {dependency}")
+        }
+        None => format!("is running, but fails its health check: {why}"),
+    })
 }
 
 /// Names the root cause that `status` shows, if it is another child and the rest of the answer lacks it.
@@ -67,6 +80,8 @@ fn describe_root(known: &Present<'_>, row: &ChildState, chain: &Chain<'_>) -> Op
     let root = known.root_cause().filter(|root| root.path != row.path)?;
 
     let is_mentioned = match row.state {
+        // The dependency only delays the restart.
+        State::Waiting if row.has_failed_by_itself => true,
         State::Waiting => {
             root.cause.is_none() && row.waits_for.as_ref().is_none_or(|other| *other == root.path)
         }
@@ -122,7 +137,7 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
     // The check of the dependency has failed only after the restart, so nothing has followed the blame.
     if let Some(last) = chain.own_events().next_back()
         && last.has_kind(EventKind::DependencyDown)
-        && let Some(dependency) = last.marks().down_dependency
+        && let Some(dependency) = unhealthy_dependency(last)
     {
         return format!("{path} exited while {dependency} failed its health check");
     }
@@ -164,6 +179,25 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
     format!("{path} {happened}{because}{background}{core}")
 }
 
+/// Returns the dependency whose failed check an event gives as the cause of an exit.
+fn unhealthy_dependency(event: &FactLine) -> Option<&str> {
+    if event.keeps_own_cause() { None } else { event.marks().down_dependency }
+}
+
+/// Describes why a waiting child is down.
+fn describe_last_change(row: &ChildState) -> String {
+    match (row.earlier_cause.as_deref(), &row.stopped_for) {
+        (Some(Cause::Unhealthy { detail: Some(detail) }), _) => {
+            format!("has failed its health check ({detail})")
+        }
+        (Some(Cause::Unhealthy { .. }), _) => "has failed its health check".to_owned(),
+        (Some(Cause::NotReady { .. }), _) if row.has_failed_by_itself => "was not ready in time".to_owned(),
+        _ if row.has_failed_by_itself => "has crashed".to_owned(),
+        (_, Some(stop)) => format!("was stopped when {} failed", stop.failed),
+        _ => "has not started".to_owned(),
+    }
+}
+
 /// Describes an operator's command to a child below the path, if the path itself had no part in the incident.
 fn describe_command_below(chain: &Chain<'_>) -> Option<String> {
     let cause = chain.cause().filter(|cause| is_within(&cause.path, chain.path))?;
@@ -186,7 +220,7 @@ fn describe_blocker(known: &Present<'_>, row: &ChildState) -> Option<String> {
                 let is_running =
                     known.row(other).is_some_and(|other| other.state == State::Up && other.health.is_some());
                 let state = if is_running { "not passing its health check" } else { state(other) };
-                let what = if row.has_failed_by_itself { "has crashed" } else { "has not started" };
+                let what = describe_last_change(row);
                 return Some(format!("{what}: it is waiting for {other}, which is {state}"));
             }
 
@@ -287,7 +321,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
         return Some(format!("because this node lost its lease{why}"));
     }
 
-    if let Some(dependency) = chain.own_events().filter_map(|fact| fact.marks().down_dependency).next_back() {
+    if let Some(dependency) = chain.own_events().filter_map(unhealthy_dependency).next_back() {
         return Some(format!("because it exited while {dependency} failed its health check"));
     }
 

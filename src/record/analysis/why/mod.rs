@@ -235,6 +235,14 @@ impl<'a> Chain<'a> {
             return Chain { path, ..Chain::default() };
         };
 
+        if let Some(failure) = failure_beside_outage(run, path) {
+            // The restart belongs to the incident of a dependency, which does not explain the failure.
+            let is_part = |fact: &&FactLine| touched(fact) || fact.incident == failure.incident;
+            let events = run.iter().filter(|fact| fact.seq >= failure.seq).filter(is_part).collect();
+            let (operator, chaos) = (operator_action(run, failure), injected_fault(run, failure));
+            return Chain { path, events, operator, chaos, ..Chain::default() };
+        }
+
         let events = match failure_that_ended(run, path) {
             // The last events of a tree can carry the incident of its first start, which explains nothing.
             Some(failure) => {
@@ -465,6 +473,29 @@ fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLin
     };
     let failures = [below(EventKind::LimitExceeded), below(EventKind::StartFailed)];
     failures.into_iter().flatten().max_by_key(|fact| fact.seq)
+}
+
+/// Returns the last failure of `path`, if a dependency has kept it off the restart count without being its
+/// cause, and nothing but its restart has happened since.
+fn failure_beside_outage<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
+    let own = || run.iter().filter(|fact| fact.path == path && fact.incident != 0);
+    let blame = own().rfind(|fact| fact.has_kind(EventKind::DependencyDown))?;
+    if !blame.keeps_own_cause() {
+        return None;
+    }
+
+    // A hung run has two such events, of which the first names the failed check.
+    let generation = own().rfind(|fact| fact.seq < blame.seq && fact.is_unrequested_end())?.generation;
+    let failure = own().find(|fact| fact.generation == generation && fact.is_unrequested_end())?;
+
+    let is_news = |fact: &FactLine| match fact.meaning() {
+        Meaning::Command(_) | Meaning::Changed(_) | Meaning::WithSibling => true,
+        Meaning::Failure(_) | Meaning::NormalExit | Meaning::StopRequest { .. } => {
+            fact.generation != generation
+        }
+        _ => false,
+    };
+    (!own().any(|fact| fact.seq > blame.seq && is_news(fact))).then_some(failure)
 }
 
 /// Returns whether the event is an exit that woodward has not asked for.

@@ -97,10 +97,14 @@ pub(super) fn next(known: &Present<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     let Some(path) = path_to_start(known, row) else { return forecast(known) };
 
-    if let Some(Cause::WaitingFor { path }) =
-        row.cause().filter(|_| row.has_failed_by_itself && path == row.path)
-    {
-        return Some(format!("it starts again with its dependency: run woodward start {path}"));
+    if row.state == State::Waiting && row.has_failed_by_itself {
+        if let Some(left) = time_left(known, row) {
+            return Some(format!("it is started again in {left}, even if its dependency stays down"));
+        }
+        if let Some(dependency) = row.dependency_to_start().filter(|_| path == row.path) {
+            let command = format!("when that may run again, use woodward start {dependency}");
+            return Some(format!("it starts by itself once {dependency} is up; {command}"));
+        }
     }
 
     let command = known.row(path)?.repair_command();

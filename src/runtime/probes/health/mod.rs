@@ -384,6 +384,7 @@ impl HealthMonitor {
     /// the verdict on its dependents.
     fn skip(&mut self, generation: Gen, watched: &mut Watched) {
         watched.watch.skip(clock::now());
+        watched.health_record.forget_excused();
         watched.health_record.set_unhealthy_since(None);
         self.schedule.set(generation, None, Some(watched.watch.next_due()));
         self.conclude(generation, watched.path, true);
@@ -502,10 +503,12 @@ impl HealthMonitor {
                     }
                 }
                 // The dependency that is to blame is also a dependency of this service's dependents.
-                WatchAction::Excused => {
-                    watched.health_record.forget_misses();
+                WatchAction::Excused(why) => {
+                    watched.record_excused_failure(&why);
+                    watched.health_record.excuse_misses();
                     self.conclude(worker.generation, watched.path, true);
                 }
+                WatchAction::Uncounted(why) => watched.record_excused_failure(&why),
                 WatchAction::Failing => {
                     outcomes.push(Outcome::Failing(watched.health_record.why()));
                 }
@@ -624,6 +627,11 @@ impl Watched {
     fn record_failure(&mut self, why: &str) {
         self.health_record.count_check(false);
         self.set_last_failure(why);
+    }
+
+    fn record_excused_failure(&mut self, why: &str) {
+        self.health_record.count_excused();
+        self.set_last_failure(&hide(&self.secrets, &describe_failure(&self.health, why)));
     }
 
     /// Records a check that woodward could not run. The service is not restarted for it, but no longer counts

@@ -17,7 +17,7 @@
 //! * After a miss, checks follow each other at the retry interval, if there is one. A grace period uses the
 //!   normal interval, because its purpose is to give an overloaded host time.
 //! * A check that fails while a dependency is down *suspends* the restart, unless the service does not need
-//!   that dependency. [`super::outage`] decides that, and whether the failure counts at all. The suspension
+//!   that dependency. [`super::outage`] decides that, and whether the failure is excused. The suspension
 //!   and the resumption are each recorded once.
 //! * [Rechecks](super::recheck) look for a recovery between the regular checks.
 //! * While it is not known whether a dependency passes its own checks, the verdict is deferred. Otherwise one
@@ -117,8 +117,10 @@ pub(crate) enum WatchAction {
     Suspended,
     /// The suspension has ended.
     Resumed,
-    /// The check failed because of a dependency, and earlier misses are forgotten.
-    Excused,
+    /// The check failed for this reason because of a dependency, which also excuses the earlier misses.
+    Excused(String),
+    /// The check failed for this reason, and does not count because a dependency was down until just now.
+    Uncounted(String),
     /// The service does not work, but gets no verdict and keeps running.
     Failing,
     /// The check succeeded.
@@ -457,7 +459,7 @@ impl Watch {
             return Vec::new();
         }
         if self.evidence.blame(moment.dependency_down) == Blame::Dependency {
-            return self.excuse();
+            return self.excuse(why);
         }
 
         let is_first = self.episode.is_none() && self.missed == 0;
@@ -473,14 +475,14 @@ impl Watch {
         self.recheck = Some(Recheck::following(self.recheck, now));
     }
 
-    fn excuse(&mut self) -> Vec<WatchAction> {
+    fn excuse(&mut self, why: String) -> Vec<WatchAction> {
         self.forget_episode();
-        self.suspend().into_iter().chain([WatchAction::Excused]).collect()
+        self.suspend().into_iter().chain([WatchAction::Excused(why)]).collect()
     }
 
     fn count_miss(&mut self, why: String, moment: &StepContext<'_>) -> Vec<WatchAction> {
         match self.evidence.blame(moment.dependency_down) {
-            Blame::Dependency => return self.excuse(),
+            Blame::Dependency => return self.excuse(why),
             Blame::Unclear => {
                 self.extend_episode(moment.now);
                 let mut todo = self.suspend();
@@ -493,7 +495,7 @@ impl Watch {
 
         let mut todo = self.resume();
         if !todo.is_empty() {
-            // A dependency was down until just now, so this miss does not count.
+            todo.push(WatchAction::Uncounted(why));
             return todo;
         }
 
@@ -606,7 +608,8 @@ mod tests {
             WatchAction::CancelCheck => "abandon",
             WatchAction::Suspended => "suspended",
             WatchAction::Resumed => "resumed",
-            WatchAction::Excused => "excused",
+            WatchAction::Excused(_) => "excused",
+            WatchAction::Uncounted(_) => "uncounted",
             WatchAction::Failing => "failing",
             WatchAction::Passed => "good",
             WatchAction::Missed(_) => "missed",
@@ -870,7 +873,7 @@ mod tests {
         let Some(&WatchAction::StartCheck(n)) = watch.handle_due(&quiet).first() else { panic!("it asks") };
         let down = StepContext { dependency_down: down_since(10), ..quiet };
         let actions = watch.handle_result(n, Err("refused".to_owned()), &down);
-        assert_eq!(actions, [WatchAction::Suspended, WatchAction::Excused]);
+        assert_eq!(actions, [WatchAction::Suspended, WatchAction::Excused("refused".to_owned())]);
     }
 
     #[test]
@@ -878,7 +881,7 @@ mod tests {
         let mut watch = Watch::new(&health(Check::Watchdog(Duration::from_secs(2))), 0, Time(0));
         let down = |moment: &mut StepContext<'_>| moment.dependency_down = down_since(6);
         assert_eq!(round(&mut watch, true, down), "suspended excused");
-        assert_eq!(round(&mut watch, true, plain), "resumed");
+        assert_eq!(round(&mut watch, true, plain), "resumed uncounted");
         assert_eq!(round(&mut watch, true, plain), "missed sick");
     }
 

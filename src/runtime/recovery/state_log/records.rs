@@ -257,6 +257,9 @@ pub(in crate::runtime) struct SavedAnnotation {
     /// The operator who held the child.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) holder: Option<Box<Who>>,
+    /// The service for whose failure it was stopped, and when on the monotonic clock, until it is back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) stopped_for: Option<(String, u64)>,
 }
 
 /// The stored form of [`adopt::SavedPath`], plus the arguments of an instance.

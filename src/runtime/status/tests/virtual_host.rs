@@ -199,10 +199,10 @@ impl VirtualHost {
                 }
                 Output::Effect(Effect::Fact(fact)) => self.record_fact(&fact),
                 Output::Blame(blame) => {
-                    let own_failure = self.annotations.blame(&blame, &self.engine, Time(now));
+                    let marks = self.annotations.blame(&blame, &self.engine, Time(now));
                     let [path, dependency] = [blame.path, blame.dependency].map(|id| self.engine.path(id));
                     let line = FactLine::of_blame(now, blame.incident, &path, &dependency);
-                    self.record(line.with_part(Marks { own_failure, ..Marks::default() }));
+                    self.record(line.with_part(marks));
                 }
                 _ => {}
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Goal, MainProcess, Step, WorkerState};
+use crate::runtime::worker::WorkerEvent;
 use crate::util::task::spawn;
 
 impl WorkerState {
@@ -23,13 +24,21 @@ impl WorkerState {
         };
 
         self.context.os.command_over(&self.child.path, self.generation.0);
-        self.signal_after(Some(wait.saturating_sub(waited)));
+        // With a `stop.wait` of zero, the signal is part of every stop.
+        let report = (!wait.is_zero()).then_some(WorkerEvent::StopWaitExpired(wait));
+        self.signal_later(wait.saturating_sub(waited), report);
         Step::Signalled
     }
 
     /// Sends the stop signal after `delay`, unless the service has exited by then.
     pub(super) fn signal_after(self: &Arc<WorkerState>, delay: Option<Duration>) {
-        let Some(delay) = delay else { return };
+        if let Some(delay) = delay {
+            self.signal_later(delay, None);
+        }
+    }
+
+    /// Like [`WorkerState::signal_after`], and sends `report` before the signal.
+    fn signal_later(self: &Arc<WorkerState>, delay: Duration, report: Option<WorkerEvent>) {
         let worker = Arc::downgrade(self);
 
         spawn(async move {
@@ -38,6 +47,9 @@ impl WorkerState {
                 && worker.step() == Step::Signalled
                 && worker.is_yet_to_exit()
             {
+                if let Some(report) = report {
+                    worker.report(report);
+                }
                 worker.send_stop_signal();
             }
         });

@@ -175,7 +175,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                         return;
                     }
                 }
-                WatchAction::Excused | WatchAction::Failing => {}
+                WatchAction::Excused(_) | WatchAction::Uncounted(_) | WatchAction::Failing => {}
                 WatchAction::Suspended => {
                     suspended = true;
                     why.clear();
