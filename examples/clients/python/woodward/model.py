@@ -66,6 +66,8 @@ class Health:
     waits_for: Optional[str] = None
     failing: int = 0
     """Checks missed since the last successful one."""
+    excused: int = 0
+    """How many of those checks a dependency excuses."""
 
 
 @dataclass(frozen=True)
