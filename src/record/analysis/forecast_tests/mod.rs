@@ -18,7 +18,7 @@ use world::{Service, World};
 
 const TREES: u64 = 300;
 /// Few ordinary trees let a failure climb three levels, so these further trees escalate every failure.
-const FRAGILE_TREES: u64 = 60;
+const FRAGILE_TREES: u64 = 100;
 const STEPS: usize = 10;
 
 /// What the test has recorded before a step.

@@ -33,8 +33,12 @@ pub fn make_fragile(supervisor: &mut Supervisor) {
 
     let Children::List(children) = &mut supervisor.children else { return };
     for child in children {
-        if let Kind::Supervisor(inner) = &mut child.kind {
-            make_fragile(inner);
+        match &mut child.kind {
+            Kind::Supervisor(inner) => {
+                child.restart = Restart::Permanent;
+                make_fragile(inner);
+            }
+            Kind::Worker(worker) => worker.limit = None,
         }
     }
 }
