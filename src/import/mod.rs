@@ -50,6 +50,8 @@ pub struct Imported {
     pub reads: Vec<PathBuf>,
     /// The environment variables that the tree needs when it runs, and that are not set now.
     pub unset: Vec<String>,
+    /// The files that containers mount, as opposed to directories that may be created for them.
+    pub mounted_files: Vec<PathBuf>,
 }
 
 /// A comment on one line of the input.

@@ -7,6 +7,7 @@
 //! The wrapper takes the arguments of `podman run`. Docker accepts the same arguments. For an OCI runtime,
 //! `contain` converts the supported ones into a bundle.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,10 +34,24 @@ pub const TIDYING: Duration = Duration::from_secs(10);
 pub(crate) const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
 /// The beginning of the status that the wrapper sends while it pulls an image.
 pub(crate) const PULLING: &str = "pulling the image ";
+/// The beginning of the status that the wrapper sends while it waits for the Docker Engine before a start.
+pub(crate) const WAITING: &str = "the container waits for ";
 /// The time between two such messages.
 pub(crate) const PULL_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 /// The `BUSERROR` with which the wrapper reports that the OOM killer has killed a process of the container.
 pub(crate) const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
+/// The variable that gives the wrapper of a Docker container the time for a stop, in milliseconds or as `infinity`.
+/// It is not an argument, because a change of `shutdown` must not restart the service.
+pub(crate) const STOP_TIME_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_TIME";
+/// The variable that gives the cleanup of a Docker container the number of a stop signal other than SIGTERM.
+pub(crate) const STOP_SIGNAL_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_SIGNAL";
+/// The beginning of the runtime's option for `stop.signal`, which is the first of a container's `options`.
+pub(crate) const STOP_SIGNAL_OPTION: &str = "--stop-signal=";
+/// The label of a kept podman container that holds the ID of its image. The container itself is created from a
+/// copy that also has its files.
+pub(crate) const IMAGE_LABEL: &str = "woodward.image";
+/// The beginning of the wrapper's flag for `container.keep`.
+const KEEP_FLAG: &str = "--keep=";
 /// The processes and threads that a service may have in addition to `tasks_max`, for the wrapper and the
 /// container runtime.
 const RUNTIME_TASKS: u64 = 512;
@@ -46,6 +61,11 @@ const RUNTIME_TASKS: u64 = 512;
 pub(crate) fn is_internal_hook(command: &[String]) -> bool {
     command.first().is_some_and(|program| program == OWN)
         && super::mounts::proxy::unmount_target(command).is_none()
+}
+
+/// Returns whether a hook is the one that stops and removes a container.
+pub(crate) fn is_cleanup(command: &[String]) -> bool {
+    matches!(command, [own, verb, ..] if own == OWN && verb == VERB)
 }
 
 /// A container runtime.
@@ -183,6 +203,39 @@ impl Engine {
 }
 
 impl WorkerPlan {
+    /// Returns whether the service is a Docker container.
+    pub(crate) fn is_docker_container(&self) -> bool {
+        self.container.as_ref().is_some_and(|container| container.engine == Engine::Docker)
+    }
+
+    /// Returns whether the service is a container with `keep`.
+    pub(crate) fn keeps_container_files(&self) -> bool {
+        let cleanup = self.container.as_ref().and(self.after_stop.first());
+        cleanup.and_then(|command| command.get(2)).is_some_and(|flag| flag.starts_with(KEEP_FLAG))
+    }
+
+    /// Returns the plan without the option that gives `stop.signal` to a new Docker container. A running container
+    /// gets its signal from woodward, so a change of that option needs no restart.
+    pub(super) fn without_stop_signal_option(&self) -> Cow<'_, WorkerPlan> {
+        let Some(container) = self.container.as_ref().filter(|it| it.engine == Engine::Docker) else {
+            return Cow::Borrowed(self);
+        };
+        let option = format!("{STOP_SIGNAL_OPTION}{}", self.stop.signal);
+        if container.options.first() != Some(&option) {
+            return Cow::Borrowed(self);
+        }
+
+        let mut plan = self.clone();
+        let options = container.options[1..].to_vec();
+        plan.container = Some(Arc::new(Container { options, ..Container::clone(container) }));
+        for command in std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart) {
+            if let Some(at) = command.iter().position(|word| *word == option) {
+                command.remove(at);
+            }
+        }
+        Cow::Owned(plan)
+    }
+
     /// Returns the limits for the service's own cgroup. With docker, it contains only the client and needs
     /// none.
     pub(crate) fn cgroup_limits(&self) -> Resources {
@@ -357,7 +410,7 @@ pub(crate) fn keep_files(plan: &mut WorkerPlan) {
     // The wrapper inherits these limits, so its arguments would not show that they have changed.
     let limits =
         plan.identity.limits.iter().map(|(resource, soft, hard)| format!("{resource:?}={soft}:{hard}"));
-    let flag = format!("--keep={}", limits.collect::<Vec<_>>().join(","));
+    let flag = format!("{KEEP_FLAG}{}", limits.collect::<Vec<_>>().join(","));
     let starts = std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart);
     starts.chain(plan.after_stop.first_mut()).for_each(|command| command.insert(2, flag.clone()));
 }

@@ -103,7 +103,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     } = old;
 
     let mut keys = ChangeList::default();
-    keys.program(old, new);
+    keys.program(&old.without_stop_signal_option(), &new.without_stop_signal_option());
     keys.service(*files != new.files, "files");
     keys.identity(identity, &new.identity);
     keys.service(*working_directory != new.working_directory, "working_directory");

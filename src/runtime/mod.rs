@@ -97,6 +97,7 @@ pub struct Handle {
     applied: Arc<ArcSwap<Applied>>,
     revisions: Arc<changes::Revisions>,
     change_progress: Arc<changes::Progress>,
+    images: Arc<changes::moved_images::MovedImages>,
     saved: Arc<saved::Saved>,
     durable: durable::Durable,
     /// The number of stop signals that [`Handle::end`] has sent.

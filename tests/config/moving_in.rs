@@ -107,13 +107,20 @@ fn a_procfile_becomes_a_tree_that_runs() {
 }
 
 /// A fake `docker` that logs its arguments and runs `sleep` in place of a container.
-/// It reports a container as running only after `run`, because a readiness probe can ask before that.
+/// It knows a container only while that `sleep` runs, because a readiness probe can ask before.
 const DOCKER: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit 1
-echo "$*" | sed 's/ --\(ulimit\|label\)=[^ ]*//g' >> asked
+echo "$*" | sed 's/ --\(ulimit\|label\|stop-timeout\)=[^ ]*//g' >> asked
+for last; do :; done
 case $1 in
-    run) exec sleep 1000 ;;
-    container) for name; do :; done; grep -q "^run --name=$name " asked && echo true || echo false ;;
+    run)
+        for word; do case $word in --name=*) name=${word#*=} ;; --label=woodward.start=*) start=${word##*=} ;; esac; done
+        echo "$$ $start" >"$name.new" && mv "$name.new" "$name.run"
+        exec sleep 1000 ;;
+    container)
+        read -r pid start <"$last.run" && kill -0 "$pid" || { echo "No such container: $last" >&2; exit 1; }
+        case $3 in *'|'*) echo "$pid|true|false|0|0|now||$start||" ;; *) echo true ;; esac ;;
+    kill) kill "-${2#*=}" "$last" ;;
     network) [ "$2" = create ] || [ "$3" = '--format={{.Id}}' ] ;;
 esac
 "#;

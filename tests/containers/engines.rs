@@ -28,7 +28,7 @@ under_both!(
 );
 
 /// Waits until a command prints `text`, wherever it wraps its lines.
-fn wait_for_answer(host: &Host, arguments: &[&str], text: &str) {
+pub(super) fn wait_for_answer(host: &Host, arguments: &[&str], text: &str) {
     host.bed.wait(text, |bed| {
         let output = bed.client(arguments).stdout;
         String::from_utf8_lossy(&output).split_whitespace().collect::<Vec<_>>().join(" ").contains(text)

@@ -1,7 +1,7 @@
 //! The fixture for tests that run under both podman and a real Docker Engine.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 
 use nix::sched::{CloneFlags, setns, unshare};
@@ -12,7 +12,7 @@ use crate::support::bed::{Bed, kill, repository};
 pub(super) struct Host {
     pub runtime: &'static str,
     pub environment: Vec<(&'static str, String)>,
-    /// The process of `tests/beds/docker/run`, which exits when its standard input is closed.
+    /// The process of `tests/beds/docker/run`, which runs the lines of its standard input and exits when that is closed.
     dockerd: Option<Child>,
     pub bed: Bed,
     /// The network namespace that the thread of the test has left.
@@ -22,15 +22,20 @@ pub(super) struct Host {
 fn start_dockerd(bed: &Bed) -> Child {
     let mut dockerd = Command::new(repository("tests/beds/docker/run"))
         .arg(bed.path())
-        .args(["sh", "-c", "echo ready; exec cat"])
+        .args(["sh", "-c", r#"echo ready; while read -r line; do eval "$line" >&2; echo "$?"; done"#])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .expect("the script runs");
-    let mut line = String::new();
-    BufReader::new(dockerd.stdout.take().expect("it is piped")).read_line(&mut line).expect("a line");
-    assert_eq!(line, "ready\n", "the Docker Engine did not start");
+    assert_eq!(next_line(&mut dockerd), "ready\n", "the Docker Engine did not start");
     dockerd
+}
+
+/// Reads the one line that is due from the process of `tests/beds/docker/run`.
+fn next_line(dockerd: &mut Child) -> String {
+    let mut line = String::new();
+    BufReader::new(dockerd.stdout.as_mut().expect("it is piped")).read_line(&mut line).expect("a line");
+    line
 }
 
 impl Host {
@@ -44,8 +49,14 @@ impl Host {
         let bed = Bed::new();
         let dockerd = start_dockerd(&bed);
         let (client, directory) = (repository("target/beds/docker/usr/bin"), bed.path().display());
+        // `tests/beds/docker/with` chooses another release.
+        let path = [
+            std::env::var("DOCKER_BED_PATH").ok(),
+            Some(client.display().to_string()),
+            std::env::var("PATH").ok(),
+        ];
         let environment = vec![
-            ("PATH", format!("{}:{}", client.display(), std::env::var("PATH").unwrap_or_default())),
+            ("PATH", path.into_iter().flatten().collect::<Vec<_>>().join(":")),
             ("DOCKER_HOST", format!("unix://{directory}/docker.sock")),
             ("DOCKER_CONFIG", format!("{directory}/client")),
         ];
@@ -58,6 +69,30 @@ impl Host {
             dockerd.wait().expect("it exits when its input is closed");
             self.dockerd = Some(start_dockerd(&self.bed));
         }
+    }
+
+    /// Runs a line of shell, which must succeed, in the namespaces of the Docker Engine.
+    fn beside_engine(&mut self, line: &str) {
+        let dockerd = self.dockerd.as_mut().expect("the runtime is docker");
+        writeln!(dockerd.stdin.as_mut().expect("it is piped"), "cd {:?}; {line}", self.bed.path())
+            .expect("it reads");
+        assert_eq!(next_line(dockerd), "0\n", "{line}");
+    }
+
+    /// Sends a signal, such as `STOP`, to the Docker Engine.
+    pub fn signal_engine(&mut self, signal: &str) {
+        self.beside_engine(&format!("kill -s {signal} $(cat docker.pid)"));
+    }
+
+    /// Stops the Docker Engine as its package does, and waits for it.
+    pub fn stop_engine(&mut self) {
+        self.beside_engine(
+            "pid=$(cat docker.pid); kill $pid; while [ -e /proc/$pid/exe ]; do sleep 0.1; done",
+        );
+    }
+
+    pub fn start_engine(&mut self, options: &str) {
+        self.beside_engine(&format!("./start-engine {options}"));
     }
 
     /// Makes the directory `root` for images.

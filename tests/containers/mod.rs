@@ -1,8 +1,10 @@
 //! Containers as services, under real container runtimes. These tests need root and `make needs`.
 
 mod compose;
+mod docker_engine;
 mod engines;
 mod host;
+mod images;
 mod over_time;
 mod podman;
 mod volumes;

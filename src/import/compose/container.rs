@@ -79,6 +79,12 @@ impl<'a> Project<'a> {
         own.unwrap_or_else(|| format!("{}-{}-{number}", self.loaded.name, service.name))
     }
 
+    /// Returns the image of a service, which has a default name if Compose builds it.
+    pub(super) fn image_of(&self, service: &Service<'_>) -> String {
+        let named = service.yaml.text_of("image").map(str::to_owned);
+        named.unwrap_or_else(|| format!("{}-{}", self.loaded.name, service.name))
+    }
+
     /// Returns the name of the first container of another service. A missing service is reported as a
     /// dependency.
     pub(super) fn container_of(&self, name: &'a str) -> String {
@@ -103,8 +109,7 @@ impl<'a> Project<'a> {
             node.set("stdin", string("open"));
         }
 
-        let image = yaml.text_of("image").map(str::to_owned);
-        let image = image.unwrap_or_else(|| format!("{}-{}", self.loaded.name, service.name));
+        let image = self.image_of(service);
         if let Some(build) = yaml.get("build") {
             self.report_build(service, build, &image);
         }

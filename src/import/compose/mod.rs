@@ -31,11 +31,26 @@ const NETWORKS: &str = "networks";
 /// The ID of the one-shot that creates or checks the volumes that have options.
 const VOLUMES: &str = "volumes";
 
+/// The `HEALTHCHECK` of an image, as container runtimes print it. Times are in nanoseconds, and 0 means unset.
+#[derive(Clone, Default, serde::Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct ImageCheck {
+    test: Vec<String>,
+    interval: u64,
+    timeout: u64,
+    start_period: u64,
+    retries: u32,
+}
+
 /// The state of the import of one Compose project.
 struct Project<'a> {
     request: &'a Asked,
     /// The container runtime: `docker` or `podman`.
     runtime: &'a str,
+    /// Returns the health check of an image, or `None` if the image cannot be read.
+    read_image: &'a dyn Fn(&str) -> Option<ImageCheck>,
+    /// The results of `read_image` so far.
+    image_checks: BTreeMap<String, Option<ImageCheck>>,
     loaded: &'a Loaded,
     directory: PathBuf,
     /// The definitions at the top level, by section and name.
@@ -55,6 +70,15 @@ struct Project<'a> {
 
 /// Converts a Compose file into a tree, or returns all errors. `runtime` is the container runtime to use.
 pub fn import(request: &Asked, runtime: &str) -> Result<Imported, Vec<String>> {
+    import_with_images(request, runtime, &|_| None)
+}
+
+/// Like [`import`], and also converts the health checks of the images that `read_image` knows.
+pub(crate) fn import_with_images(
+    request: &Asked,
+    runtime: &str,
+    read_image: &dyn Fn(&str) -> Option<ImageCheck>,
+) -> Result<Imported, Vec<String>> {
     let mut report = Report::default();
     let loaded = load::load(request, &mut report);
     if !report.errors.is_empty() {
@@ -70,6 +94,8 @@ pub fn import(request: &Asked, runtime: &str) -> Result<Imported, Vec<String>> {
     let mut project = Project {
         request,
         runtime,
+        read_image,
+        image_checks: BTreeMap::new(),
         loaded: &loaded,
         directory: request.directory(),
         definitions,

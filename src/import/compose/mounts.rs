@@ -200,6 +200,8 @@ impl<'a> Project<'a> {
             let target = entry.text_of("target").unwrap_or(name);
             let directory = if target.starts_with('/') { "" } else { directory };
             run.mounts.push(format!("{}:{directory}{target}:ro", self.host_path(file)));
+            let source = crate::import::normalize(&self.host_file(file));
+            self.report.out.mounted_files.push(source);
         }
     }
 }

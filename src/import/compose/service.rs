@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::{NO_AUTOSTART_NOTE, disable_autostart};
 use super::yaml::Node as Yaml;
-use super::{Project, words};
+use super::{ImageCheck, Project, words};
 use crate::tree::syntax::write::{Node, list, string, table};
 use crate::util::values::{durations, quantities};
 
@@ -13,6 +13,8 @@ const SWARM_KEYS: [&str; 6] =
     ["mode", "placement", "update_config", "rollback_config", "endpoint_mode", "labels"];
 /// The note for a key that only Docker Swarm uses.
 pub const SWARM_ONLY: &str = "this key is ignored, as in Compose, because only Docker Swarm uses it";
+/// The note for a service without `healthcheck` whose image cannot be read.
+const UNKNOWN_IMAGE: &str = "the image cannot be read on this host, so a HEALTHCHECK in it is not imported; pull or build the image, and import again";
 
 /// What a service waits for in another one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -335,7 +337,15 @@ impl<'a> Project<'a> {
         let is_awaited = self.awaited.contains(&(service.name, Condition::Healthy)) && !is_oneshot;
         let path = format!("{}.healthcheck", service.path);
         let check = service.yaml.get("healthcheck");
-        let Some((check, probe)) = check.and_then(|check| Some((check, self.probe(check, &path)?))) else {
+        let image = self.image_check(service);
+        let probe = match check {
+            Some(check) => self.probe(check, &path, image.as_ref()),
+            None => image.as_ref().and_then(|image| test_command(&image.test)),
+        };
+        let Some(probe) = probe else {
+            if check.is_none() && image.is_none() && !is_oneshot {
+                self.report.note(service.yaml.place, &service.path, UNKNOWN_IMAGE);
+            }
             if is_awaited {
                 let why = "other services wait for this one to be healthy, but the file defines no health check for it, so they wait only until it is running";
                 self.report.note(service.yaml.place, &service.path, why);
@@ -343,15 +353,19 @@ impl<'a> Project<'a> {
             return;
         };
 
-        let mut time = |key: &str, default: u64| {
-            let time = self.duration(check, "healthcheck: ", key).filter(|time| !time.is_zero());
-            time.unwrap_or(Duration::from_secs(default))
+        // As in Compose, the file overrides each setting of the image.
+        let image = image.unwrap_or_default();
+        let mut time = |key: &str, of_image: u64, default: u64| {
+            let written = check.and_then(|check| self.duration(check, "healthcheck: ", key));
+            let mut times = written.into_iter().chain([Duration::from_nanos(of_image)]);
+            times.find(|time| !time.is_zero()).unwrap_or(Duration::from_secs(default))
         };
-        let every = time("interval", 30);
-        let timeout = time("timeout", 30);
-        let start_after = time("start_period", 0);
-        let retries = check.parse_of("retries", |text| text.parse::<u32>().ok());
-        let misses = retries.filter(|retries| *retries > 0).unwrap_or(3).min(1000);
+        let every = time("interval", image.interval, 30);
+        let timeout = time("timeout", image.timeout, 30);
+        let start_after = time("start_period", image.start_period, 0);
+        let retries = check.and_then(|check| check.parse_of("retries", |text| text.parse::<u32>().ok()));
+        let misses =
+            retries.into_iter().chain([image.retries]).find(|count| *count > 0).unwrap_or(3).min(1000);
         let show = |time: Duration| string(&durations::show(time));
 
         if is_awaited {
@@ -359,6 +373,7 @@ impl<'a> Project<'a> {
             node.set("ready", table([("exec", list(&probe)), ("within", string("infinity"))]));
         }
         if is_oneshot {
+            let Some(check) = check else { return };
             check.consume();
             return self.report.note(
                 check.place,
@@ -378,30 +393,39 @@ impl<'a> Project<'a> {
             health.push(("start_after", show(start_after)));
         }
         node.set("health", table(health));
-        self.report.ignore(
-            check,
-            &path,
-            "start_interval",
-            "woodward chooses the interval of its readiness probes",
-        );
+        if let Some(check) = check {
+            let why = "woodward chooses the interval of its readiness probes";
+            self.report.ignore(check, &path, "start_interval", why);
+        }
+    }
+
+    /// Returns the health check of a service's image, which is empty if it has none. Returns `None` if the image
+    /// cannot be read.
+    fn image_check(&mut self, service: &Service<'a>) -> Option<ImageCheck> {
+        if !service.is_container() {
+            return Some(ImageCheck::default());
+        }
+
+        let (image, read) = (self.image_of(service), self.read_image);
+        self.image_checks.entry(image).or_insert_with_key(|image| read(image)).clone()
     }
 
     /// Returns the command of a health check, unless it is disabled or has none.
-    fn probe(&mut self, check: &Yaml, path: &str) -> Option<Vec<String>> {
-        let shell = |script: &str| vec!["/bin/sh".to_owned(), "-c".to_owned(), script.to_owned()];
+    fn probe(&mut self, check: &Yaml, path: &str, image: Option<&ImageCheck>) -> Option<Vec<String>> {
         let is_script = check.get("test").is_some_and(|test| test.peek_text().is_some());
         let why = match &check.texts_of("test")[..] {
             _ if is_disabled(check) => "the health check is disabled",
-            [script] if is_script => return Some(shell(script)),
-            ["CMD-SHELL", script, rest @ ..] => {
-                return Some(
-                    shell(script).into_iter().chain(rest.iter().map(|word| (*word).to_owned())).collect(),
-                );
-            }
-            ["CMD", rest @ ..] => return Some(rest.iter().map(|word| (*word).to_owned()).collect()),
-            [] => {
-                "the healthcheck has no `test`, and the import cannot read the image's own health check; add a `health` key to this service in the tree file"
-            }
+            [script] if is_script => return test_command(&["CMD-SHELL", script]),
+            test @ (["CMD-SHELL", _, ..] | ["CMD", ..]) => return test_command(test),
+            [] => match image.map(|image| test_command(&image.test)) {
+                Some(Some(command)) => return Some(command),
+                Some(None) => {
+                    "the healthcheck has no `test`, and the service has no image with a health check"
+                }
+                None => {
+                    "the healthcheck has no `test`, and the import cannot read the image's own health check; add a `health` key to this service in the tree file"
+                }
+            },
             _ => {
                 self.report.error(check.place, "healthcheck: test must begin with CMD, CMD-SHELL or NONE");
                 return None;
@@ -411,6 +435,17 @@ impl<'a> Project<'a> {
         self.report.note(check.place, path, why);
         None
     }
+}
+
+/// Returns the command of the `test` of a health check, unless that is `NONE` or empty.
+fn test_command(test: &[impl AsRef<str>]) -> Option<Vec<String>> {
+    let (kind, rest) = test.split_first()?;
+    let shell: &[&str] = match kind.as_ref() {
+        "CMD" => &[],
+        "CMD-SHELL" => &["/bin/sh", "-c"],
+        _ => return None,
+    };
+    Some(shell.iter().copied().chain(rest.iter().map(AsRef::as_ref)).map(str::to_owned).collect())
 }
 
 /// Returns whether a `healthcheck` turns off the check of the image.

@@ -202,6 +202,21 @@ impl Process {
         (ticks > 0).then(|| Duration::from(now).saturating_sub(born))
     }
 
+    /// Sends a signal, which may be a real-time signal.
+    #[cfg(feature = "full")]
+    pub(crate) fn signal(&self, signal: i32) -> io::Result<()> {
+        let none = std::ptr::null::<libc::siginfo_t>();
+        // SAFETY: the pidfd is open, and a null `siginfo_t` pointer is allowed.
+        let sent = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, self.descriptor(), signal, none, 0) };
+        if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+    }
+
+    /// Returns whether the process has exited.
+    #[cfg(feature = "full")]
+    pub(crate) fn has_ended(&self) -> bool {
+        poll(&mut [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1)
+    }
+
     /// Resolves when the process has exited.
     pub async fn ended(&self) {
         // SAFETY: the descriptor stays open and unchanged while `self` is borrowed.

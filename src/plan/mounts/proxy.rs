@@ -30,6 +30,7 @@ pub(crate) fn unmount_target(hook: &[String]) -> Option<PathBuf> {
 pub(crate) fn cleanup_label(hook: &[String]) -> String {
     match unmount_target(hook) {
         Some(point) => format!("cannot unmount {}", point.display()),
+        None if crate::plan::container::is_cleanup(hook) => "cannot clean up the container".to_owned(),
         None => format!("after_stop {}", hook.first().map_or("", String::as_str)),
     }
 }

@@ -251,9 +251,9 @@ pub fn probe(probe: &Probe) -> String {
 /// Describes an exit before the child was ready. The exit reason of a task says little without its `error`.
 pub(crate) fn exit_before_ready(exit: Exit, error: Option<&str>) -> String {
     let text = format!("{} before it was ready", format::exit(exit));
-    match (exit, error) {
-        (Exit::Reason(_), Some(error)) => format!("{text}: {error}"),
-        _ => text,
+    match error {
+        Some(error) => format!("{text}: {error}"),
+        None => text,
     }
 }
 
@@ -550,7 +550,7 @@ impl<'a> FactWriter<'a> {
 
         let signal = format::signal(worker.stop.signal);
         let wait = worker.stop_wait.map(|wait| format!(" after {}", span(wait))).unwrap_or_default();
-        let text = match worker.stop.command.as_ref().and_then(|command| command.first()) {
+        let text = match worker.stop.command.as_ref().and_then(|command| container::inside(command).first()) {
             _ if worker.stop_input().is_some() => {
                 format!("asked to stop: console input, then {signal}, timeout {time}")
             }

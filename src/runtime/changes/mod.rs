@@ -20,6 +20,7 @@ mod following;
 mod list;
 pub(crate) mod machine;
 mod modified_code;
+pub(in crate::runtime) mod moved_images;
 mod new_code;
 mod next_start;
 #[cfg(feature = "full")]
@@ -601,6 +602,7 @@ impl Changes {
             }
         }
         for outcome in result.iter().flatten().filter(|outcome| outcome.failure.is_none()) {
+            self.runtime.refresh_moved_images().await;
             for changed in self.runtime.changed_code(&outcome.tree).await {
                 let _ = follower.send(Update::Event(notice(&outcome.tree, changed.describe())));
             }

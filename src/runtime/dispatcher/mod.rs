@@ -130,6 +130,7 @@ pub(super) async fn start(
         change_progress: Arc::new(Progress::new(&config.os)),
         saved,
         durable,
+        images: Arc::default(),
         own_stop_signals: Arc::default(),
         faults: config.faults.clone(),
         groups: config.groups.clone(),

@@ -164,10 +164,11 @@ impl Dispatcher {
             (ServiceAction::Reload, None) => return Err((ServiceActionError::NoReload(owned()), answer)),
         };
 
-        self.context.os.signal(path, generation, Role::Main, number, Scope::Main);
         if let Some(live) = self.live.get_mut(&row.generation) {
             live.details_mut().manual_signal = Some(number);
+            live.worker.note_manual_signal(number);
         }
+        self.context.os.signal(path, generation, Role::Main, number, Scope::Main);
 
         let name = format::signal(number);
         fact(if verb == "reload" {

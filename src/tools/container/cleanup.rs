@@ -9,38 +9,37 @@ use crate::util::report::{Failure, print_stderr};
 
 impl Container {
     /// Returns whether the existing container with this name may be removed, because it is dead or its owner
-    /// is one of `names`. Returns `None` if there is no such container.
+    /// is one of `names`. Returns `None` if there is no such container. Not used with docker.
     pub(super) async fn is_removable(&self, names: &[String]) -> Result<Option<bool>, String> {
-        let state = match self.engine {
-            Engine::Podman => "{{.State.ConmonPid}}",
-            Engine::Docker => "{{.State.Running}}",
-            Engine::Crun | Engine::Runc => {
-                // Any error counts as an unknown container, because the message for that differs between
-                // releases.
-                let Ok(state) = sidecar::asked(&self.runtime_command(&["state"])).await else {
-                    return Ok(None);
-                };
-                let is_ours = names.iter().any(|name| state.contains(&format!("\"{name}\"")));
-                return Ok(Some(!state.contains("\"running\"") || is_ours));
-            }
-        };
-        let format = format!("--format={state} {{{{index .Config.Labels \"{OWNER_LABEL}\"}}}}");
+        if self.engine.is_runtime() {
+            // Any error counts as an unknown container, because the message for that differs between
+            // releases.
+            let Ok(state) = sidecar::asked(&self.runtime_command(&["state"])).await else {
+                return Ok(None);
+            };
+            let is_ours = names.iter().any(|name| state.contains(&format!("\"{name}\"")));
+            return Ok(Some(!state.contains("\"running\"") || is_ours));
+        }
+
+        let format =
+            format!("--format={{{{.State.ConmonPid}}}} {{{{index .Config.Labels \"{OWNER_LABEL}\"}}}}");
         let Some(output) = query_if_exists(&self.runtime_command(&["container", "inspect", &format])).await?
         else {
             return Ok(None);
         };
-        let (state, label) = output.trim().split_once(' ').unwrap_or((output.trim(), ""));
-        let lives = match self.engine {
-            Engine::Podman => is_monitor(state),
-            _ => state == "true",
-        };
-        Ok(Some(!lives || names.iter().any(|name| name == label)))
+        let (monitor, label) = output.trim().split_once(' ').unwrap_or((output.trim(), ""));
+        Ok(Some(!is_monitor(monitor) || names.iter().any(|name| name == label)))
     }
 
     /// Removes what is left of the container, including the runtime's record of it. This implements `--end`.
     pub(super) async fn clean_up(&self) -> Result<(), Failure> {
         let group = sidecar::lent();
         let names = owner_ids(group.as_deref());
+        if self.engine == Engine::Docker {
+            group.as_deref().into_iter().for_each(sidecar::clear_v1);
+            return if self.is_runtime_installed() { self.clean_up_docker(&names).await } else { Ok(()) };
+        }
+
         let found = match self.is_removable(&names).await {
             // A runtime that is not installed cannot have started anything.
             Err(_) if !self.is_runtime_installed() => Ok(None),
@@ -111,7 +110,7 @@ pub(super) fn is_unknown_container(why: &str) -> bool {
 }
 
 /// Runs a runtime command for a container and returns its output, or `None` if the container does not exist.
-async fn query_if_exists(command: &[String]) -> Result<Option<String>, String> {
+pub(super) async fn query_if_exists(command: &[String]) -> Result<Option<String>, String> {
     match sidecar::asked(command).await {
         Err(why) if is_unknown_container(&why) => Ok(None),
         output => output.map(Some),

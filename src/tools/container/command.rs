@@ -30,7 +30,10 @@ impl Container {
         }
 
         own.push(format!("--label={START_LABEL}={}", *START_ID));
-        own.extend(self.keep.is_none().then(|| "--rm".to_owned()));
+        // The Docker Engine has the exit status only for as long as it has the container.
+        if self.keep.is_none() && self.engine != Engine::Docker {
+            own.push("--rm".to_owned());
+        }
         own.push(format!("--name={}", self.name));
         let is_given = |option: &String| {
             given.values("--ulimit").any(|limit| limit.split('=').next() == option.split('=').nth(1))

@@ -1,10 +1,13 @@
-//! Finds the images of a tree that are not on this host.
+//! Looks at the images on this host, for `check` and `import compose`.
 
+use std::cell::Cell;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use super::RUNTIME_TIMEOUT;
-use crate::os::sidecar::Process;
+use super::volumes::is_unknown_image;
+use crate::import::compose::ImageCheck;
+use crate::os::sidecar::{self, Process};
 use crate::plan::Plan;
 use crate::plan::container::{Engine, Root};
 
@@ -43,6 +46,32 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
     }
 
     warnings
+}
+
+/// Returns a function that reads the `HEALTHCHECK` of a local image. It returns `None` if the image is not on this
+/// host or `runtime` does not answer, and an empty check if the image has none.
+pub(crate) fn image_health_checks(runtime: &str) -> impl Fn(&str) -> Option<ImageCheck> {
+    let is_available = Cell::new(true);
+    move |image| {
+        if !is_available.get() {
+            return None;
+        }
+
+        let command = [runtime, "image", "inspect", "--", image].map(str::to_owned);
+        let query = async { tokio::time::timeout(RUNTIME_TIMEOUT, sidecar::asked(&command)).await };
+        let answer = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?.block_on(query);
+        let Ok(Ok(output)) = answer else {
+            is_available.set(matches!(&answer, Ok(Err(why)) if is_unknown_image(why)));
+            return None;
+        };
+
+        let images: serde_json::Value = serde_json::from_str(&output).ok()?;
+        // podman has the check beside `Config`.
+        match ["/0/Config/Healthcheck", "/0/Healthcheck"].iter().find_map(|at| images.pointer(at)) {
+            Some(check) if !check.is_null() => serde_json::from_value(check.clone()).ok(),
+            _ => Some(ImageCheck::default()),
+        }
+    }
 }
 
 /// Runs a runtime command and returns its exit status and standard error. Returns `None` if it is not

@@ -6,7 +6,7 @@
 //!   from which the next container is created.
 //!
 //! A label stores a checksum of the configuration. If that changes, the service starts from its image again,
-//! as under Compose.
+//! as under Compose. With docker, a change of only the stop signal does not count.
 
 use std::time::Duration;
 
@@ -14,15 +14,55 @@ use super::cleanup::is_unknown_container;
 use super::volumes::{RunArguments, announcing_pull, is_unknown_image};
 use super::{Container, label, owner_id, owner_ids, with_retries};
 use crate::os::sidecar::Process;
-use crate::plan::container::Engine;
+use crate::plan::container::{Engine, IMAGE_LABEL, STOP_SIGNAL_OPTION};
 use crate::util::report::print_stderr;
 
 /// The label that holds the checksum of the configuration.
-const KEEP_LABEL: &str = "woodward.keep";
+pub(super) const KEEP_LABEL: &str = "woodward.keep";
 /// The number of layers at which podman's image is squashed. Each commit adds a layer.
 const MAX_LAYERS: usize = 50;
 /// The pause after a failed query about the container whose network is shared.
 const WATCH_RETRY: Duration = Duration::from_secs(1);
+/// The advice for a network that is gone, as it is after `docker system prune`.
+const CREATE_NETWORK: &str =
+    "if the network is gone, create it again; in a tree imported from Compose, run `woodward start networks`";
+
+/// What a container is created from, apart from its arguments.
+struct Sources {
+    /// The ID of the image.
+    image: String,
+    parts: Vec<String>,
+}
+
+impl Sources {
+    /// Returns a checksum of everything that a container is created from. Its inputs must never change
+    /// between releases, because an upgrade would then discard users' files.
+    fn checksum(&self, own: &[String], arguments: &[String]) -> String {
+        format!("{:08x}", crc32fast::hash([own, arguments, &self.parts].concat().join("\0").as_bytes()))
+    }
+
+    /// Returns whether a container with this `checksum` and `stop_signal` differs at most in `stop.signal`. That key
+    /// is among the arguments, as a number, so the checksum is also tried without it and with the container's own.
+    fn is_unchanged(&self, own: &[String], run: &RunArguments, checksum: &str, stop_signal: &str) -> bool {
+        let matches = |arguments: &[String]| self.checksum(own, arguments) == checksum;
+        let is_number = |text: &str| text.parse::<u8>().is_ok();
+        let mut arguments = run.arguments();
+        if matches(&arguments) {
+            return true;
+        }
+
+        if let Some(signal) = run.values("--stop-signal").next().filter(|signal| is_number(signal))
+            && let Some(at) =
+                arguments.iter().position(|it| it.strip_prefix(STOP_SIGNAL_OPTION) == Some(signal))
+        {
+            arguments.remove(at);
+        }
+        let former = [format!("{STOP_SIGNAL_OPTION}{stop_signal}")];
+        let matches_with_former =
+            |at: usize| matches(&[&arguments[..at], &former, &arguments[at..]].concat());
+        matches(&arguments) || (is_number(stop_signal) && (0..arguments.len()).any(matches_with_former))
+    }
+}
 
 impl Container {
     /// Returns whether the same container is started again and again.
@@ -30,60 +70,74 @@ impl Container {
         self.keep.is_some() && self.engine == Engine::Docker
     }
 
-    /// Prepares a start with the files of the previous one. Returns the arguments of `run`, and whether the
-    /// existing container is to be started instead. A failed query is an error, so that it never discards the
-    /// files.
+    /// Prepares a start under podman with the files of the previous one, and returns the arguments of `run`. A
+    /// failed query is an error, so that it never discards the files.
     pub(super) async fn resume(
         &self,
         own: &[String],
         arguments: &[String],
         group: Option<&str>,
-    ) -> Result<(Vec<String>, bool), String> {
+    ) -> Result<Vec<String>, String> {
         let mut run = RunArguments::parse(arguments);
-        // podman would start a stopped container as part of this service.
-        if let Some(other) = network_owner(&run)
-            && self.query(&["container", "inspect", "--format={{.State.Running}}", other]).await?.trim()
-                != "true"
-        {
-            return Err(format!("it shares the network of {other}, which is not running"));
+        self.require_network_owner(&run).await?;
+        let sources = self.sources(&run).await?;
+        let checksum = sources.checksum(own, &run.arguments());
+
+        if self.is_removable(&owner_ids(group)).await? == Some(true) {
+            // The last cleanup did not finish. Like a pull, a large commit must not count toward the
+            // start timeout.
+            announcing_pull(&self.saved_image(), self.put_away()).await?;
+        }
+        match self.inspect_saved_image(&label(KEEP_LABEL)).await? {
+            Some(old) if old == checksum => run.use_local_image(self.saved_image()),
+            Some(_) => {
+                self.report_change();
+                self.query(&["rmi", &self.saved_image()]).await?;
+            }
+            None => {}
         }
 
-        let checksum = self.checksum(own, &run).await?;
-        let is_ours = self.is_removable(&owner_ids(group)).await? == Some(true);
+        let labels =
+            [format!("--label={KEEP_LABEL}={checksum}"), format!("--label={IMAGE_LABEL}={}", sources.image)];
+        Ok(labels.into_iter().chain(run.arguments()).collect())
+    }
 
-        let mut added = vec![format!("--label={KEEP_LABEL}={checksum}")];
-        let mut is_resumed = false;
-        if self.is_reused() {
-            // woodward collects the output, and docker's copy would grow for as long as the container exists.
-            if run.values("--log-driver").chain(run.values("--log-opt")).next().is_none() {
-                added.push("--log-driver=none".to_owned());
-            }
-            if is_ours && let Some(old) = self.kept_checksum().await? {
-                self.put_away().await?;
-                is_resumed = old == checksum;
-                if !is_resumed {
-                    self.report_change();
-                    self.remove().await.map_err(|failure| failure.to_string())?;
-                }
-            }
-        } else {
-            if is_ours {
-                // The last cleanup did not finish. Like a pull, a large commit must not count toward the
-                // start timeout.
-                announcing_pull(&self.saved_image(), self.put_away()).await?;
-            }
-            match self.inspect_saved_image(&label(KEEP_LABEL)).await? {
-                Some(old) if old == checksum => run.use_local_image(self.saved_image()),
-                Some(_) => {
-                    self.report_change();
-                    self.query(&["rmi", &self.saved_image()]).await?;
-                }
-                None => {}
-            }
+    /// Like [`Container::resume`] under docker, and also returns whether the existing container is to be started
+    /// instead. `old` is the checksum and the stop signal of that container, which is stopped.
+    pub(super) async fn reuse(
+        &self,
+        own: &[String],
+        arguments: &[String],
+        old: Option<(&str, &str)>,
+    ) -> Result<(Vec<String>, bool), String> {
+        let run = RunArguments::parse(arguments);
+        self.require_network_owner(&run).await?;
+        let sources = self.sources(&run).await?;
+
+        let is_resumed =
+            old.is_some_and(|(checksum, signal)| sources.is_unchanged(own, &run, checksum, signal));
+        if old.is_some() && !is_resumed {
+            self.report_change();
+            self.remove().await.map_err(|failure| failure.to_string())?;
         }
 
+        let mut added = vec![format!("--label={KEEP_LABEL}={}", sources.checksum(own, &run.arguments()))];
+        // woodward collects the output, and docker's copy would grow for as long as the container exists.
+        if run.values("--log-driver").chain(run.values("--log-opt")).next().is_none() {
+            added.push("--log-driver=none".to_owned());
+        }
         added.extend(run.arguments());
         Ok((added, is_resumed))
+    }
+
+    /// Fails if the container whose network this one shares is not running. podman would start it as part of
+    /// this service.
+    async fn require_network_owner(&self, run: &RunArguments) -> Result<(), String> {
+        let Some(other) = network_owner(run) else { return Ok(()) };
+        match self.query(&["container", "inspect", "--format={{.State.Running}}", other]).await?.trim() {
+            "true" => Ok(()),
+            _ => Err(format!("it shares the network of {other}, which is not running")),
+        }
     }
 
     fn report_change(&self) {
@@ -100,15 +154,11 @@ impl Container {
         Ok(Some(output.trim().to_owned()).filter(|checksum| !checksum.is_empty()))
     }
 
-    /// Stops the existing container and keeps its files. Returns `false`, and does nothing, if it was not
+    /// Removes podman's container and keeps its files. Returns `false`, and does nothing, if it was not
     /// created with `keep`.
     pub(super) async fn put_away(&self) -> Result<bool, String> {
         if with_retries(|| self.kept_checksum()).await?.is_none() {
             return Ok(false);
-        }
-        if self.is_reused() {
-            let stop = ["stop", "-t", "0", self.name.as_str()];
-            return with_retries(|| self.query(&stop)).await.map(|_| true);
         }
         let previous = self.inspect_saved_image("print (len .RootFS.Layers) \" \" .ID").await?;
         let too_deep = previous.as_deref().and_then(|text| text.split_once(' '));
@@ -139,30 +189,41 @@ impl Container {
         }
     }
 
-    /// Returns a checksum of everything that a container is created from. Its inputs must never change
-    /// between releases, because an upgrade would then discard users' files.
-    async fn checksum(&self, own: &[String], run: &RunArguments) -> Result<String, String> {
-        let mut parts = [own.to_vec(), run.arguments()].concat();
-        parts.extend(self.keep.clone());
+    async fn sources(&self, run: &RunArguments) -> Result<Sources, String> {
+        let id_of = async |kind: &str, name: &str| {
+            self.query(&[kind, "inspect", "--format={{.Id}}", name]).await.map(|id| id.trim().to_owned())
+        };
+        let image = id_of("image", run.image()).await?;
+
+        let mut parts = Vec::from_iter(self.keep.clone());
         parts.push(owner_id(None));
         parts.extend(run.values("--env").filter_map(|name| std::env::var(name).ok()));
-        let mut objects = vec![("image", run.image())];
+        parts.push(image.clone());
         if self.is_reused() {
             // docker refers to these objects by ID, so the container cannot start once one of them has been
             // replaced.
             let shared = run.values("--network").chain(run.values("--pid")).chain(run.values("--ipc"));
-            objects.extend(shared.filter_map(|mode| Some(("container", mode.strip_prefix("container:")?))));
+            for name in shared.filter_map(|mode| mode.strip_prefix("container:")) {
+                parts.push(id_of("container", name).await?);
+            }
+
             let networks = run.values("--network").filter_map(|network| {
                 let named = network.split(',').find_map(|field| field.strip_prefix("name="));
                 named.or(Some(network).filter(|name| !name.contains([':', '='])))
             });
             let created = networks.filter(|name| !["bridge", "default", "host", "none"].contains(name));
-            objects.extend(created.map(|name| ("network", name)));
+            for name in created {
+                parts.push(id_of("network", name).await.map_err(|why| format!("{why}; {CREATE_NETWORK}"))?);
+            }
         }
-        for (kind, name) in objects {
-            parts.push(self.query(&[kind, "inspect", "--format={{.Id}}", name]).await?.trim().to_owned());
-        }
-        Ok(format!("{:08x}", crc32fast::hash(parts.join("\0").as_bytes())))
+        Ok(Sources { image, parts })
+    }
+
+    pub(super) fn report_lost_network(&self, other: &str) {
+        print_stderr(format_args!(
+            "stopping the container {}, because it shares the network of {other}, which has exited",
+            self.name
+        ));
     }
 
     /// Resolves when the container whose network this one shares has exited, and returns its name. Its next

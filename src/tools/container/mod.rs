@@ -11,10 +11,11 @@
 //!
 //! * podman: its monitor, `conmon`, which exits with the container's status after cleaning up.
 //! * crun and runc: the container's first process.
-//! * docker, and podman with `--tty`: the client, which keeps running and represents the first process.
+//! * podman with `--tty`: the client, which keeps running and represents the first process.
 //!
 //! All of these run in a cgroup below the service's, so they die when this process is killed. The runtime's
 //! state on disk is removed by `contain --end`, which is the last command run for the child.
+//! A Docker container belongs to its engine instead; see [`docker`].
 //!
 //! The wrapper reports pulls and out-of-memory kills through sd_notify. It keeps the cgroup file of the
 //! container's first process open, so that any daemon can find the container (`os/process/container.rs`).
@@ -23,6 +24,7 @@
 mod bundle;
 mod cleanup;
 mod command;
+mod docker;
 mod host_paths;
 mod images;
 mod keep;
@@ -47,6 +49,7 @@ use crate::plan::container::{Engine, name_of, own_words};
 use crate::tools::systemd::attend::{UnitExit, exit_by_signal};
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities;
+pub(crate) use images::image_health_checks;
 pub use images::missing_images;
 use volumes::RunArguments;
 
@@ -173,7 +176,7 @@ pub fn run(args: Args) -> ExitCode {
         if args.end {
             container.clean_up().await.map(|()| UnitExit::Success)
         } else {
-            container.supervise(&args.words, args.shutdown.map(|time| (args.stop_signal, time))).await
+            container.supervise(&args.words, args.shutdown.map(|time| (args.stop_signal as i32, time))).await
         }
     });
     // Do not wait for the thread that is blocked waiting for signals.
@@ -198,12 +201,6 @@ struct Container {
 }
 
 impl Container {
-    /// Returns whether the runtime's client runs for as long as the container. podman passes on the output of
-    /// a terminal only then.
-    fn stays_attached(&self) -> bool {
-        self.engine == Engine::Docker || self.has_tty
-    }
-
     /// Returns the runtime command that consists of `words` and the container's name.
     fn runtime_command(&self, words: &[&str]) -> Vec<String> {
         let own = self.runtime_program().into_iter().chain(words.iter().copied().map(str::to_owned));
@@ -243,6 +240,12 @@ impl Container {
         } else {
             failure.hint("install it, or set another `engine` in `container`")
         }
+    }
+
+    /// Returns the error for a name that another owner's running container has.
+    fn name_is_taken(&self) -> Failure {
+        let why = "a running container with that name has another owner (another service or program)";
+        self.failure("start", why).hint("stop that container, or set another `name` in `container`")
     }
 
     fn is_runtime_installed(&self) -> bool {

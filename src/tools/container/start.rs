@@ -5,19 +5,19 @@ use std::ops::ControlFlow;
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
-use tokio::sync::mpsc;
 
+use super::signals::{Signals, is_stop_request, send};
 use super::{
-    Container, EXIT_NOT_STARTED, OWNER_LABEL, POLL_INTERVAL, RUNTIME_TIMEOUT, START_ID, START_LABEL, bundle,
+    Container, EXIT_NOT_STARTED, POLL_INTERVAL, RUNTIME_TIMEOUT, START_ID, START_LABEL, bundle,
     decode_exit_code, is_monitor, label, networks, owner_id,
 };
 use crate::os::sidecar::{self, Running};
 use crate::plan::container::{Engine, own_words};
 use crate::tools::systemd::attend::UnitExit;
 use crate::util::report::{Failure, print_stderr};
+use crate::util::values::quantities::SIGRTMIN;
 
 /// The polling interval while waiting for the container to be reparented, which takes only as long as a
 /// process exit.
@@ -26,30 +26,51 @@ const REPARENT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The result of the runtime's start command.
 #[derive(Clone, Copy)]
 enum StartOutcome {
-    /// The runtime exited successfully. Except with docker, the container is now running.
+    /// The runtime exited successfully. Unless it was attached, the container is now running.
     RuntimeExited,
     /// The container is running, and the runtime's client stays attached to it.
     Attached,
     /// The runtime failed with this exit code, and has printed the reason.
     Failed(u8),
     /// This signal requested a stop during the start. Any processes of the container die with this process.
-    Stopped(Signal),
+    Stopped(i32),
+}
+
+/// Returns the result of `work`, or how this process exits if a request to stop comes first. Other signals are
+/// kept in `early`.
+pub(super) async fn unless_stopped<T>(
+    work: impl Future<Output = T>,
+    is_stop: impl Fn(i32) -> bool,
+    signals: &mut Signals,
+    early: &mut VecDeque<i32>,
+) -> ControlFlow<UnitExit, T> {
+    tokio::pin!(work);
+    loop {
+        tokio::select! {
+            result = &mut work => return ControlFlow::Continue(result),
+            Some(signal) = signals.recv() => {
+                if is_stop(signal) {
+                    return ControlFlow::Break(UnitExit::Signal(signal));
+                }
+                early.push_back(signal);
+            }
+        }
+    }
 }
 
 impl Container {
     /// Returns `words` with named volumes, or how this process exits if the container is not to be started.
     /// Pulling an image can take long, so a request to stop interrupts it. Other signals are kept in `early`.
-    /// The flag is set if an existing container is to be started again.
     pub(super) async fn prepare(
         &self,
         words: &[String],
         group: Option<&str>,
-        signals: &mut mpsc::UnboundedReceiver<Signal>,
-        early: &mut VecDeque<Signal>,
-    ) -> ControlFlow<UnitExit, (Vec<String>, bool)> {
+        signals: &mut Signals,
+        early: &mut VecDeque<i32>,
+    ) -> ControlFlow<UnitExit, Vec<String>> {
         // A runtime that is not installed is reported by the attempt to start it.
         if self.engine.is_runtime() || !self.is_runtime_installed() {
-            return ControlFlow::Continue((words.to_vec(), false));
+            return ControlFlow::Continue(words.to_vec());
         }
 
         let (own, arguments) = words.split_at(own_words(words));
@@ -57,26 +78,15 @@ impl Container {
             let arguments = self.with_named_volumes(arguments).await?;
             match self.keep {
                 Some(_) => self.resume(own, &arguments, group).await,
-                None => Ok((arguments, false)),
+                None => Ok(arguments),
             }
         };
-        tokio::pin!(named);
 
-        loop {
-            tokio::select! {
-                named = &mut named => return match named {
-                    Ok((arguments, is_resumed)) => ControlFlow::Continue(([own, &arguments].concat(), is_resumed)),
-                    Err(why) => {
-                        print_stderr(self.failure("start", &why));
-                        ControlFlow::Break(UnitExit::Code(EXIT_NOT_STARTED))
-                    }
-                },
-                Some(signal) = signals.recv() => match signal {
-                    Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT => {
-                        return ControlFlow::Break(UnitExit::Signal(signal as i32));
-                    }
-                    _ => early.push_back(signal),
-                },
+        match unless_stopped(named, is_stop_request, signals, early).await? {
+            Ok(arguments) => ControlFlow::Continue([own, &arguments].concat()),
+            Err(why) => {
+                print_stderr(self.failure("start", &why));
+                ControlFlow::Break(UnitExit::Code(EXIT_NOT_STARTED))
             }
         }
     }
@@ -88,8 +98,8 @@ impl Container {
         &self,
         command: &[String],
         group: Option<&str>,
-        signals: &mut mpsc::UnboundedReceiver<Signal>,
-        early: &mut VecDeque<Signal>,
+        signals: &mut Signals,
+        early: &mut VecDeque<i32>,
     ) -> Result<ControlFlow<UnitExit, i32>, Failure> {
         let mut may_retry = true;
         loop {
@@ -100,7 +110,7 @@ impl Container {
             return Ok(match outcome {
                 // An attached client exits only when the container has, so the container has already
                 // finished.
-                StartOutcome::RuntimeExited if self.stays_attached() => ControlFlow::Break(UnitExit::Success),
+                StartOutcome::RuntimeExited if self.has_tty => ControlFlow::Break(UnitExit::Success),
                 StartOutcome::RuntimeExited => ControlFlow::Continue(self.inherited_process().await),
                 StartOutcome::Attached => {
                     let pid = engine.pid();
@@ -108,7 +118,7 @@ impl Container {
                     std::mem::forget(engine);
                     ControlFlow::Continue(pid)
                 }
-                StartOutcome::Stopped(signal) => ControlFlow::Break(UnitExit::Signal(signal as i32)),
+                StartOutcome::Stopped(signal) => ControlFlow::Break(UnitExit::Signal(signal)),
                 StartOutcome::Failed(code) => {
                     let by_engine = code == EXIT_NOT_STARTED || self.engine.is_runtime();
                     if by_engine
@@ -133,14 +143,19 @@ impl Container {
             Err(_) => return Ok(false),
         };
         if !is_removable {
-            let why = "a running container with that name has another owner (another service or program)";
-            let hint = "stop that container, or set another `name` in `container`";
-            return Err(self.failure("start", why).hint(hint));
+            return Err(self.name_is_taken());
         }
         // The start has failed for another reason, because `resume` has removed any outdated container.
         if self.keep.is_some() && self.kept_checksum().await != Ok(None) {
             return Ok(false);
         }
+        self.report_removal().await;
+        self.remove().await?;
+        Ok(true)
+    }
+
+    /// Reports that an old container is about to be removed.
+    pub(super) async fn report_removal(&self) {
         print_stderr(format_args!(
             "removing the container {} left by an earlier start or by another program",
             self.name
@@ -148,8 +163,6 @@ impl Container {
         if !self.engine.is_runtime() {
             self.report_anonymous_volumes().await;
         }
-        self.remove().await?;
-        Ok(true)
     }
 
     /// Waits until the runtime has started the container or has failed to. Signals that arrive when the
@@ -157,21 +170,14 @@ impl Container {
     async fn wait_for_start(
         &self,
         engine: &mut Running,
-        signals: &mut mpsc::UnboundedReceiver<Signal>,
-        early: &mut VecDeque<Signal>,
+        signals: &mut Signals,
+        early: &mut VecDeque<i32>,
     ) -> Result<StartOutcome, Failure> {
         let pid = Pid::from_raw(engine.pid());
         let running = async {
-            // A reused container has the labels of its first start, and `resume` has stopped it.
-            let (name, value) = if self.is_reused() {
-                (OWNER_LABEL, owner_id(None))
-            } else {
-                (START_LABEL, START_ID.to_string())
-            };
-            let query = self.running_query(&format!("eq {} {value:?}", label(name)));
-            while !self.stays_attached()
-                || !sidecar::asked(&query).await.is_ok_and(|output| output.trim() == "true")
-            {
+            let query = self.running_query(&format!("eq {} {:?}", label(START_LABEL), *START_ID));
+            // podman passes on the output of a terminal only while its client stays attached.
+            while !self.has_tty || !sidecar::asked(&query).await.is_ok_and(|output| output.trim() == "true") {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -189,13 +195,13 @@ impl Container {
                 }
                 () = &mut running => return Ok(StartOutcome::Attached),
                 Some(signal) = signals.recv() => match signal {
-                    _ if has_exited(pid) || self.monitor_pid().is_some() => early.push_back(signal),
+                    _ if signal >= SIGRTMIN || has_exited(pid) || self.monitor_pid().is_some() => early.push_back(signal),
                     // Do not forward the signal. crun would exit as if another container had the same name,
                     // and runc would swallow it.
-                    Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT if self.engine.is_runtime() => {
+                    _ if is_stop_request(signal) && self.engine.is_runtime() => {
                         return Ok(StartOutcome::Stopped(signal));
                     }
-                    _ => drop(kill(pid, signal)),
+                    _ => send(pid.as_raw(), signal),
                 },
             }
         }
@@ -258,10 +264,10 @@ mod tests {
             // This process ignores SIGTERM.
             let command = ["sh", "-c", "trap '' TERM; while :; do sleep 1; done"].map(str::to_owned);
             let mut running = Running::like_this_one(&command).unwrap();
-            let (sender, mut signals) = mpsc::unbounded_channel();
-            sender.send(Signal::SIGTERM).unwrap();
+            let (sender, mut signals) = tokio::sync::mpsc::unbounded_channel();
+            sender.send(libc::SIGTERM).unwrap();
             let started = container.wait_for_start(&mut running, &mut signals, &mut VecDeque::new()).await;
-            assert!(matches!(started, Ok(StartOutcome::Stopped(Signal::SIGTERM))), "{engine:?}");
+            assert!(matches!(started, Ok(StartOutcome::Stopped(libc::SIGTERM))), "{engine:?}");
         }
     }
 }

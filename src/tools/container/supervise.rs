@@ -2,9 +2,8 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::Pid;
 
@@ -16,7 +15,7 @@ use crate::os::process::container::{announce, name_wrapper};
 use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::container::{Engine, own_words};
 use crate::tools::systemd::attend::UnitExit;
-use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::report::{Code, Failure};
 
 /// How long a container that has lost its network may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,23 +28,9 @@ impl Container {
     pub(super) async fn supervise(
         &self,
         words: &[String],
-        deadline: Option<(Signal, Duration)>,
+        deadline: Option<(i32, Duration)>,
     ) -> Result<UnitExit, Failure> {
         name_wrapper();
-        let started = SystemTime::now();
-        let exit = self.start_and_wait(words, deadline).await?;
-        let has_failed = matches!(exit, UnitExit::Code(_) | UnitExit::Signal(libc::SIGKILL));
-        if self.engine == Engine::Docker && has_failed && self.has_oom_event(started).await {
-            memory::report();
-        }
-        Ok(exit)
-    }
-
-    async fn start_and_wait(
-        &self,
-        words: &[String],
-        deadline: Option<(Signal, Duration)>,
-    ) -> Result<UnitExit, Failure> {
         let failed = |what: &str, error: std::io::Error| {
             Failure::new(Code::TryAgain, format!("cannot {what}: {error}"))
         };
@@ -57,20 +42,20 @@ impl Container {
         host_paths::check(&given).map_err(|why| self.failure("start", &why))?;
 
         let group = sidecar::lend();
+        if self.engine == Engine::Docker {
+            return self.run_under_docker(words, group.as_deref(), &mut signals).await;
+        }
+
         let mut early = VecDeque::new();
-        let (words, is_resumed) = match self.prepare(words, group.as_deref(), &mut signals, &mut early).await
-        {
+        let words = match self.prepare(words, group.as_deref(), &mut signals, &mut early).await {
             ControlFlow::Continue(prepared) => prepared,
             ControlFlow::Break(end) => return Ok(end),
         };
 
         let run = RunArguments::parse(&words[own_words(&words)..]);
         let has_input = run.is_on("--interactive", "-i");
-        let command = if is_resumed {
-            self.runtime_command(&["start", "--attach", &format!("--interactive={has_input}")])
-        } else {
-            self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?
-        };
+        let command =
+            self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?;
         let command = with_sockets(command);
 
         if self.has_tty && has_input {
@@ -81,9 +66,8 @@ impl Container {
             ControlFlow::Break(end) => return Ok(end),
         };
 
-        // docker's container is found by `signal_target`.
-        let first = Some(self.guess_first_process(process)).filter(|_| self.engine != Engine::Docker);
-        let killed = memory::watch(first.unwrap_or(0), first.and_then(|first| announce(Some(first))));
+        let first = self.guess_first_process(process);
+        let killed = memory::watch(first, announce(Some(first)));
         tokio::pin!(killed);
         let mut is_watching = true;
         if let Some(manager) = Manager::find().filter(|_| !notifies_readiness(&words)) {
@@ -110,9 +94,9 @@ impl Container {
                 }
                 () = ended.ended() => break,
                 other = &mut lost, if !is_cut_off => {
-                    print_stderr(format_args!("stopping the container {}, because it shares the network of {other}, which has exited", self.name));
+                    self.report_lost_network(&other);
                     is_cut_off = true;
-                    early.push_back(Signal::SIGTERM);
+                    early.push_back(libc::SIGTERM);
                     overdue.as_mut().reset(tokio::time::Instant::now() + STOP_TIMEOUT);
                 }
                 () = &mut overdue, if is_cut_off => break,
@@ -121,7 +105,7 @@ impl Container {
                     if known.is_none() {
                         known = tokio::time::timeout(RUNTIME_TIMEOUT, &mut target).await.ok();
                     }
-                    let (first, stop) = *known.get_or_insert_with(|| (self.guess_first_process(process), Signal::SIGTERM));
+                    let (first, stop) = *known.get_or_insert_with(|| (self.guess_first_process(process), libc::SIGTERM));
                     self.forward_signal(signal, first, stop).await;
                 }
             }

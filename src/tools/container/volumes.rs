@@ -149,16 +149,21 @@ impl Container {
 
 /// Waits for a pull, and keeps the service manager from counting it toward the start timeout.
 pub(super) async fn announcing_pull<T>(image: &str, pull: impl Future<Output = T>) -> T {
+    announcing(&format!("{PULLING}{image}"), pull).await
+}
+
+/// Like [`announcing_pull`], for any `work` that precedes a start and that `status` describes.
+pub(super) async fn announcing<T>(status: &str, work: impl Future<Output = T>) -> T {
     /// The time that systemd is to allow after each message. woodward allows the service's `ready.within`
     /// instead.
     const EXTENSION: Duration = Duration::from_secs(60);
-    let Some(manager) = Manager::find() else { return pull.await };
-    let notice = format!("STATUS={PULLING}{image}\nEXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros());
-    tokio::pin!(pull);
+    let Some(manager) = Manager::find() else { return work.await };
+    let notice = format!("STATUS={status}\nEXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros());
+    tokio::pin!(work);
     // Errors are ignored, because a lost message can only shorten the time for the start.
     loop {
         let _ = manager.tell(&notice);
-        if let Ok(result) = tokio::time::timeout(PULL_NOTICE_INTERVAL, &mut pull).await {
+        if let Ok(result) = tokio::time::timeout(PULL_NOTICE_INTERVAL, &mut work).await {
             let _ = manager.tell(&format!("{notice}\nSTATUS="));
             return result;
         }

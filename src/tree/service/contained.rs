@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::environment::{EnvSource, Environment, Environments, Selection};
 use crate::plan::WorkerPlan;
-use crate::plan::container::{Container, Engine, Root, is_engines};
+use crate::plan::container::{Container, Engine, Root, STOP_SIGNAL_OPTION, is_engines};
 use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::tree::checks::advice::{Programs, lacks};
 use crate::tree::expansion::expand::Reader;
@@ -66,7 +66,7 @@ pub fn read(
     let signal = settings.table("stop").and_then(|stop| stop.get("signal"));
     if let Some(TypedValue::Signal(signal)) = signal.filter(|_| !engine.is_runtime()) {
         // Without this option, the runtime would use the image's stop signal.
-        options.insert(0, format!("--stop-signal={signal}"));
+        options.insert(0, format!("{STOP_SIGNAL_OPTION}{signal}"));
     }
 
     let container = Container {
@@ -227,17 +227,19 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
 /// Docker container's processes belong to the Docker daemon.
 pub fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
     let Some(entry) = tree.entry("failover") else { return };
-    let by_docker = |worker: &&WorkerPlan| {
-        worker.container.as_ref().is_some_and(|container| container.engine == Engine::Docker)
-    };
     let paths: Vec<String> =
-        reader.workers.iter().filter(by_docker).map(|worker| worker.path.clone()).collect();
+        reader.workers.iter().filter(|it| it.is_docker_container()).map(|it| it.path.clone()).collect();
     for path in paths {
         let message = format!(
             "{path}: after a failover, a docker container could keep running on the old node while the new node starts another"
         );
         reader.report().error(entry.key_span, message).hint("set engine = \"podman\" in its `container`");
     }
+}
+
+/// Returns the warning about the source of a mount that does not exist.
+pub(crate) fn missing_source(source: &str) -> String {
+    format!("{source} does not exist on this host")
 }
 
 /// Warns about what the container needs and this host lacks, and about a memory limit that is too low for the
@@ -265,7 +267,7 @@ pub fn advise(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
     for source in sources.filter(|source| source.starts_with('/') && plan.before_start.is_empty()) {
         let made = plan.directories.iter().any(|made| made.starts_with(source));
         if !made && lacks(report, at("mounts"), Path::new(source), |_| true) {
-            report.host_problem(at("mounts"), format!("{source} does not exist on this host"));
+            report.host_problem(at("mounts"), missing_source(source));
         }
     }
 

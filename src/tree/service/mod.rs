@@ -4,7 +4,7 @@ pub(super) mod addresses;
 pub(super) mod before_kill;
 mod busy;
 pub(super) mod console;
-pub(super) mod contained;
+pub(crate) mod contained;
 pub(super) mod credentials;
 pub(super) mod environment;
 pub(crate) mod environment_file;

@@ -135,7 +135,10 @@ pub fn compose(args: &Compose) -> Result<Code, Failure> {
     let is_here = |program: &&&str| std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
     let here = ["docker", "podman"].iter().find(is_here).copied().unwrap_or("docker");
     let engine = args.engine.as_deref().unwrap_or(here);
-    write_and_report(&args.file, &args.common, import::compose::import(&asked, engine).map(merge_notes))
+    let read_image = crate::tools::container::image_health_checks(engine);
+
+    let imported = import::compose::import_with_images(&asked, engine, &read_image);
+    write_and_report(&args.file, &args.common, imported.map(merge_notes))
 }
 
 /// Merges the notes that have the same explanation, because services often share their settings.
@@ -206,7 +209,8 @@ fn check(file: &Path, output: Option<&Path>, imported: &Imported) -> Result<Obst
     options.environment.extend(imported.unset.iter().map(|name| (name.clone(), "1".to_owned())));
     let mut diagnostics = match tree::load(place, &options) {
         Ok((plan, diagnostics)) if imported.unset.is_empty() => {
-            return Ok(Obstacles::find(&plan, &diagnostics));
+            let obstacles = Obstacles::find(&plan, &diagnostics);
+            return Ok(obstacles.without_created_directories(&plan, &imported.mounted_files));
         }
         // This host would seem to lack the paths that contain a stand-in.
         Ok((plan, _)) => return Ok(Obstacles::find(&plan, &[])),

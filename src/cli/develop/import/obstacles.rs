@@ -1,11 +1,12 @@
 //! Finds what would keep an imported tree, or one of its services, from starting.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use woodward_engine::spec::{Child, Children, Kind, Supervisor};
 
 use crate::plan::Plan;
+use crate::tree::service::contained::missing_source;
 use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::report::{Code, print_stderr};
 use crate::util::values::pluralize;
@@ -32,6 +33,20 @@ impl Obstacles {
         let mut blocked = Vec::new();
         find_blocked(&plan.tree.id, &plan.tree.root, &mut blocked);
         Obstacles { on_this_host, blocked }
+    }
+
+    /// Leaves out the missing directories that docker creates when it mounts them. It cannot create `files`.
+    pub fn without_created_directories(mut self, plan: &Plan, files: &[PathBuf]) -> Obstacles {
+        let files: BTreeSet<&Path> = files.iter().map(PathBuf::as_path).collect();
+        let by_docker = plan.workers.iter().filter(|worker| worker.is_docker_container());
+        let mounts = by_docker.flat_map(|worker| &worker.container).flat_map(|container| &container.mounts);
+
+        for source in mounts.filter_map(|mount| mount.split(':').next()) {
+            if !files.contains(Path::new(source)) {
+                self.on_this_host.remove(&missing_source(source));
+            }
+        }
+        self
     }
 
     /// Prints the obstacles and the last line of a report, which begins with `summary`. Returns the exit status.

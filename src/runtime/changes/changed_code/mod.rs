@@ -1,6 +1,6 @@
 //! Finds the running services that are known to have other code than their revision: those that were started
-//! from named files which have been withdrawn since, and those that inherit the directory of an earlier
-//! release.
+//! from named files which have been withdrawn since, those that inherit the directory of an earlier
+//! release, and containers whose image has been replaced.
 
 mod earlier_release;
 
@@ -68,7 +68,7 @@ impl Handle {
             (is_running && !child.is_outdated).then_some(child.generation)
         };
 
-        let mut all = Vec::new();
+        let mut all = self.moved_images(top);
         for plan in self.plans.load_full().iter() {
             let mut withdrawn: BTreeMap<&str, Vec<String>> = BTreeMap::new();
             for (path, other) in &applied.other_files {

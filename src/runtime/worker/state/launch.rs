@@ -12,7 +12,7 @@ use super::{Helper, MainProcess, Step, WorkerState};
 use crate::os::channels::notify::Notice;
 use crate::os::own_process::locale;
 use crate::os::{Hook, Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
-use crate::plan::container::{OUT_OF_MEMORY, PULLING};
+use crate::plan::container::{OUT_OF_MEMORY, PULLING, WAITING};
 use crate::plan::mounts::{directory_after_stop, directory_before_mount};
 use crate::plan::{Check, Health, Output, Probe};
 use crate::record::Stream;
@@ -58,6 +58,7 @@ impl WorkerState {
             }
         };
         additions.extend(of_sockets);
+        additions.extend(self.wrapper_variables());
         additions.extend(self.context.groups.variables(&self.child.path));
 
         if let Some(server) = self.context.notify.as_ref().filter(|_| self.wants_notify()) {
@@ -349,7 +350,7 @@ impl WorkerState {
 
         let worker = self.clone();
         let is_container = self.child.plan.container.is_some();
-        let mut is_pulling = false;
+        let mut is_delayed = false;
         server.listen(&self.child.path, self.generation.0, move |notice| match notice {
             Notice::Ready => {
                 if worker.uses_notify_readiness() {
@@ -360,10 +361,11 @@ impl WorkerState {
             Notice::Reloading => worker.report(WorkerEvent::Phase(Some("reloading"))),
             Notice::Stopping => worker.report(WorkerEvent::Phase(Some("stopping"))),
             Notice::Status(text) => {
-                is_pulling = is_container && text.starts_with(PULLING);
+                is_delayed = is_container && (text.starts_with(PULLING) || text.starts_with(WAITING));
+                worker.note_wrapper_status(&text);
                 worker.report(WorkerEvent::Status(crate::util::secrets::collection::hide_output(&text)));
             }
-            Notice::Extend(_) if is_pulling => worker.report(WorkerEvent::StartDelayed),
+            Notice::Extend(_) if is_delayed => worker.report(WorkerEvent::StartDelayed),
             Notice::Failure(text) if is_container && text == OUT_OF_MEMORY => {
                 worker.lock().rare().has_container_oom_kill = true;
             }

@@ -19,6 +19,7 @@
 //! * `timeouts` keeps waits for the keeper out of the timeouts of hooks and probes.
 
 mod adoption;
+mod container;
 mod credentials;
 mod delayed_signal;
 mod external;
@@ -216,6 +217,9 @@ struct Rare {
     oom_watch: Option<limits::OomWatch>,
     /// Whether the wrapper of a container has reported an OOM kill.
     has_container_oom_kill: bool,
+    container_kill: container::ContainerKill,
+    /// Whether a container's wrapper waits for the Docker Engine, which `not_ready` then reports.
+    is_container_waiting: bool,
     /// Whether a `before_start` hook of a failover group has succeeded, and may have mounted a disk.
     is_prepared: bool,
     /// The stop timeout from a later apply, if it differs from [`Child::shutdown`].
@@ -508,6 +512,7 @@ impl WorkerState {
         if self.lock().rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.is_repeating_kill)) {
             return;
         }
+        self.hurry_container_cleanup();
         if let Some(until) = self.cleanup_deadline() {
             // Retry at the deadline, because not every caller repeats its kill.
             let worker = Arc::downgrade(self);
@@ -648,6 +653,9 @@ impl WorkerState {
 
     /// Records why the readiness condition is not met yet.
     pub(in crate::runtime) fn mark_not_ready(&self, why: &str) {
+        if self.lock().rare().is_container_waiting {
+            return;
+        }
         self.lock().rare().not_ready = Some(why.to_owned());
         self.report(WorkerEvent::ProbeFailed);
     }

@@ -9,7 +9,7 @@ use woodward_engine::{Exit, Reason};
 
 use super::{Goal, Helper, Leftovers, MainProcess, Outcome, Readiness, Step, WorkerState};
 use crate::os::{ExitStatus, Hook, Role, Scope, SpawnError, clock};
-use crate::plan::container::{TIDYING, is_internal_hook};
+use crate::plan::container::{self, TIDYING, is_internal_hook};
 use crate::plan::mounts::disks_released_by;
 use crate::plan::mounts::proxy::{UnmountError, cleanup_label, unmount_target};
 use crate::plan::outline::{after_stop_timeout, has_after_stop};
@@ -423,7 +423,12 @@ impl WorkerState {
         limit: Option<Duration>,
     ) -> Option<Duration> {
         let own = self.plan().after_stop.iter().any(|command| is_internal_hook(command));
-        let time = self.shutdown().map(after_stop_timeout).into_iter().chain(limit).min()?;
+        let for_container = self.container_stop_time().unwrap_or_default();
+        let time = self.shutdown().map(|time| match for_container {
+            Duration::ZERO => after_stop_timeout(time),
+            _ => after_stop_timeout(time).max(TIDYING).saturating_add(for_container),
+        });
+        let time = time.into_iter().chain(limit).min()?;
         let time = if own { time.max(TIDYING) } else { time };
 
         let began = self.lock().lazy.since;
@@ -468,6 +473,8 @@ impl WorkerState {
                 self.report_failed_cleanup(n, command, text);
                 Some(Step::KillingLeftovers)
             }
+            (Helper::Running(_), _) if is_late && self.hurry_container_cleanup() => None,
+            (Helper::Finished(_), _) if self.take_interrupted_cleanup() => Some(Step::AfterStopHook(n)),
             (Helper::Running(_), Some(command)) if is_late => {
                 self.report_failed_cleanup(
                     n,
@@ -486,7 +493,8 @@ impl WorkerState {
                     commands::exit_variables(&self.child.plan, end, asked, progress.killed)
                 });
                 drop(progress);
-                let additions = additions.unwrap_or_default();
+                let mut additions = additions.unwrap_or_default();
+                additions.extend(self.container_cleanup_variables(n));
                 self.start_step_helper(Hook::AfterStop(n), command, additions)
             }
             (Helper::Finished(end), Some(command)) => match cleanup_result(command, end) {
@@ -505,6 +513,9 @@ impl WorkerState {
             },
         };
 
+        if next == Some(Step::AfterStopHook(1)) && plan.after_stop.len() > 1 {
+            self.limit_hooks_after_container();
+        }
         match next {
             Some(Step::AfterStopHook(next)) => self.record_hooks(next),
             Some(_) => self.record_hooks(usize::MAX),
@@ -641,6 +652,12 @@ fn cleanup_result(hook: &Vec<String>, end: Result<ExitStatus, Box<SpawnError>>) 
     {
         return Err(format!("{}: {error}", cleanup_label(hook)));
     }
+    if let Ok(status) = end
+        && status != ExitStatus::Code(0)
+        && container::is_cleanup(hook)
+    {
+        return Err(format!("{}: {}", cleanup_label(hook), format::exit(command::to_engine_exit(status))));
+    }
     hook_result("after_stop", Some(hook), end).map_err(|error| error.text)
 }
 
@@ -650,7 +667,7 @@ fn hook_result(
     hook: Option<&Vec<String>>,
     end: Result<ExitStatus, Box<SpawnError>>,
 ) -> Result<(), StartError> {
-    let name = hook.and_then(|command| command.first()).map_or("", String::as_str);
+    let name = hook.and_then(|command| container::inside(command).first()).map_or("", String::as_str);
     match end {
         Ok(ExitStatus::Code(0)) => Ok(()),
         Ok(status) => {

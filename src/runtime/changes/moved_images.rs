@@ -1,0 +1,201 @@
+//! Finds the running containers whose image name now refers to another local image, as it does after a pull or a
+//! build.
+//!
+//! `status` must not wait for a container runtime, so it gets the result of the latest comparison and requests the
+//! next one. An apply waits for a new comparison.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::changed_code::ChangedCode;
+use crate::os::Program;
+use crate::plan::container::{Engine, IMAGE_LABEL, Root, name_of};
+use crate::record::format::is_within;
+use crate::record::view::State;
+use crate::runtime::{Handle, command};
+use crate::util::secrets::hide;
+use crate::util::sync::Locked;
+use crate::util::task::spawn;
+
+/// How long an apply waits for a comparison.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a runtime may take for one query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time between two comparisons if `status` is called all the time, and if it is not called at all.
+const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
+const LONGEST_INTERVAL: Duration = Duration::from_secs(300);
+/// The number of containers in one query. Only the end of a longer output would be kept.
+const BATCH: usize = 12;
+/// The beginning of the lines of an answer, which the runtime's warnings do not have.
+const MARK: &str = "found ";
+
+/// The result of the latest comparison.
+#[derive(Default)]
+pub(in crate::runtime) struct MovedImages {
+    moved: Mutex<Vec<RunningContainer>>,
+    is_watching: AtomicBool,
+    wanted: Notify,
+}
+
+struct RunningContainer {
+    path: Arc<str>,
+    generation: u64,
+    engine: Engine,
+    name: String,
+    image: String,
+    keeps_files: bool,
+    /// The environment of its runtime.
+    environment: Arc<Vec<(String, String)>>,
+}
+
+impl Handle {
+    /// Returns a note for the containers at and below `top` that were last seen to run an earlier image.
+    pub(super) fn moved_images(&self, top: &str) -> Vec<ChangedCode> {
+        self.watch_images();
+
+        let mut paths: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for container in self.images.moved.locked().iter().filter(|it| is_within(&it.path, top)) {
+            if self.generation_if_up(&container.path) != Some(container.generation) {
+                continue;
+            }
+            let mut change = format!("{} now names another local image", container.image);
+            if container.keeps_files {
+                change += ", and a restart discards the container's files outside of volumes";
+            }
+            paths.entry(change).or_default().push(container.path.to_string());
+        }
+
+        let plans = self.plans.load_full();
+        let masked = |change: String| plans.iter().fold(change, |text, plan| hide(plan.secrets(), &text));
+        paths
+            .into_iter()
+            .map(|(change, paths)| ChangedCode { paths, change: masked(change), remedy: None })
+            .collect()
+    }
+
+    /// Brings the result of [`Handle::moved_images`] up to date, unless a runtime is slow.
+    pub(super) async fn refresh_moved_images(&self) {
+        let handle = self.clone();
+        // The task runs on after the timeout, so that it can kill a query that hangs.
+        let _ = timeout(APPLY_TIMEOUT, spawn(async move { handle.compare_images().await })).await;
+    }
+
+    /// Requests a comparison in the background. It is repeated for as long as containers run.
+    fn watch_images(&self) {
+        if self.images.is_watching.swap(true, Ordering::Relaxed) {
+            return self.images.wanted.notify_one();
+        }
+
+        let handle = self.clone();
+        spawn(async move {
+            while handle.compare_images().await > 0 {
+                sleep(SHORTEST_INTERVAL).await;
+                let _ = timeout(LONGEST_INTERVAL, handle.images.wanted.notified()).await;
+            }
+            handle.images.is_watching.store(false, Ordering::Relaxed);
+        });
+    }
+
+    /// Compares the image of each running container with the one that has its name now. Returns the number of
+    /// containers.
+    async fn compare_images(&self) -> usize {
+        let mut containers = self.running_containers();
+        let count = containers.len();
+
+        let mut moved = Vec::new();
+        for engine in [Engine::Docker, Engine::Podman] {
+            let of_engine: Vec<_> = containers.extract_if(.., |it| it.engine == engine).collect();
+            moved.extend(self.with_moved_image(of_engine).await.unwrap_or_default());
+        }
+        *self.images.moved.locked() = moved;
+        count
+    }
+
+    fn generation_if_up(&self, path: &str) -> Option<u64> {
+        let view = self.states();
+        let row = view.row(path)?;
+        (row.state == State::Up).then_some(row.generation)
+    }
+
+    fn running_containers(&self) -> Vec<RunningContainer> {
+        let plans = self.plans.load_full();
+        let workers = plans.iter().flat_map(|plan| &plan.workers);
+        let running = workers.filter_map(|worker| {
+            let container = worker.container.as_ref()?;
+            let Root::Image(image) = &container.root else { return None };
+            Some(RunningContainer {
+                path: worker.path.clone(),
+                generation: self.generation_if_up(&worker.path)?,
+                engine: container.engine,
+                name: container.name.clone().unwrap_or_else(|| name_of(&worker.path)),
+                image: image.clone(),
+                keeps_files: worker.keeps_container_files(),
+                environment: worker.environment.clone(),
+            })
+        });
+        running.collect()
+    }
+
+    /// Returns those containers of one runtime whose image has moved, or `None` if the runtime hangs.
+    async fn with_moved_image(&self, mut containers: Vec<RunningContainer>) -> Option<Vec<RunningContainer>> {
+        // A service cannot change the variables that select the runtime's socket or storage.
+        let any = containers.first()?;
+
+        let fields = format!("{{{{.Name}}}} {{{{.Image}}}} {{{{index .Config.Labels \"{IMAGE_LABEL}\"}}}}");
+        let mut started_from = BTreeMap::new();
+        for batch in containers.chunks(BATCH) {
+            let names: Vec<&str> = batch.iter().map(|it| it.name.as_str()).collect();
+            for line in self.inspect(any, "container", &fields, &names).await? {
+                let mut fields = line.split(' ').map(str::to_owned);
+                let [name, image, original] = [(); 3].map(|()| fields.next().unwrap_or_default());
+                started_from.insert(name.trim_start_matches('/').to_owned(), (image, original));
+            }
+        }
+
+        let mut current = BTreeMap::new();
+        for container in &containers {
+            if !current.contains_key(&container.image) {
+                let id = self.inspect(any, "image", "{{.Id}}", &[&container.image]).await?.pop();
+                current.insert(container.image.clone(), id);
+            }
+        }
+
+        containers.retain(|container| {
+            let Some((image, original)) = started_from.get(&container.name) else { return false };
+            let Some(Some(current)) = current.get(&container.image) else { return false };
+            let is_copy = container.keeps_files && container.engine == Engine::Podman;
+            let started = if is_copy { original } else { image };
+            !started.is_empty() && started != current
+        });
+        Some(containers)
+    }
+
+    /// Returns a line with the `fields` of each object that the runtime of `container` has. Returns `None` if it
+    /// hangs or cannot be run.
+    async fn inspect(
+        &self,
+        container: &RunningContainer,
+        kind: &str,
+        fields: &str,
+        names: &[&str],
+    ) -> Option<Vec<String>> {
+        // An apply and `status` can compare at the same time, and each query needs its own name.
+        static QUERIES: AtomicU64 = AtomicU64::new(0);
+        let name = format!("+images-{}", QUERIES.fetch_add(1, Ordering::Relaxed));
+
+        let format = format!("--format={MARK}{fields}");
+        let words = [container.engine.name(), kind, "inspect", &format, "--"];
+        let mut program =
+            Program::plain(&name, words.iter().chain(names).map(|it| (*it).to_owned()).collect());
+        program.environment = container.environment.clone();
+
+        let ended =
+            command::run_program(&self.os, program, Vec::new(), Vec::new(), QUERY_TIMEOUT).await.ok()?;
+        Some(ended.output.lines().filter_map(|line| line.strip_prefix(MARK)).map(str::to_owned).collect())
+    }
+}

@@ -1,0 +1,130 @@
+//! Gives a Docker container its stop timeout even if its wrapper has exited.
+//!
+//! The container does not die with the service's cgroup. The first `after_stop` hook, `contain --end`, stops it, and
+//! may take `shutdown` for that unless the service was killed on purpose. If a kill comes while the hook waits, the
+//! hook is run again without any time to wait.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Helper, Outcome, Step, WorkerState};
+use crate::os::clock;
+use crate::plan::container::{STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING, WAITING};
+use crate::plan::outline::after_stop_timeout;
+use crate::runtime::worker::commands::ExtraVariables;
+
+/// Whether a container is to be killed instead of stopped.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum ContainerKill {
+    #[default]
+    No,
+    Wanted,
+    /// The hook that waits for the container has been killed, and has to run again.
+    HookInterrupted,
+}
+
+fn stop_time_variable(time: Option<Duration>) -> (&'static str, String) {
+    (STOP_TIME_VARIABLE, time.map_or_else(|| "infinity".to_owned(), |time| time.as_millis().to_string()))
+}
+
+impl WorkerState {
+    /// Returns the variables for the wrapper of a Docker container.
+    pub(super) fn wrapper_variables(&self) -> Option<(&'static str, String)> {
+        self.child.plan.is_docker_container().then(|| stop_time_variable(self.shutdown()))
+    }
+
+    /// Returns the variables for the `after_stop` hook `n`, if that cleans up a Docker container.
+    pub(super) fn container_cleanup_variables(&self, n: usize) -> ExtraVariables {
+        if n > 0 || !self.child.plan.is_docker_container() {
+            return Vec::new();
+        }
+
+        let mut variables = vec![stop_time_variable(self.container_stop_time())];
+        let signal = self.plan().stop.signal;
+        // SIGTERM stands for the container's own stop signal.
+        if signal != libc::SIGTERM {
+            variables.push((STOP_SIGNAL_VARIABLE, signal.to_string()));
+        }
+        variables
+    }
+
+    /// Returns how long the cleanup may wait for a container that still runs, or `None` for no limit.
+    pub(super) fn container_stop_time(&self) -> Option<Duration> {
+        if !self.child.plan.is_docker_container() {
+            return Some(Duration::ZERO);
+        }
+
+        let progress = self.lock();
+        let is_killed = progress.killed
+            || matches!(progress.outcome, Some(Outcome::Failed(_)))
+            || progress.rare.as_ref().is_some_and(|rare| rare.container_kill != ContainerKill::No);
+        drop(progress);
+        if is_killed { Some(Duration::ZERO) } else { self.shutdown() }
+    }
+
+    /// Notes whether the wrapper waits for the Docker Engine, which is then the reason why no probe succeeds.
+    pub(super) fn note_wrapper_status(&self, status: &str) {
+        if !self.child.plan.is_docker_container() {
+            return;
+        }
+
+        let is_waiting = status.starts_with(WAITING);
+        let mut progress = self.lock();
+        let rare = progress.rare();
+        if is_waiting || rare.is_container_waiting {
+            rare.not_ready = is_waiting.then(|| status.to_owned());
+        }
+        rare.is_container_waiting = is_waiting;
+    }
+
+    /// Notes a signal that an operator has sent to the main process. A wrapper cannot pass on SIGKILL.
+    pub(in crate::runtime) fn note_manual_signal(&self, signal: i32) {
+        if signal == libc::SIGKILL && self.child.plan.is_docker_container() {
+            self.lock().rare().container_kill = ContainerKill::Wanted;
+        }
+    }
+
+    /// Makes a cleanup that may be waiting for its container kill it now, and gives it time for that. Returns
+    /// whether there is such a cleanup.
+    pub(super) fn hurry_container_cleanup(self: &Arc<WorkerState>) -> bool {
+        if self.step() != Step::AfterStopHook(0) || self.container_stop_time() == Some(Duration::ZERO) {
+            return false;
+        }
+
+        let mut progress = self.lock();
+        let running = match progress.helper {
+            Helper::Running(number) => Some(number),
+            Helper::Idle | Helper::Finished(_) => None,
+        };
+        progress.rare().container_kill =
+            if running.is_some() { ContainerKill::HookInterrupted } else { ContainerKill::Wanted };
+        progress.rare().cleanup_deadline = Some(clock::now() + TIDYING);
+        progress.hooks_timed_out = false;
+        let began = progress.lazy.since;
+        drop(progress);
+
+        running.into_iter().for_each(|number| self.kill_helper(number));
+        self.start_hook_timeout(TIDYING, began);
+        true
+    }
+
+    /// Returns whether the hook that has just exited was interrupted by [`Self::hurry_container_cleanup`].
+    pub(super) fn take_interrupted_cleanup(&self) -> bool {
+        let mut progress = self.lock();
+        match &mut progress.rare {
+            Some(rare) if rare.container_kill == ContainerKill::HookInterrupted => {
+                rare.container_kill = ContainerKill::Wanted;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Keeps the service's own hooks from getting the time that the cleanup of its container has not used.
+    pub(super) fn limit_hooks_after_container(self: &Arc<WorkerState>) {
+        if let Some(time) = self.container_stop_time().filter(|time| !time.is_zero()) {
+            let began = self.lock().lazy.since;
+            self.start_hook_timeout(after_stop_timeout(time).max(TIDYING), began);
+        }
+    }
+}
