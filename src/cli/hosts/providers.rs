@@ -59,14 +59,13 @@ pub(super) fn refuse_removals(hosts: &[Surveyed], change: &mut Change<'_>) -> BT
 /// A standby has no rows of its failover group, but it must not get files that its owner has refused.
 fn removes(survey: &Survey, provider: &str) -> bool {
     let tree = tree_of(provider);
-    let has_it = survey.rows.iter().any(|row| provided_path(row) == Some(provider))
+    let has_it = current_providers(survey).any(|path| path == provider)
         || survey.groups.iter().any(|group| group.name == tree);
     has_it && survey.planned.iter().any(|row| path(row) == tree)
 }
 
 fn missing_providers<'s>(surveys: &[(&str, &'s Survey)]) -> Vec<Missing<'s>> {
-    let before: HashSet<&str> =
-        surveys.iter().flat_map(|&(_, survey)| &survey.rows).filter_map(provided_path).collect();
+    let before: HashSet<&str> = surveys.iter().flat_map(|&(_, survey)| current_providers(survey)).collect();
 
     let mut after = HashSet::new();
     let mut waits: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
@@ -91,6 +90,15 @@ fn missing_providers<'s>(surveys: &[(&str, &'s Survey)]) -> Vec<Missing<'s>> {
         }
     }
     missing
+}
+
+/// Returns the paths that a host provides now. An external child whose path the host's new files wait for has only
+/// stood for a service elsewhere, as a probe in a tree with the provider's ID does.
+fn current_providers(survey: &Survey) -> impl Iterator<Item = &str> {
+    let awaited: HashSet<&str> = survey.planned.iter().filter_map(|row| row["provider"].as_str()).collect();
+    let is_own = move |row: &&Value| row["external"] != true || !awaited.contains(path(row));
+
+    survey.rows.iter().filter(is_own).filter_map(provided_path)
 }
 
 /// Returns the rows that a host would have after the rollout. An apply keeps the dynamic children of a supervisor
@@ -123,8 +131,10 @@ mod tests {
     use super::*;
 
     /// Reads rows such as `rig rig/db>data/db`, where `>` names the provider and `*` marks dynamic children.
+    /// An external child with a probe has nothing after the `>`.
     fn survey(rows: &str, planned: &str) -> Survey {
         let row = |text: &str| match (text.split_once('>'), text.strip_suffix('*')) {
+            (Some((path, "")), _) => json!({"path": path, "external": true}),
             (Some((path, provider)), _) => json!({"path": path, "external": true, "provider": provider}),
             (None, Some(path)) => json!({"path": path, "strategy": "simple_one_for_one"}),
             (None, None) => json!({"path": text}),
@@ -151,6 +161,8 @@ mod tests {
             (vec![(ANTENNA, ANTENNA), (ANTENNA, ANTENNA)], None),
             (vec![("acs acs/manager", "acs acs/boss"), (ANTENNA, ANTENNA)], Some(true)),
             (vec![("data* data/db", "data"), (RIG, RIG)], None),
+            (vec![("data data/db>", "data data/central>data/db")], None),
+            (vec![("data data/db>", "data"), (RIG, RIG)], Some(true)),
         ];
         for (hosts, is_removed) in cases {
             let surveys: Vec<Survey> = hosts.iter().map(|(rows, planned)| survey(rows, planned)).collect();
