@@ -192,8 +192,10 @@ async fn supervise(
         print_stderr(format_args!("warning: cannot keep rotated secrets masked across daemons: {error}"));
     }
 
+    let mut environment_warnings = Vec::new();
+    let valid_settings = read.as_ref().ok().map(|loaded| &loaded.settings);
     let InitialTrees { plans, warnings, applied, is_successor, saved } =
-        load_initial_trees(&args, read.as_ref().ok().map(|loaded| &loaded.settings), running).await?;
+        load_initial_trees(&args, valid_settings, running, &mut environment_warnings).await?;
     if !running {
         warnings.iter().for_each(print_stderr);
         capacity::warning(&plans).inspect(|warning| print_stderr(warning));
@@ -215,6 +217,7 @@ async fn supervise(
     let evict_within = settings.evict_within();
 
     let record = open_record(&args, &settings, os, opened_record, checked.refused)?;
+    startup::record_environment_warnings(&record, environment_warnings);
     let supervisord_listeners = drop_in::Listeners::bind(&args, is_successor)?;
     let listener = listen(&args, group)?;
     if record.drop_in().is_some() {

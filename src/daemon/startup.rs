@@ -11,6 +11,9 @@ use super::Args;
 use super::trees::{self, cannot_run_with_settings};
 use crate::import::supervisord::direct::LOG_SUFFIX_VARIABLE;
 use crate::plan::{Plan, accounts, external};
+use crate::record::Record;
+use crate::record::events::typed::Notice;
+use crate::runtime::changes::notice;
 use crate::runtime::hosts::groups::{GIVEN_TOKEN, Groups, Token, token};
 use crate::runtime::recovery::applied::{Applied, SETTINGS_FILE, Source, StartCommand};
 use crate::runtime::recovery::boot::NextStart;
@@ -66,12 +69,13 @@ pub(super) async fn load_initial_trees(
     args: &Args,
     settings: Option<&Settings>,
     running: bool,
+    environment_warnings: &mut Vec<String>,
 ) -> Result<InitialTrees, Failure> {
     named_files::leave_out_own(&args.run, args.history.as_deref());
 
     let mut earlier = Applied::kept(&args.run);
     if let Some(earlier) = earlier.as_mut().filter(|earlier| running || earlier.is_ours()) {
-        resume_environment(earlier, args);
+        *environment_warnings = resume_environment(earlier, args);
     }
     if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
         let (plans, _) = load_applied_trees(applied)?;
@@ -179,20 +183,40 @@ pub(super) async fn load_initial_trees(
     Ok(InitialTrees { plans, warnings, applied, is_successor: running, saved })
 }
 
-/// Gives a run that this daemon continues its environment, and warns about lost or changed variables.
-fn resume_environment(applied: &mut Applied, args: &Args) {
+/// Gives a run that this daemon continues its environment. Prints and returns the warnings about lost or
+/// changed variables.
+fn resume_environment(applied: &mut Applied, args: &Args) -> Vec<String> {
     let unrecovered = applied.resume_environment(&trees::options(&args.trees).environment);
     let problems = [
         ("lack these variables of the previous woodward", unrecovered.lost),
         ("inherit other values than the running services have", unrecovered.changed),
     ];
 
+    let mut warnings = Vec::new();
     for (problem, names) in problems.iter().filter(|(_, names)| !names.is_empty()) {
-        print_stderr(format_args!(
-            "warning: services that start from now on {problem}: {}\n\
-             hint: if a service needs one of them, set it in the tree file and apply that",
+        warnings.push(format!(
+            "services that start from now on {problem}: {}; if a service needs one of them, set it in the tree \
+             file and apply that",
             names.join(", ")
         ));
+    }
+    if unrecovered.has_other_zone {
+        warnings.push(
+            "TZ differs from that of the previous woodward, so schedules without a time zone now follow another \
+             one; to keep their times, set `schedule.zone`"
+                .to_owned(),
+        );
+    }
+
+    warnings.iter().for_each(|text| print_stderr(format_args!("warning: {text}")));
+    warnings
+}
+
+/// Records the warnings of [`resume_environment`], so that `run -d` can repeat them.
+pub(super) fn record_environment_warnings(record: &Record, warnings: Vec<String>) {
+    for text in warnings {
+        record.fact(notice("", text).with_part(Notice { environment: true, ..Notice::default() }));
+        record.keep();
     }
 }
 
@@ -414,7 +438,8 @@ mod tests {
             notified: false,
         };
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let load = |args: &Args, running| runtime.block_on(load_initial_trees(args, None, running));
+        let load =
+            |args: &Args, running| runtime.block_on(load_initial_trees(args, None, running, &mut Vec::new()));
         let start = |set: &str| {
             let begun = load(&args(set), false).unwrap_or_else(|failure| panic!("{failure}"));
             choose_settings(&args(set), settings::load(&args(set).set), begun.is_successor)

@@ -103,3 +103,20 @@ fn the_value_of_a_wrapper_does_not_replace_that_of_a_new_keeper() {
     assert_eq!(next_variables(&bed), "X_LIB=a:b");
     bed.stop();
 }
+
+#[test]
+fn a_detached_takeover_warns_about_lost_variables_and_another_time_zone() {
+    let mut bed = Bed::up_with(&format!("{SERVICE}environment.X_MODE = 'its own'"), "X_MODE", "1");
+    bed.kill_keeper();
+
+    let mut command = bed.command();
+    command.args(["run", "-d", "--socket"]).arg(bed.socket()).arg("--state").arg(bed.path().join("state"));
+    let output = command.arg(bed.path().join("tree.toml")).env("TZ", "XYZ-7").output().expect("it starts");
+    bed.client_ok(&["shutdown"]);
+
+    let warnings = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        warnings.contains("of the previous woodward: X_MODE") && warnings.contains("TZ differs"),
+        "{output:?}"
+    );
+}

@@ -19,6 +19,7 @@ use crate::plan::supervisord::with_program_names;
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
+use crate::record::events::typed::Notice;
 use crate::record::format::{printable, rfc3339};
 use crate::record::output::raw_lines::RawLines;
 use crate::record::output::stream::Batch;
@@ -75,7 +76,10 @@ const PIECE: usize = 8 << 10;
 const HIDDEN_KINDS: [EventKind; 2] = [EventKind::Starting, EventKind::DraggedAlong];
 
 fn is_shown(line: &FactLine) -> bool {
-    !line.is_report() && !HIDDEN_KINDS.into_iter().any(|kind| line.has_kind(kind))
+    // The daemon has printed these warnings before it could record them.
+    let is_printed = line.has_kind(EventKind::Revision) && line.part::<Notice<'_>>().environment;
+
+    !is_printed && !line.is_report() && !HIDDEN_KINDS.into_iter().any(|kind| line.has_kind(kind))
 }
 
 impl Console {

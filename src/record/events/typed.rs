@@ -165,6 +165,8 @@ parts! {
         older_variables: Option<&'a str>,
         /// Whether the readiness probe of the service has reached another process.
         port_taken: bool,
+        /// Whether a new keeper has another environment than the run that it has taken over.
+        environment: bool,
     }
 
     /// An entry of the list of problems, as it was when the problem opened or closed.

@@ -248,7 +248,7 @@ impl Applied {
         if plans.values().any(|plan| plan.passes == Passes::All) {
             unrecovered
         } else {
-            Unrecovered::default()
+            Unrecovered { has_other_zone: unrecovered.has_other_zone, ..Unrecovered::default() }
         }
     }
 

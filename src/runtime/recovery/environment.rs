@@ -39,6 +39,8 @@ pub(crate) struct Unrecovered {
     pub(crate) lost: Vec<String>,
     /// The variables that have the keeper's value, although the running services have other values.
     pub(crate) changed: Vec<String>,
+    /// Whether the daemon has another `TZ` than the run, so that schedules without a zone move.
+    pub(crate) has_other_zone: bool,
 }
 
 /// The values that the running services have for one variable.
@@ -136,6 +138,10 @@ impl RunEnvironment {
                 unrecovered.lost.push(name);
             }
         }
+        let had_zone = self.inherited.as_ref().is_some_and(|names| names.contains("TZ"));
+        let zone = self.stored.get("TZ").or(self.unstored.get("TZ"));
+        unrecovered.has_other_zone = zone != keeper.get("TZ") || had_zone && zone.is_none();
+
         self.compare_with(keeper);
         unrecovered
     }

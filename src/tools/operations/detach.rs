@@ -159,7 +159,7 @@ fn wait_and_report(
     };
 
     print_storage_warnings(&target);
-    print_revision_notes(&diagnosis.events());
+    print_notices(&diagnosis.events());
     let failure = found.failure();
     if failure.is_some() {
         diagnosis.explain_failures();
@@ -206,10 +206,16 @@ fn report_crashes(target: &Target, since: u64) -> bool {
     !crashed.is_empty()
 }
 
-/// Repeats the daemon's notes about trees that differ from their last live revision.
-fn print_revision_notes(events: &[FactLine]) {
-    for event in events.iter().filter(|event| event.part::<Notice<'_>>().rollback_to.is_some()) {
-        report::print_stderr(format_args!("note: {}", printable(&event.text)));
+/// Repeats the daemon's notes about trees that differ from their last live revision, and its warnings about the
+/// environment of a run that it has taken over.
+fn print_notices(events: &[FactLine]) {
+    for event in events {
+        let notice = event.part::<Notice<'_>>();
+        if notice.environment {
+            report::print_stderr(format_args!("warning: {}", printable(&event.text)));
+        } else if notice.rollback_to.is_some() {
+            report::print_stderr(format_args!("note: {}", printable(&event.text)));
+        }
     }
 }
 
