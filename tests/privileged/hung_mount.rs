@@ -254,6 +254,18 @@ fn many_hung_starts_delay_neither_other_services_nor_the_shutdown() {
 }
 
 #[test]
+fn a_start_that_times_out_on_a_hung_file_system_says_so() {
+    let mut share = Share::new();
+    let child = "[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\ndirectories = [\"SHARE/spool\"]\n\
+                 ready = { exec = \"true\", within = \"1s\" }\n";
+    share.hang();
+    let bed = Bed::started(&share.fill_in(&format!("{BASE_TREE}{child}")));
+    let text = "not ready within 1s: a file system with its program or directories has not responded";
+    bed.wait("the reason", |bed| bed.client_ok(&["events", "--json"]).contains(text));
+    bed.stop();
+}
+
+#[test]
 fn check_warns_about_hung_paths_and_apply_refuses_a_hung_file() {
     let mut share = Share::new();
     let bed = Bed::up(BASE_TREE);

@@ -129,6 +129,8 @@ impl WorkerState {
     fn step_launching(&self) -> Option<Step> {
         let is_unwanted = self.lock().goal > Goal::Run;
         if is_unwanted && self.context.os.withdraw_start(&self.child.path, self.generation.0) {
+            let why = "a file system with its program or directories has not responded";
+            self.lock().rare().not_ready = Some(why.to_owned());
             self.lock().main = MainProcess::NotLaunched;
             return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }
