@@ -75,6 +75,11 @@ fn projects_run_side_by_side_and_none_starts_twice() {
     };
     woodward(&["run", "-d", "shop.toml"], 0);
     assert!(woodward(&["run", "-d", "shop.toml"], 75).contains("woodward apply FILE"));
+    std::fs::create_dir(bed.path().join("staging")).expect("a directory");
+    bed.write("staging/shop.toml", &bed.read("shop.toml"));
+    let text = woodward(&["run", "-d", "staging/shop.toml"], 75);
+    let production = format!("shop runs from {}", bed.path().join("shop.toml").display());
+    assert!(text.contains(&production) && !text.contains("apply"), "{text}");
     woodward(&["run", "-d", "wiki.toml"], 0);
     assert_eq!(woodward(&["shutdown", "wiki"], 0), "");
     woodward(&["is-up", "shop"], 0);

@@ -33,6 +33,7 @@ use crate::settings::{self, Flag, Format, Settings};
 use crate::tools::systemd::claim::Claims;
 use crate::tree::Options;
 use crate::tree::syntax::head;
+use crate::util::input;
 use crate::util::report::{Code, Failure, end, print_stderr, print_stderr_raw};
 
 /// Start trees and supervise their services
@@ -191,16 +192,18 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
 
     ensure_socket_is_free(&places.socket).map_err(|failure| match check_available(&places.socket) {
         // This socket is named after the tree, so the tree is running and another socket would not help.
-        Err(BindError::Running { pid, .. }) if args.socket.is_none() => refused_by(
-            pid,
-            failure.hint(
-                "the tree is already running; see woodward status, or change it with woodward apply FILE",
-            ),
-        ),
+        Err(BindError::Running { pid, .. }) if args.socket.is_none() => {
+            let usual =
+                "the tree is already running; see woodward status, or change it with woodward apply FILE";
+            refused_by(
+                pid,
+                failure.hint(other_copy_hint(&id, args, &host).unwrap_or_else(|| usual.to_owned())),
+            )
+        }
         _ => failure,
     })?;
     if args.socket.is_none() {
-        ensure_trees_are_not_running(ids.as_deref().unwrap_or(std::slice::from_ref(&id)), &host)?;
+        ensure_trees_are_not_running(ids.as_deref().unwrap_or(std::slice::from_ref(&id)), args, &host)?;
     }
 
     reject_copied_state(&places.run, &format!("run {id}"))?;
@@ -385,9 +388,24 @@ pub(in crate::cli) fn state_name(trees: &mut Trees, state: Option<&Path>) -> Res
     identify(trees, &settings, state, false).map(|identity| identity.id)
 }
 
+/// Returns a hint if the tree `id` runs from none of the given files. An apply would then replace another copy of
+/// the project, such as production with staging.
+fn other_copy_hint(id: &str, args: &Args, host: &Host) -> Option<String> {
+    let runs = host.runs_with_services(args.state.as_deref());
+    let file_in =
+        |run: &PathBuf| Some(Applied::kept(run)?.sources().iter().find(|it| it.id == id)?.file.clone());
+    let running = runs.values().find_map(file_in)?;
+
+    let real = |file: &Path| input::resolved(&head::follow_pointer(&absolute(file)));
+    if args.trees.files.iter().any(|file| real(file) == real(&running)) {
+        return None;
+    }
+    Some(format!("{id} runs from {}; to run this file beside it, give it another `id`", running.display()))
+}
+
 /// Fails if a daemon of this user already runs one of the trees. Its socket may be in the directory of
 /// another session, or be named after another tree.
-fn ensure_trees_are_not_running(ids: &[String], host: &Host) -> Result<(), Failure> {
+fn ensure_trees_are_not_running(ids: &[String], args: &Args, host: &Host) -> Result<(), Failure> {
     for socket in host.own_sockets() {
         // The socket of a killed daemon may accept a request, and would never answer it.
         if check_available(&socket).is_ok() {
@@ -400,8 +418,9 @@ fn ensure_trees_are_not_running(ids: &[String], host: &Host) -> Result<(), Failu
                 let pid = keeper_of(pid);
                 let socket = socket.display();
                 let message = format!("cannot run {id}: it is already running (pid {pid}, socket {socket})");
-                let hint =
-                    format!("change it with woodward apply FILE, or stop it with woodward shutdown {id}");
+                let hint = other_copy_hint(id, args, host).unwrap_or_else(|| {
+                    format!("change it with woodward apply FILE, or stop it with woodward shutdown {id}")
+                });
                 return Err(refused_by(pid, Failure::new(Code::TryAgain, message).hint(hint)));
             }
         }

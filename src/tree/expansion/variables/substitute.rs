@@ -301,9 +301,7 @@ impl Variables {
         } else if name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_') {
             // An upper-case name is probably meant as an environment variable that is set where the tree will
             // run.
-            Some(Hint::Replacement(format!(
-                "write ${{env.{name}:-...}}, or $${{{name}}} for a shell to expand it"
-            )))
+            Some(Hint::Replacement(environment_hint(name, &format!("{name}:-..."))))
         } else {
             None
         };
@@ -342,13 +340,21 @@ pub(in crate::tree) enum Hint {
     Replacement(String),
 }
 
+/// Returns the two ways to get an environment variable. Only a shell sees the variables of the service, and a
+/// command has no shell unless it names one.
+fn environment_hint(for_shell: &str, for_woodward: &str) -> String {
+    format!(
+        "for a variable of the service, as from `environment_file`, write $${{{for_shell}}} in [\"sh\", \"-c\", \"exec ...\"]; for one of woodward itself, write ${{env.{for_woodward}}}"
+    )
+}
+
 /// Returns a hint for the contents of a `${...}` that look like shell syntax.
 fn shell_syntax_hint(inner: &str) -> Option<String> {
     let begins = inner.starts_with(|c: char| c.is_ascii_alphabetic() || "_#!@*?".contains(c));
     let name = inner.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(inner.len());
     let rest = &inner[name..];
     if name > 0 && (rest.starts_with(":-") || rest.starts_with(":?")) {
-        return Some(format!("write ${{env.{inner}}}, or $${{{inner}}} for a shell to expand it"));
+        return Some(environment_hint(inner, inner));
     }
     (begins && !inner.contains(' ')).then(|| format!("write $${{{inner}}} for a shell to expand it"))
 }
