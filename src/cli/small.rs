@@ -313,8 +313,11 @@ fn parse_revisions(args: Arguments) -> Result<inspect::revisions::Args, Failure>
 }
 
 fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
-    let line =
-        parse_client(args, &["to", "environment", "message", "timeout"], &["dry-run", "no-wait", "now"])?;
+    let line = parse_client(
+        args,
+        &["to", "environment", "message", "timeout"],
+        &["exact", "dry-run", "no-wait", "now"],
+    )?;
     let mut operands = line.paths();
     if operands.len() > 1 {
         return Err(Failure::usage("cannot read the command line: expected one TREE")
@@ -324,6 +327,7 @@ fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
         tree: operands.pop(),
         to: line.text("to"),
         environment: line.text("environment"),
+        exact: line.has("exact"),
         rollout: None,
         dry_run: line.has("dry-run"),
         now: line.has("now"),

@@ -129,7 +129,7 @@ pub(super) async fn save_variables<H: DaemonApi>(
     Ok(json(StatusCode::OK, &names))
 }
 
-/// `POST /v1/rollback?tree=&to=&environment=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
+/// `POST /v1/rollback?tree=&to=&environment=&exact=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
 pub(super) async fn roll_back<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -143,8 +143,9 @@ pub(super) async fn roll_back<H: DaemonApi>(
         "stored" => Some(false),
         _ => None,
     })?;
+    let is_exact = params.flag("exact")?;
     let (terms, wait) = parse_terms(&peer, params)?;
-    let terms = Terms { rollout, keeps_environment: keeps_environment.unwrap_or(false), ..terms };
+    let terms = Terms { rollout, is_exact, keeps_environment: keeps_environment.unwrap_or(false), ..terms };
     let tree = resolve_tree(&server.daemon, name.as_deref())?;
     let following = server.daemon.handle()?.changes().submit(Operation::Rollback { tree, to }, terms.clone());
     respond(server.daemon, following, terms, wait).await
@@ -223,11 +224,11 @@ struct Relay<H> {
     facts: Option<broadcast::Receiver<Arc<FactLine>>>,
     /// For each tree, the last lines of the service that has failed.
     output: HashMap<String, Vec<Line>>,
-    /// The tree of the latest notice, which may come before any tree is switched.
+    /// The tree of the latest notice or one-shot, which may come before any tree is switched.
     announced: Option<String>,
     /// The failures of the invalid trees that the change has left out.
     left_out: Vec<Outcome>,
-    /// The path and generation of the latest one-shot that has run first.
+    /// The path and generation of the one-shot that has run first and failed.
     one_shot: Option<(String, u64)>,
     /// The tree in which the change has waited for a busy service.
     deferred: Option<String>,
@@ -243,12 +244,12 @@ impl<H: DaemonApi> Relay<H> {
             match update {
                 Update::Event(event) => {
                     let notice: Notice<'_> = event.part();
-                    if notice.notice {
+                    if notice.notice || event.marks().apply_first {
                         self.announced = Some(event.path.clone());
                     }
                     // A failed preview would keep the web console from applying the valid trees.
                     self.left_out.extend(notice.invalid_tree.filter(|_| !terms.dry).map(still_invalid));
-                    if event.marks().apply_first {
+                    if event.marks().apply_first && !event.has_kind(EventKind::StartedByApply) {
                         self.one_shot = Some((event.path.clone(), event.generation));
                     }
                     if event.has_kind(EventKind::Deferred) {

@@ -26,6 +26,10 @@ pub const VERB: &str = "contain";
 pub const LIMIT: &str = "--limit=";
 /// The wrapper argument for a service that reports its own readiness.
 pub const SPEAKS: &str = "--speaks";
+/// The exit code of `contain --image` if the start would pull the image first.
+pub(crate) const IMAGE_NEEDS_PULL: u8 = 110;
+/// The exit code of `contain --image` if the start would fail.
+pub(crate) const IMAGE_UNAVAILABLE: u8 = 111;
 /// The minimum time allowed for removing a container from its runtime, however short `shutdown` is. An
 /// interrupted removal would leave a dead container behind.
 pub const TIDYING: Duration = Duration::from_secs(10);
@@ -454,6 +458,13 @@ pub fn inside(command: &[String]) -> &[String] {
     let is_ours = command.first().is_some_and(|word| word == OWN);
     let dashes = command.iter().position(|word| word == "--").filter(|_| is_ours);
     &command[dashes.map_or(0, |at| at + 1)..]
+}
+
+/// Returns the command that only looks for the image of the wrapper command `start`, or also pulls it.
+pub(crate) fn image_command(start: &[String], pulls: bool) -> Vec<String> {
+    let mut command = start.to_vec();
+    command.insert(2, if pulls { "--image=pull" } else { "--image=find" }.to_owned());
+    command
 }
 
 /// Returns the container name for a service's path: `site/analysis` becomes `site.analysis`.

@@ -48,6 +48,7 @@ fn woodward_says_that_it_cannot_deploy_or_restore_code_without_the_key_files() {
     assert!(!text.contains("app.sh"), "woodward does not guess which files are code:\n{text}");
     assert_eq!(bed.generation("t/a"), generation);
 
+    assert!(!check(&bed, &["apply", "--rollout", "one"], 0, &[]).contains("`files`"));
     assert!(!check(&bed, &["apply", "--var", "n=2"], 0, &[]).contains("`files`"));
     for command in [&["rollback", "--dry-run"][..], &["rollback"]] {
         check(&bed, command, 0, &["going back changes no files"]);

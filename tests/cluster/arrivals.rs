@@ -104,6 +104,11 @@ fn an_apply_does_not_stop_a_service_for_a_program_that_is_missing() {
     assert_eq!(output.status.code(), Some(78), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("new of g/other was not found"), "{output:?}");
     assert_eq!(n0.pid("g/other"), pid);
+
+    crate::support::bed::write_program(&n0.path().join("new"), "#!/bin/sh\nexec sleep 1000\n");
+    let relative = "command = \"./new\"\nworking_directory = \"${dir}\"";
+    n0.write("g.toml", &n0.read("g.toml").replace("command = \"${dir}/new\"", relative));
+    n0.client_ok(&["apply"]);
 }
 
 #[test]

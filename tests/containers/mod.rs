@@ -1,5 +1,6 @@
 //! Containers as services, under real container runtimes. These tests need root and `make needs`.
 
+mod applies;
 mod compose;
 mod docker_engine;
 mod engines;

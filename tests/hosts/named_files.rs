@@ -83,6 +83,25 @@ fn named_files_are_copied_with_their_modes_and_leave_the_data_of_a_host_alone() 
 }
 
 #[test]
+fn an_exact_rollback_is_exact_on_the_host() {
+    let operator = Operator::new("");
+    let host = operator.host("a", super::TREE);
+    write(&operator.bed, "t.toml", TREE);
+    for name in ["one", "two"] {
+        write_release(&operator, name);
+        operator.run(0, &["apply", "t.toml", "-H", "a"]);
+    }
+
+    write(&host, "app/extra", "the host's");
+    operator.run(1, &["rollback", "--exact", "-H", "a"]).shows("app/extra is new");
+    assert_eq!(release_of(&host), both("two"));
+
+    fs::remove_file(host.path().join("app/extra")).expect("it is there");
+    operator.run(0, &["rollback", "--exact", "-H", "a"]);
+    assert_eq!(release_of(&host), both("one"));
+}
+
+#[test]
 fn a_failed_rollout_and_a_rollback_bring_the_previous_files_back() {
     let operator = Operator::new("both = [\"a\", \"b\"]");
     let hosts = ["a", "b"].map(|name| operator.host(name, super::TREE));

@@ -81,7 +81,7 @@ impl Site {
 }
 
 #[test]
-fn a_rollback_names_output_that_was_not_rebuilt_and_its_hint_works() {
+fn a_plain_rollback_only_names_output_that_was_not_rebuilt_and_an_exact_one_refuses_it() {
     let site = Site::start(INIT, &format!("{WEB}files = ['dist', 'lock']"));
     site.sh("echo page >dist/cache");
     site.deploy("v2", 0);
@@ -91,15 +91,25 @@ fn a_rollback_names_output_that_was_not_rebuilt_and_its_hint_works() {
     let text = site.expect("rollback --to 1", 1);
     assert!(text.contains("run `woodward apply ") && !text.contains("git -C"), "{text}");
 
-    // Beside one unchanged file, the later output looks like a rotating cache.
     site.sh("git checkout -q v2");
+    let generation = site.0.generation("t/web");
+    let text = site.expect("rollback --exact", 1);
+    for part in
+        ["dist/server.js differs", "dist/client-v2.js is missing", "dist/client-v3.js is new", "revision 2"]
+    {
+        assert!(text.contains(part), "{text}");
+    }
+    assert_eq!(site.0.generation("t/web"), generation);
+
+    // This is a known limit of the plain rollback. Beside one unchanged file, the later output looks like a
+    // rotating cache, so the wrong release starts.
     let text = site.serves_after("rollback", "v3");
     for part in ["server.js differs", "has not checked", "run woodward rollback t --to 2"] {
         assert!(text.contains(part), "{text}");
     }
 
     site.sh("sh build");
-    assert!(!site.serves_after("rollback t --to 2", "v2").contains("has not checked"));
+    assert!(!site.serves_after("rollback t --to 2 --exact", "v2").contains("has not checked"));
     site.sh("git checkout -q v1; sh build");
     site.serves_after("apply", "v1");
 }
@@ -337,4 +347,89 @@ fn only_the_failed_release_is_a_problem_and_its_advice_ends_with_it() {
     });
     site.serves_after("apply", "v3");
     site.0.wait("the end of the advice", |bed| !advises_reset(bed));
+}
+
+#[test]
+fn a_rollback_goes_back_after_the_old_migration_has_refused_the_way_back() {
+    let migrate =
+        step("migrate", "! grep -x v2 ../schema || grep -x v2 src/app || exit 1; cp src/app ../schema");
+
+    // The output of the second build is the same as that of the first, or has a timestamp.
+    for (stamp, command) in
+        [("true", "rollback"), ("true", "rollback --exact"), ("date +%N >dist/stamp", "rollback")]
+    {
+        let site = Site::start(INIT, &format!("{migrate}{WEB}files = ['dist']\nafter = ['migrate']"));
+        site.deploy("v2", 0);
+        site.sh(&format!("git checkout -q v1; sh build; {stamp}"));
+        site.expect("apply", 1);
+
+        let text = site.serves_after(command, "v1");
+        assert!(text.contains("going back to revision 1") && text.contains("will run t/migrate"), "{text}");
+    }
+}
+
+#[test]
+fn a_skipped_migration_has_a_note_until_it_has_run() {
+    let migrate = step("migrate", "true");
+    let site = Site::start(INIT, &format!("{migrate}{WEB}files = ['dist']\nafter = ['migrate']"));
+    let has_note = || site.expect("revisions --json", 0).contains("will run t/migrate");
+    site.deploy("v2", 0);
+    assert!(!has_note());
+
+    site.sh("git checkout -q v1; sh build");
+    site.serves_after("rollback", "v1");
+    site.expect("apply --var n=2", 0);
+    assert!(has_note() && site.expect("status", 0).contains("note: the next start"));
+
+    site.sh("git checkout -q v2; sh build");
+    site.serves_after("apply", "v2");
+    assert!(!has_note());
+}
+
+#[test]
+fn an_exact_rollback_runs_no_build_and_stays_after_a_refused_release() {
+    let site = Site::with_build_in_the_tree();
+    for name in ["v2", "v3"] {
+        site.commit(name);
+        site.serves_after("apply", name);
+    }
+    site.commit("typo");
+    site.expect("apply", 1);
+    assert!(site.expect("rollback --exact", 1).contains("not those of revision 3"));
+
+    // A plain rollback would build here.
+    site.sh("git checkout -q v2");
+    assert!(site.expect("rollback --exact --dry-run", 1).contains("dist/server.js is missing"));
+    site.sh("sh build");
+    let text = site.serves_after("rollback --exact", "v2");
+    assert!(text.contains("skips t/build") && text.contains("skips t/install"), "{text}");
+}
+
+#[test]
+fn the_command_that_restores_a_commit_restores_its_submodules() {
+    let init = "git init -q ../lib; echo v1 >../lib/code; git -C ../lib add .; git -C ../lib commit -qm v1
+        git init -q; git -c protocol.file.allow=always submodule add -q ../lib vendor/lib";
+    let site = Site::start(init, &format!("{WEB}files = ['src', 'vendor']"));
+    site.sh("echo bad >vendor/lib/code; git -C vendor/lib commit -qam bad");
+    site.deploy("bad", 1);
+
+    let text = site.expect("rollback", 1);
+    site.sh(text.split('`').nth(1).expect("a command"));
+    assert_eq!(site.0.read("site/vendor/lib/code"), "v1\n", "{text}");
+}
+
+#[test]
+fn a_refused_release_is_described_once_and_as_it_is() {
+    let check = step("check", "! grep v2 src/app");
+    let site = Site::start(INIT, &format!("{check}{WEB}files = ['dist']"));
+    site.deploy("v2", 1);
+    site.serves_after("restart web", "v2");
+    site.0.wait("the note", |bed| {
+        bed.client_ok(&["revisions", "--json"]).contains("t/web has already been started from it")
+    });
+
+    site.sh("echo >>t.toml; echo no_such_key = 1 >>t.toml");
+    let text = site.expect("apply", 78);
+    assert_eq!(text.matches("unknown key").count(), 1, "{text}");
+    assert!(text.contains("the next start of t would fail too") && !text.contains("git -C"), "{text}");
 }

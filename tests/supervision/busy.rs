@@ -240,6 +240,25 @@ fn an_apply_changes_nothing_while_it_waits_and_a_later_one_supersedes_it() {
 }
 
 #[test]
+fn an_exact_rollback_compares_the_files_again_after_its_wait() {
+    let bed = Bed::new();
+    bed.write("code", "1");
+    let bed = bed.start(&tree(&format!("{BY_FILE}\nfiles = ['code']")));
+    bed.wait_until_up();
+    bed.client_ok(&["apply", "--var", "release=2"]);
+    let pid = bed.pid("t/names");
+
+    bed.write("exposing", "");
+    let client = waiting_client(&bed, &["rollback", "--exact"]);
+    bed.write("code", "2");
+    end_exposure(&bed);
+    let (succeeded, text) = finish(client);
+    assert!(!succeeded && text.contains("/code differs"), "{text}");
+    assert_eq!(bed.pid("t/names"), pid);
+    bed.stop();
+}
+
+#[test]
 fn a_rolling_restart_waits_for_each_instance_even_after_a_daemon_crash() {
     let bed = Bed::up(
         r#"id = "t"

@@ -34,6 +34,7 @@ mod launchers;
 mod linked_actors;
 mod long_running;
 mod many;
+mod missing_programs;
 mod named_files;
 pub mod notify;
 mod operator;

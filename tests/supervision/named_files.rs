@@ -280,6 +280,7 @@ fn an_apply_names_a_changed_file_that_it_takes_for_data() {
         bed.write("one/example.org.db", "www IN A 192.0.2.1");
         bed.client_ok(&["apply"]).contains("example.org.db")
     });
+    assert!(bed.client_ok(&["apply", "--dry-run"]).contains("example.org.db"));
 
     bed.write("tree.toml", &TREE.replace(r#"["current"]"#, r#"["current", "current/example.org.db"]"#));
     bed.client_ok(&["apply"]);
@@ -287,5 +288,19 @@ fn an_apply_names_a_changed_file_that_it_takes_for_data() {
     bed.write("one/example.org.db", "www IN A 192.0.2.2");
     assert!(!bed.client_ok(&["apply"]).contains("taken for data"));
     assert_ne!(bed.pid("t/web"), web);
+    bed.stop();
+}
+
+#[test]
+fn an_exact_rollback_does_not_run_the_step_of_a_group_that_it_adds() {
+    let group = "[[child]]\nid = 'g'\n[[child.child]]\nid = 'migrate'\nkind = 'oneshot'\napply_first = true
+        command = ['sh', '-c', 'echo run >>${dir}/migrations']\n[[child.child]]\nid = 'web'\ncommand = 'sleep 1000'";
+    let rest = "id = 't'\n[[child]]\nid = 'db'\ncommand = 'sleep 1000'\n";
+    let bed = Bed::up(&format!("{rest}{group}"));
+    bed.write("tree.toml", rest);
+    bed.client_ok(&["apply"]);
+
+    assert!(bed.client_ok(&["rollback", "--exact"]).contains("skips t/g/migrate"));
+    assert_eq!([bed.state("t/g/web"), bed.read("migrations")], ["up", "run\n"]);
     bed.stop();
 }

@@ -172,6 +172,9 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
                 if let Some(choice) = site.invocation.values("environment").next() {
                     invocation = invocation.with("environment", Some(choice.to_owned()));
                 }
+                if site.invocation.has("exact") {
+                    invocation = invocation.with("exact", None);
+                }
                 if let Some(id) = id {
                     invocation = invocation.with("rollout", Some(id.to_owned()));
                 }

@@ -152,6 +152,8 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
             }
             Ok(()) => {}
             Err(problem) if problem.code == Code::Usage.number() => refused = refused.or(Some(problem)),
+            // Only the daemon that runs the tree misses a program. It has to record the refusal, for a later rollback.
+            Err(problem) if problem.code == Code::Failed.number() => return Ok(vec![endpoint]),
             Err(problem) => return Err(problem.into()),
         }
     }

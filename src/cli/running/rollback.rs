@@ -32,6 +32,10 @@ pub struct Args {
     /// variables [default: stored; in a terminal, ask if they differ]
     #[cfg_attr(feature = "full", arg(long, value_name = "WHICH"))]
     pub(in crate::cli) environment: Option<String>,
+    /// Change nothing unless the named files are exactly those of the revision,
+    /// and run no `apply_first` step
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) exact: bool,
     /// Show what would change, and change nothing
     #[cfg_attr(feature = "full", arg(long))]
     pub(in crate::cli) dry_run: bool,
@@ -71,6 +75,7 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     let mut route = routes::rollback(&tree)
         .flag("no_wait", args.no_wait)
         .flag("now", args.now)
+        .flag("exact", args.exact)
         .optional("to", args.to.as_ref())
         .optional("text", args.message.as_ref())
         .optional("rollout", args.rollout.as_ref());

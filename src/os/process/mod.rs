@@ -3,6 +3,7 @@
 pub(crate) mod container;
 pub(crate) mod core_dump;
 pub(crate) mod credentials;
+pub(crate) mod preflight;
 pub(super) mod prepare;
 pub(super) mod process_list;
 pub(super) mod process_tree;

@@ -382,7 +382,7 @@ pub(in crate::os) fn start_error(attempt: &StartDetails, step: u8, errno: i32) -
 }
 
 /// Returns the interpreter from a script's first line, or the loader that an ELF file names.
-fn interpreter(file: &Path) -> Option<String> {
+pub(super) fn interpreter(file: &Path) -> Option<String> {
     let start = input::peek(file, 4096)?;
     match start.strip_prefix(b"#!") {
         Some(rest) => {

@@ -93,7 +93,7 @@ fn due(
 }
 
 /// Returns the marked one-shots that going back changes or adds, and does not run. Those of a supervisor that it
-/// adds run as at any start.
+/// adds run as at any start, except in an exact rollback.
 pub(super) fn skipped_by_going_back(proposal: &Proposal, forecast: &Forecast) -> Vec<String> {
     if proposal.purpose != Purpose::Undo {
         return Vec::new();
@@ -104,7 +104,8 @@ pub(super) fn skipped_by_going_back(proposal: &Proposal, forecast: &Forecast) ->
     let mut skipped = Vec::new();
     for step in forecast.paths.iter().filter(|it| marked.contains(&*it.path)) {
         let is_rerun = step.what == What::Restart && is_changed(step) && step.generation == 0;
-        if (is_rerun || due.contains(&step.path)) && !proposal.may_rebuild(&step.path) {
+        let is_forbidden = proposal.is_exact && matches!(step.what, What::Start | What::Restart);
+        if (is_forbidden || is_rerun || due.contains(&step.path)) && !proposal.may_rebuild(&step.path) {
             skipped.push(step.path.clone());
         }
     }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::exact::ExactFiles;
 use super::proposal::{self, source_of};
 use super::skipped_steps::{show_as_staying, still_skipped};
 use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
@@ -73,10 +74,14 @@ pub(in crate::runtime) struct Batch {
     pub(super) changes_only_limits: bool,
     pub(super) limits: Option<Set>,
     pub(super) skips_hooks: bool,
+    /// For `rollback --exact`, the files of its target.
+    pub(super) exact_files: Option<ExactFiles>,
     /// The events to record when it takes effect.
     pub(super) notices: Vec<FactLine>,
     /// What only the client learns.
     pub(super) remarks: Vec<FactLine>,
+    /// Like `remarks`, but the client of an apply's dry run learns these too.
+    pub(super) data_notes: Vec<FactLine>,
     pub(super) terms: Terms,
 }
 
@@ -111,7 +116,8 @@ impl Batch {
     /// them.
     pub(in crate::runtime) fn warnings(&self) -> Vec<FactLine> {
         let all = self.proposals.iter().flat_map(|it| it.warnings.iter().map(|text| (&it.source.id, text)));
-        all.map(|(tree, text)| notice(tree, text.clone())).chain(self.remarks.iter().cloned()).collect()
+        let notes = self.data_notes.iter().chain(&self.remarks).cloned();
+        all.map(|(tree, text)| notice(tree, text.clone())).chain(notes).collect()
     }
 
     /// Reads the files of all running trees, and those that were invalid at the start and are valid now.
@@ -182,7 +188,10 @@ impl Batch {
             Operation::Wanted(Wanted::Before) => self.read_undo(handle.revisions(), None, &running)?,
             Operation::Undo(tree) => self.read_undo(handle.revisions(), Some(&tree), &running)?,
             Operation::Rollback { tree, to } => {
-                self.read_rollback(handle.revisions(), &tree, to, &running)?
+                let read = self.read_rollback(handle.revisions(), &tree, to, &running);
+                // The target is known only now, and the full list of differences says more than a plain refusal.
+                self.exact_files.as_ref().map_or(Ok(()), ExactFiles::check)?;
+                read?
             }
             Operation::Remove(tree) => {
                 if source_of(&self.earlier, &tree).is_none() || self.earlier.sources().len() == 1 {
@@ -213,15 +222,16 @@ impl Batch {
             let Some(current) = ledger.current() else { continue };
             proposal.steps_of_other_release.extend(still_skipped(handle, current));
             let note = proposal.note_on_presumed_data(&files, current.origin.at);
-            self.remarks.extend(note.map(|text| notice(&tree, text)));
+            self.data_notes.extend(note.map(|text| notice(&tree, text)));
         }
 
         for proposal in self.proposals.iter().filter(|_| !self.changes_only_limits) {
-            let note = proposal.note_on_unnamed_code(&running);
+            // A rollout leaves most hosts unchanged on purpose.
+            let is_idle = self.terms.rollout.is_none() && proposal.has_running_input(&self.earlier, &running);
+            let note = proposal.note_on_unnamed_code(&running, is_idle);
             self.remarks.extend(note.map(|text| notice(&proposal.source.id, text)));
         }
 
-        self.check_programs(handle)?;
         Ok(self.check_next_start(&handle.saved)?)
     }
 }
@@ -260,8 +270,10 @@ impl Applier<'_> {
             changes_only_limits: false,
             limits: None,
             skips_hooks: false,
+            exact_files: None,
             notices: Vec::new(),
             remarks: Vec::new(),
+            data_notes: Vec::new(),
             terms,
         };
         let handle = self.runtime.clone();
@@ -311,7 +323,7 @@ impl Applier<'_> {
     ) -> Result<Vec<Update>, Refusal> {
         let batch = self.read_batch(operation, terms.clone()).await;
         self.progress.notify_apply_finished();
-        let Batch { removals, proposals, mut announcements, remarks, cause, .. } = batch?;
+        let Batch { removals, proposals, mut announcements, remarks, data_notes, cause, .. } = batch?;
         // Programs read the preview of an apply as forecasts alone. That of a rollback has always had events.
         if cause == Cause::Rollback {
             announcements.extend(remarks);
@@ -321,12 +333,12 @@ impl Applier<'_> {
         for (tree, expected) in removals {
             reloads.push(self.remove_tree(tree, true, expected, terms.who.clone()).await?);
         }
-        let mut notices = Vec::new();
+        let mut notices = data_notes;
         for proposal in proposals {
             notices.extend(super::unusable_paths::mount_notices(proposal.plan.clone()).await);
-            let skipped = proposal.skipped_steps.clone();
-            let mut reload = self.propose(proposal, true, &terms.who).await?;
-            show_as_staying(&mut reload.forecast, &skipped);
+            let mut reload = self.propose(proposal.clone(), true, &terms.who).await?;
+            notices.extend(self.preview_programs(&proposal, &reload.forecast).await?);
+            show_as_staying(&mut reload.forecast, &proposal.skipped_steps);
             reloads.push(reload);
         }
         digest::publish(&mut reloads);
@@ -393,6 +405,7 @@ impl Applier<'_> {
                 changed_variables: earlier.map(|it| snapshot.differing_environment(&it)).unwrap_or_default(),
                 summary,
                 skipped_steps,
+                overdue_steps: self.overdue_steps(proposal, &batch.terms.who).await?,
                 continues,
             };
             trees.push((tree, Candidate::Configure { configuration, differs, retries }));

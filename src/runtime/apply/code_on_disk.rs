@@ -77,10 +77,14 @@ impl<'a> Disk<'a> {
     pub(super) fn restored_revision(&self) -> Option<&'a Revision> {
         let (file, running) = self.applied.named_files(self.tree)?;
         let refused = self.refused().map(|it| it.named());
-        let later = Vec::from_iter([&running].into_iter().chain(&refused));
+        let is_back = |own: Recorded| {
+            // An apply that was meant to go back to this very code is not a later release.
+            let refused = refused.iter().filter(|it| !it.returns_to(&own, &running));
+            own.is_back_in_place_of(&Vec::from_iter([&running].into_iter().chain(refused)), &file)
+        };
 
         let mut earlier = self.ledger.served().filter(|it| Some(it.number) != self.ledger.in_effect);
-        earlier.find(|it| self.snapshot(it).is_some_and(|it| it.named().is_back_in_place_of(&later, &file)))
+        earlier.find(|it| self.snapshot(it).is_some_and(|it| is_back(it.named())))
     }
 
     /// Returns the releases after revision `number` whose files may be on disk in place of its own.

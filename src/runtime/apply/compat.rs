@@ -79,6 +79,14 @@ impl Proposal {
         self.builds.values().any(|build| build.is_stale)
     }
 
+    /// Makes it the proposal of an exact rollback, which takes effect only if every output is restored.
+    pub(super) fn make_exact(&mut self) {
+        self.is_exact = true;
+        for build in self.builds.values_mut() {
+            (build.is_restored, build.is_stale) = (true, false);
+        }
+    }
+
     /// Returns whether going back may run a step.
     pub(super) fn may_rebuild(&self, step: &str) -> bool {
         self.builds.get(step).is_some_and(|build| !build.is_restored)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::code_on_disk::Disk;
+use super::exact::ExactFiles;
 use super::proposal::{self, source_of};
 use super::skipped_steps::note_on_skipped_step;
 use super::{Batch, Proposal, Purpose, Refused};
@@ -244,6 +245,17 @@ impl Batch {
         let changed = recorded.changed(&as_stored.source.file, &running_files.left_out());
         proposal.find_builds(&ledger, &self.earlier, &recorded, &changed);
 
+        if self.terms.is_exact {
+            self.exact_files = Some(ExactFiles {
+                tree: tree.to_owned(),
+                revision: number,
+                file: as_stored.source.file.clone(),
+                recorded,
+                data: running_files.left_out(),
+                secrets: proposal.plan.secrets.clone(),
+            });
+        }
+
         let disk = Disk { revisions, applied: &self.earlier, tree, ledger: &ledger };
         self.notices.extend(disk.check(
             &as_stored,
@@ -253,6 +265,9 @@ impl Batch {
             self.terms.keeps_environment,
         )?);
 
+        if self.terms.is_exact {
+            proposal.make_exact();
+        }
         self.proposals.push(proposal);
         self.restores.insert(tree.to_owned(), number);
         Ok(snapshot)

@@ -1,58 +1,279 @@
-//! Refuses a change that would stop a service of a failover group for a program that this host lacks. The
-//! failed start could move the whole group, with all its other services.
+//! Refuses an apply that would stop a running service for a replacement whose program or image is missing.
+//!
+//! The check runs after the `apply_first` steps, which may have built the program. It passes over a service
+//! for which something else has yet to run ([`Providers`]), and it never refuses going back.
 
+use std::cell::LazyCell;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
+use std::sync::Arc;
 
-use super::Batch;
-use crate::plan::programs::{self, DEFAULT_PATH};
-use crate::plan::{Plan, WorkerPlan, diff};
+use super::missing_images::{Availability, Image};
+use super::providers::Providers;
+use super::{Applier, Forecast, Proposal, Purpose, Refused, What};
+use crate::os::process::preflight;
+use crate::os::{Program, SpawnError};
+use crate::plan::step_environment::File;
+use crate::plan::{ChildPath, Plan, WorkerPlan, instantiate};
+use crate::record::events::fact::FactLine;
 use crate::record::view::State;
-use crate::runtime::Handle;
-use crate::util::input::hang;
+use crate::runtime::changes::{Refusal, Update, notice};
+use crate::runtime::{Who, worker};
+use crate::safe_path;
+use crate::tree::service::environment_file;
+use crate::util::fstab::BareMounts;
 use crate::util::report::{Code, Failure};
+use crate::util::secrets::hide;
+use crate::util::task::spawn_blocking;
 
-impl Batch {
-    /// Fails if a running service would be replaced by one that cannot start. It blocks on the file system.
-    pub(super) fn check_programs(&self, handle: &Handle) -> Result<(), Failure> {
-        let proposed = self.proposals.iter().filter(|it| it.is_from_disk).map(|it| &it.plan);
+/// A running service that the apply would restart.
+struct Replacement {
+    /// Its index among the workers of the new plan.
+    at: usize,
+    /// Whether a hook, a mount or an earlier child may provide what it lacks.
+    may_be_provided: bool,
+    /// Why its program would not start now.
+    error: Option<SpawnError>,
+    image: Option<Image>,
+}
 
-        for new in proposed.filter(|plan| plan.failover.is_some() && !may_install_programs(plan)) {
-            let Some(old) = handle.plans().into_iter().find(|old| old.tree.id == new.tree.id) else {
-                continue;
-            };
-            let view = handle.states();
-            let is_replaced = |worker: &&WorkerPlan| {
-                old.workers.iter().any(|old| old.path == worker.path && !diff::worker(old, worker).is_empty())
-                    && view.rows().any(|row| row.path == worker.path && row.state == State::Up)
-            };
+/// Returns the program that a restart of the service runs, with the variables that one-shots have written.
+fn program_of(worker: &WorkerPlan) -> Program {
+    let command = worker.command_on_restart.as_ref().unwrap_or(&worker.command);
+    let mut program =
+        Arc::unwrap_or_clone(worker::program(&worker.path.as_str().into(), worker, command.clone()));
 
-            let Some(worker) = new.workers.iter().filter(is_replaced).find(|it| lacks_program(it)) else {
-                continue;
-            };
-            let message = format!(
-                "cannot apply: the program {} of {} was not found on this host; nothing was changed",
-                worker.command[0], worker.path
-            );
-            return Err(Failure::new(Code::Config, message)
-                .hint("install the program on every node of the group, or name it in `files` so that apply -H copies it"));
+    let read = |file: &File| {
+        let values = safe_path::read(&file.path).ok().and_then(|it| environment_file::read_values(&it).ok());
+        Ok(values.map(Vec::from_iter))
+    };
+    if let Some(sources) = &worker.step_environment
+        && let Ok(variables) = sources.updated(&worker.environment, &read)
+    {
+        program.environment = Arc::new(variables);
+    }
+    program
+}
+
+/// Looks for the programs of the replacements. It blocks on the file system.
+fn examine(plan: &Plan, replacements: &mut [Replacement]) {
+    let bare = LazyCell::new(BareMounts::read);
+    let is_created = |directory: &Path| {
+        plan.workers.iter().flat_map(|worker| &worker.directories).any(|it| it.starts_with(directory))
+    };
+
+    for replacement in replacements {
+        let worker = &plan.workers[replacement.at];
+        let mut program = program_of(worker);
+        replacement.image = Image::of(worker, &program);
+        if let Some(container) = &worker.container {
+            program.command = vec![container.engine.name().to_owned()];
         }
 
-        Ok(())
+        replacement.error = preflight::check(&program, &is_created).err();
+        if replacement.error.is_some() {
+            replacement.may_be_provided |=
+                preflight::places_of(&program).iter().any(|it| bare.above(it).is_some());
+        }
     }
 }
 
-/// Returns whether something runs before the services that could provide their programs.
-fn may_install_programs(plan: &Plan) -> bool {
-    !plan.before_apply.is_empty()
-        || plan.workers.iter().any(|worker| worker.oneshot && worker.schedule.is_none())
+fn describe_program(worker: &WorkerPlan, error: &SpawnError) -> String {
+    match error {
+        SpawnError::NotFound { program, .. } => {
+            format!("the program {program} of {} was not found on this host", worker.path)
+        }
+        error => format!("{} would not start: {error}", worker.path),
+    }
 }
 
-fn lacks_program(worker: &WorkerPlan) -> bool {
-    let is_plain = worker.before_start.is_empty() && worker.unit.is_none() && worker.container.is_none();
-    let Some(program) = worker.command.first().filter(|_| is_plain) else { return false };
+fn describe_image(worker: &WorkerPlan, image: &Image, why: &str) -> String {
+    format!("the image {} of {} is not available: {why}", image.name, worker.path)
+}
 
-    let path =
-        worker.environment.iter().find(|(name, _)| name == "PATH").map_or(DEFAULT_PATH, |(_, path)| path);
-    let base = worker.working_directory.as_deref().unwrap_or(Path::new(""));
-    matches!(programs::search_with(program, path, base, None, hang::stat), Ok(Err(_)))
+fn refusal(plan: &Plan, code: Code, what: &str, hint: &str) -> Refusal {
+    let message = format!("cannot apply {}: {what}; no service was stopped", plan.tree.id);
+    Failure::new(code, hide(&plan.secrets, &message)).hint(hint).into()
+}
+
+fn refusal_of_program(plan: &Plan, worker: &WorkerPlan, error: &SpawnError) -> Refusal {
+    let what = describe_program(worker, error);
+    if plan.failover.is_none() {
+        return refusal(
+            plan,
+            Code::Failed,
+            &what,
+            "correct the tree file or install what is missing, and apply again",
+        );
+    }
+
+    // Scripts know this case by its own exit code. All others share theirs with a failed start.
+    let is_invalid = plan.before_apply.is_empty()
+        && !plan.workers.iter().any(WorkerPlan::is_step)
+        && worker.container.is_none()
+        && matches!(error, SpawnError::NotFound { .. } | SpawnError::NotExecutable { .. });
+    let hint =
+        "install the program on every node of the group, or name it in `files` so that apply -H copies it";
+    refusal(plan, if is_invalid { Code::Config } else { Code::Failed }, &what, hint)
+}
+
+fn refusal_of_image(plan: &Plan, worker: &WorkerPlan, image: &Image, why: &str) -> Refusal {
+    let hint = "correct the name of the image, or pull or build it, and apply again";
+    refusal(plan, Code::Failed, &describe_image(worker, image, why), hint)
+}
+
+impl Proposal {
+    /// Returns whether its programs are checked. `supervisorctl` starts whatever it is given, as supervisord does.
+    fn has_checked_programs(&self) -> bool {
+        self.purpose == Purpose::Files && !self.skips_trials && !self.is_joined
+    }
+}
+
+impl Applier<'_> {
+    /// Returns the running services that a proposal would restart, each with what is known about its program.
+    async fn replacements(
+        &self,
+        proposal: &Proposal,
+        forecast: &Forecast,
+    ) -> Result<Vec<Replacement>, Refused> {
+        let view = self.runtime.states();
+        let plan = proposal.plan.clone();
+        let restarted = forecast.paths.iter().filter(|it| it.what == What::Restart && !it.supervisor);
+        let running = restarted.filter(|it| {
+            view.row(&it.path).is_some_and(|row| matches!(row.state, State::Up | State::Starting))
+        });
+        // The value is whether the service is an instance of a template.
+        let running: HashMap<&str, bool> = running
+            .map(|it| (ChildPath::new(&it.path).planned(), ChildPath::new(&it.path).planned() != it.path))
+            .collect();
+        if running.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let providers = Providers::find(proposal, forecast, &view);
+        let mut replacements = Vec::new();
+        for (at, worker) in plan.workers.iter().enumerate() {
+            let Some(&is_instance) = running.get(&*worker.path) else { continue };
+            let has_own_program =
+                !worker.command.is_empty() && worker.unit.is_none() && worker.mount.is_none();
+            let needs_arguments = is_instance && instantiate(worker, &[]).is_err();
+            if has_own_program && !worker.oneshot && !needs_arguments {
+                let may_be_provided = providers.may_provide(worker);
+                replacements.push(Replacement { at, may_be_provided, error: None, image: None });
+            }
+        }
+
+        let examined = spawn_blocking(move || {
+            examine(&plan, &mut replacements);
+            replacements
+        });
+        examined.await.map_err(|_| Refused::Closed)
+    }
+
+    /// Fails if the change `id` would replace a running service with one that cannot start. It pulls the images
+    /// that the starts would pull.
+    pub(super) async fn check_programs(
+        &self,
+        id: u64,
+        proposal: &Proposal,
+        who: &Who,
+    ) -> Result<(), Refusal> {
+        if !proposal.has_checked_programs() {
+            return Ok(());
+        }
+        let plan = &proposal.plan;
+        let forecast = self.preview(proposal, who).await?;
+        let mut replacements = self.replacements(proposal, &forecast).await?;
+        replacements.retain(|it| !it.may_be_provided);
+
+        for Replacement { at, error, .. } in &replacements {
+            if let Some(error) = error {
+                return Err(refusal_of_program(plan, &plan.workers[*at], error));
+            }
+        }
+
+        let mut seen = HashSet::new();
+        let mut abort = self.progress.abort_signal(id);
+        for Replacement { at, image, .. } in &replacements {
+            let Some(image) = image.as_ref().filter(|it| seen.insert(&it.key)) else { continue };
+            let worker = &plan.workers[*at];
+            let shown = hide(&plan.secrets, &format!("the image {} of {}", image.name, worker.path));
+            self.progress.waiting_for(id, shown.clone());
+
+            let fetch = async {
+                let found = image.find(&self.runtime.os).await;
+                if !matches!(found, Availability::NeedsPull) {
+                    return found;
+                }
+                self.progress.notify(id, Update::Event(notice(&plan.tree.id, format!("pulling {shown}"))));
+                image.pull(&self.runtime.os).await
+            };
+            let availability = tokio::select! {
+                availability = fetch => availability,
+                _ = abort.wait_for(|is_aborted| *is_aborted) => {
+                    Availability::Unavailable("the timeout of the apply has expired".to_owned())
+                }
+            };
+            if let Availability::Unavailable(why) = availability {
+                return Err(refusal_of_image(plan, worker, image, &why));
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Applier::check_programs`], for a dry run. It pulls nothing, and returns a warning instead of failing
+    /// if a step or a pull may help.
+    pub(super) async fn preview_programs(
+        &self,
+        proposal: &Proposal,
+        forecast: &Forecast,
+    ) -> Result<Vec<FactLine>, Refusal> {
+        if !proposal.has_checked_programs() {
+            return Ok(Vec::new());
+        }
+        let plan = &proposal.plan;
+        let is_due =
+            |step: &WorkerPlan| forecast.paths.iter().any(|it| it.path == step.path && it.what != What::Stay);
+        let has_hook = |old: &Arc<Plan>| old.tree.id == plan.tree.id && !old.before_apply.is_empty();
+        let is_prepared = proposal.steps().any(is_due)
+            || proposal.has_stale_build()
+            || self.runtime.plan_headers().iter().any(has_hook);
+
+        let mut warnings = Vec::new();
+        let mut known: HashMap<Vec<String>, Availability> = HashMap::new();
+        for Replacement { at, may_be_provided, error, image } in self.replacements(proposal, forecast).await?
+        {
+            let worker = &plan.workers[at];
+            let may_appear = may_be_provided || is_prepared;
+            let unless =
+                |what: String| format!("{what}; the apply will fail unless something provides that first");
+
+            if let Some(error) = error {
+                if !may_appear {
+                    return Err(refusal_of_program(plan, worker, &error));
+                }
+                warnings.push(unless(describe_program(worker, &error)));
+            } else if let Some(image) = image {
+                let availability = match known.get(&image.key) {
+                    Some(availability) => availability.clone(),
+                    None => image.find(&self.runtime.os).await,
+                };
+                known.insert(image.key.clone(), availability.clone());
+                match availability {
+                    Availability::Usable => {}
+                    Availability::NeedsPull => warnings.push(format!(
+                        "{} needs a pull of the image {}, which the dry run has not tried",
+                        worker.path, image.name
+                    )),
+                    Availability::Unavailable(why) if may_appear => {
+                        warnings.push(unless(describe_image(worker, &image, &why)))
+                    }
+                    Availability::Unavailable(why) => {
+                        return Err(refusal_of_image(plan, worker, &image, &why));
+                    }
+                }
+            }
+        }
+        Ok(warnings.iter().map(|text| notice(&plan.tree.id, hide(&plan.secrets, text))).collect())
+    }
 }

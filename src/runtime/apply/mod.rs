@@ -15,11 +15,14 @@ mod batch;
 mod code_on_disk;
 mod compat;
 pub(super) mod digest;
+mod exact;
 mod going_back;
 mod hidden_edits;
+mod missing_images;
 mod missing_programs;
 mod next_start;
 mod proposal;
+mod providers;
 mod result;
 mod skipped_steps;
 mod step_output;
@@ -52,6 +55,7 @@ pub(crate) use proposal::Purpose;
 use proposal::source_of;
 pub(super) use result::ApplyResponse;
 pub use result::{Changed, Forecast, PathForecast, Refused, Reload, What};
+pub(super) use skipped_steps::note_on_overdue_steps;
 
 /// The timeout of a `before_apply` or `before_move` command. It is long because a snapshot of large data
 /// takes time.
@@ -214,7 +218,8 @@ impl Applier<'_> {
         Ok(Reload { forecast, done: Some(done) })
     }
 
-    /// Runs the `before_apply` commands and the one-shots with `apply_first` of the change `id`.
+    /// Runs the `before_apply` commands and the one-shots with `apply_first` of the change `id`, and then looks for
+    /// the programs that it would restart.
     pub(super) async fn prepare(&self, id: u64, batch: &mut Batch) -> Result<(), Refusal> {
         if batch.skips_hooks {
             return Ok(());
@@ -226,6 +231,9 @@ impl Applier<'_> {
             if let Err(refused) = self.run_one_shots_first(id, proposal, &batch.terms.who).await {
                 return Err(apply_first::refusal_after_steps(refused, proposal, &submitted));
             }
+        }
+        for proposal in &batch.proposals {
+            self.check_programs(id, proposal, &batch.terms.who).await?;
         }
         if batch.removals.len() + batch.proposals.len() > 1 && !batch.terms.expect.is_empty() {
             // The commands may have run for minutes, and no tree should change if a later one would be

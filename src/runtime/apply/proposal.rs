@@ -49,6 +49,8 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) not_run: Vec<String>,
     /// The one-shots with `apply_first` that are known to be builds, by path.
     pub(super) builds: BTreeMap<String, KnownBuild>,
+    /// Whether it must run none of them.
+    pub(super) is_exact: bool,
     /// The ones that going back skips.
     pub(super) skipped_steps: Vec<String>,
     /// The ones that have last run for a release that was refused, rolled back or deployed by a restart.
@@ -90,6 +92,7 @@ impl Proposal {
             already_run: Vec::new(),
             not_run: Vec::new(),
             builds: BTreeMap::new(),
+            is_exact: false,
             skipped_steps: Vec::new(),
             steps_of_other_release: Vec::new(),
             revision: None,
@@ -127,6 +130,11 @@ impl Proposal {
             })
         };
         Proposal { keys_before, ..self }
+    }
+
+    /// Returns whether its tree is among the `running` ones, with the same files and variables.
+    pub(super) fn has_running_input(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {
+        running.iter().any(|old| old.tree.id == self.plan.tree.id && self.has_same_input(applied, old))
     }
 
     /// Returns whether the files and variables are identical to those of the running plan.

@@ -8,9 +8,9 @@ use crate::record::events::fact::FactLine;
 use crate::record::format::rfc3339;
 use crate::record::state::Cause as ChildCause;
 use crate::record::view::State;
-use crate::runtime::Handle;
-use crate::runtime::changes::machine::{Cause, Revision};
+use crate::runtime::changes::machine::{Cause, Revision, RevisionLedger};
 use crate::runtime::changes::notice;
+use crate::runtime::{Handle, Who};
 use crate::tree::named_files::Recorded;
 use crate::util::values::shell_quote;
 
@@ -23,8 +23,8 @@ pub(super) fn note_on_skipped_step(tree: &str, step: &str) -> FactLine {
     notice(tree, text)
 }
 
-/// Returns the steps that going back to `revision` has skipped, except those that have completed since.
-pub(super) fn still_skipped(handle: &Handle, revision: &Revision) -> Vec<String> {
+/// Returns those of the skipped `steps` that have not completed since `revision` was made.
+fn not_run_since(handle: &Handle, revision: &Revision, steps: &[String]) -> Vec<String> {
     let view = handle.view.load();
     let has_run = |step: &str| {
         view.row(step).is_some_and(|child| {
@@ -33,7 +33,27 @@ pub(super) fn still_skipped(handle: &Handle, revision: &Revision) -> Vec<String>
             has_exited && child.row.state == State::Done && child.row.since > rfc3339(revision.origin.at)
         })
     };
-    revision.configuration.skipped_steps.iter().filter(|step| !has_run(step)).cloned().collect()
+    steps.iter().filter(|step| !has_run(step)).cloned().collect()
+}
+
+/// Returns the steps that going back to `revision` has skipped, except those that have completed since.
+pub(super) fn still_skipped(handle: &Handle, revision: &Revision) -> Vec<String> {
+    not_run_since(handle, revision, &revision.configuration.skipped_steps)
+}
+
+/// Returns a sentence if the next start will run a step that going back has skipped. `revision` is the one in effect.
+pub(in crate::runtime) fn note_on_overdue_steps(handle: &Handle, revision: &Revision) -> Option<String> {
+    let view = handle.view.load();
+    let mut steps = not_run_since(handle, revision, &revision.configuration.overdue_steps);
+    // A step that has failed meanwhile is a problem already.
+    steps.retain(|step| view.row(step).is_some_and(|child| child.row.state == State::Done));
+
+    (!steps.is_empty()).then(|| {
+        format!(
+            "the next start, such as after a reboot, will run {}, which going back has skipped; a migration may refuse the newer schema then, so deploy a fix or revert the schema first",
+            steps.join(", ")
+        )
+    })
 }
 
 /// Corrects the engine's forecast, which does not know that these steps will not run.
@@ -57,6 +77,25 @@ impl Proposal {
 }
 
 impl Applier<'_> {
+    /// Returns the steps that the revision of a proposal will have left to the next start.
+    pub(super) async fn overdue_steps(&self, proposal: &Proposal, who: &Who) -> Result<Vec<String>, Refused> {
+        let stored = self.runtime.revisions().stored();
+        let current = stored.ledgers.get(&proposal.source.id).and_then(RevisionLedger::current);
+        let earlier = current.map(|it| not_run_since(self.runtime, it, &it.configuration.overdue_steps));
+
+        let mut steps = earlier.unwrap_or_default();
+        if !steps.is_empty() {
+            let forecast = self.preview(proposal, who).await?;
+            let stays =
+                |step: &String| forecast.paths.iter().any(|it| it.path == *step && it.what == What::Stay);
+            steps.retain(|step| stays(step) && !proposal.skipped_steps.contains(step));
+        }
+
+        steps.extend(proposal.skipped_steps.iter().cloned());
+        steps.retain(|step| !proposal.builds.contains_key(step));
+        Ok(steps)
+    }
+
     /// Notes in each proposal which steps it skips, and adds a notice for each of them.
     pub(super) async fn name_skipped_steps(&self, batch: &mut Batch) -> Result<(), Refused> {
         for proposal in &mut batch.proposals {

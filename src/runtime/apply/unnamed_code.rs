@@ -43,7 +43,8 @@ impl Proposal {
     }
 
     /// Returns one line for the client, if the outcome could be mistaken for a deploy or a rollback of code.
-    pub(super) fn note_on_unnamed_code(&self, running: &[Arc<Plan>]) -> Option<String> {
+    /// `is_idle` is whether an apply has no purpose that woodward can see.
+    pub(super) fn note_on_unnamed_code(&self, running: &[Arc<Plan>], is_idle: bool) -> Option<String> {
         let old = running.iter().find(|old| old.tree.id == self.plan.tree.id)?;
         let old: HashMap<&str, &WorkerPlan> = old.workers.iter().map(|it| (&*it.path, it)).collect();
         let stays = |new: &WorkerPlan| old.get(&*new.path).is_some_and(|old| diff::is_same(old, new));
@@ -56,9 +57,8 @@ impl Proposal {
             return unnamed.any(|worker| !stays(worker)).then(|| text.to_owned());
         }
 
-        // An apply that changes a service has a purpose of its own. In a tree that uses the key, the other
-        // services are usually databases and the like.
-        let does_nothing = old.len() == workers().len() && workers().all(stays);
+        // In a tree that uses the key, the other services are usually databases and the like.
+        let does_nothing = is_idle && old.len() == workers().len() && workers().all(stays);
         let uses_key = workers().any(|worker| !worker.files.is_empty());
         let text = "woodward cannot tell whether services without `files` run old code; name their code in that key, or restart them";
         (self.is_from_disk && does_nothing && !uses_key && unnamed.next().is_some()).then(|| text.to_owned())

@@ -31,6 +31,8 @@ pub(crate) struct SavedChange {
     rollout: Option<String>,
     #[serde(default)]
     keeps_environment: bool,
+    #[serde(default)]
+    is_exact: bool,
     /// The identities of its configurations. It must not apply files that were edited while it waited.
     identities: Vec<String>,
 }
@@ -73,13 +75,14 @@ impl Changes {
             SavedRequest::Rollback(tree, to) => Operation::Rollback { tree, to },
             SavedRequest::Remove(tree) => Operation::Remove(tree),
         };
-        let SavedChange { rollback, save, rollout, keeps_environment, identities, .. } = change;
+        let SavedChange { rollback, save, rollout, keeps_environment, is_exact, identities, .. } = change;
         let terms = Terms {
             who,
             rollback,
             save,
             rollout,
             keeps_environment,
+            is_exact,
             resumes: Some(identities),
             wait_id: Some(id.clone()),
             ..Terms::default()
@@ -130,13 +133,16 @@ impl Changes {
             return Err(not_applied("the files were edited while the apply was waiting for a busy service"));
         }
         if self.runtime.trees_with_busy().is_empty() && batch.terms().resumes.is_none() {
-            return self.applier().prepare(id, batch).await;
+            self.applier().prepare(id, batch).await?;
+            return self.applier().check_exact_files(batch).await;
         }
 
         self.wait_for_busy_services(id, batch).await?;
+        self.applier().check_exact_files(batch).await?;
         self.applier().prepare(id, batch).await?;
         // A migration may have taken long enough for the next exposure to begin.
-        self.wait_for_busy_services(id, batch).await
+        self.wait_for_busy_services(id, batch).await?;
+        self.applier().check_exact_files(batch).await
     }
 
     /// Waits for all trees of a change at once. A second call for the same change continues the first wait.
@@ -149,6 +155,7 @@ impl Changes {
             save: terms.save.clone(),
             rollout: terms.rollout.clone(),
             keeps_environment: terms.keeps_environment,
+            is_exact: terms.is_exact,
             identities: batch.identities(),
         };
 

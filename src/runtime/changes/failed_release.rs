@@ -12,6 +12,7 @@ use super::{Changes, Listed, Revisions, notice};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::runtime::plans::set;
+use crate::runtime::recovery::applied::Applied;
 use crate::runtime::recovery::boot::NextStart;
 use crate::safe_path;
 use crate::settings::boot;
@@ -24,7 +25,7 @@ use crate::util::secrets::hide;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 use crate::util::values::encoding::{from_path, to_path};
-use crate::util::values::shell_quote;
+use crate::util::values::{list_first, shell_quote};
 
 /// How often the disk is examined at most while it has a failed release.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -34,6 +35,8 @@ const REST_FACTOR: u32 = 20;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the result of a change waits for it. Unlike a query, the result is printed only once.
 pub(super) const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A cause names at most this many services.
+const MAX_NAMED: usize = 3;
 
 /// The failed releases that are on disk, by tree.
 pub(super) type FailedReleases = Mutex<BTreeMap<String, FailedRelease>>;
@@ -45,6 +48,8 @@ pub(crate) struct FailedRelease {
     /// The command to run next, and the whole instruction.
     pub command: String,
     pub advice: String,
+    /// Whether the tree cannot even be read.
+    pub(super) is_invalid: bool,
 }
 
 impl FailedRelease {
@@ -58,7 +63,7 @@ impl FailedRelease {
         };
         // An apply alone would fail again, so the next step is then the list that has the whole instruction.
         let command = restore.unwrap_or_else(|| format!("woodward revisions {tree}"));
-        FailedRelease { cause, command, advice }
+        FailedRelease { cause, command, advice, is_invalid: false }
     }
 
     pub(super) fn describe(&self) -> String {
@@ -129,6 +134,21 @@ fn named_path(running: &Snapshot, failed: &Snapshot, changed: &[ChangedPath]) ->
     })
 }
 
+/// Returns those of the `services` whose last start found the very files that the named path `root` has now.
+fn started_from<'s>(
+    applied: &Applied,
+    services: &'s [String],
+    changed: &[ChangedPath],
+    root: &Path,
+) -> Vec<&'s str> {
+    let Some(now) = changed.iter().find(|it| it.root == root).map(ChangedPath::fingerprint) else {
+        return Vec::new();
+    };
+    let has_them =
+        |path: &&String| applied.other_files.get(*path).is_some_and(|it| it.changes.contains(&now));
+    services.iter().filter(has_them).map(String::as_str).collect()
+}
+
 /// Fails if a service would not start because a path is refused.
 fn check_links(plan: &Plan) -> Result<(), Failure> {
     let refusal = plan.workers.iter().find_map(|worker| {
@@ -157,8 +177,9 @@ impl Revisions {
         is_on_disk.then(|| FailedRelease::new(cause, restore, tree, file))
     }
 
-    /// Returns the failed release of a tree that is on disk now. It blocks on the file system.
-    fn find_failed_release(&self, tree: &str) -> Option<FailedRelease> {
+    /// Returns the failed release of a tree that is on disk now. `services` are those of its children that
+    /// keep running from named files. It blocks on the file system.
+    fn find_failed_release(&self, tree: &str, services: &[String]) -> Option<FailedRelease> {
         let stored = self.stored();
         let ledger = stored.ledgers.get(tree)?;
         if let Some(started) = self.find_started_release(tree, ledger) {
@@ -185,15 +206,25 @@ impl Revisions {
                 let invalid = NextStart::new(&applied, &self.saved).rejected_trees(check_links);
                 let error = &invalid.iter().find(|it| it.file == *file)?.error;
                 let cause = format!("the next start of {tree}, such as at a boot, would fail: {error}");
-                return Some(FailedRelease::new(cause, restore(), tree, file));
+                return Some(FailedRelease {
+                    is_invalid: true,
+                    ..FailedRelease::new(cause, restore(), tree, file)
+                });
             }
 
             let failed = self.store().read_snapshot(tree, identity).ok()?;
-            let named = named_path(&running, &failed, &changed).map(|path| path.to_string());
-            let place = named.or_else(|| edited_file(&running, &failed))?;
+            let named = named_path(&running, &failed, &changed);
+            let started = named.as_ref().map(|it| started_from(&applied, services, &changed, &it.root));
+            let effect = match started.unwrap_or_default().as_slice() {
+                [] => "the next start, such as at a boot, would run it".to_owned(),
+                [only] => format!("{only} has already been started from it"),
+                several => format!("{} have already been started from it", list_first(several, MAX_NAMED)),
+            };
+
+            let place = named.map(|path| path.to_string()).or_else(|| edited_file(&running, &failed))?;
             let fate = if revision.stage == Stage::Refused { "was refused" } else { "was rolled back" };
             let cause = format!(
-                "revision {} of {tree} {fate}, but is still on disk at {place}, and the next start, such as at a boot, would run it",
+                "revision {} of {tree} {fate}, but is still on disk at {place}, and {effect}",
                 revision.number
             );
             Some(FailedRelease::new(cause, restore(), tree, file))
@@ -267,9 +298,14 @@ impl Changes {
         let has_abandoned = self.revisions.stored().ledgers.get(tree).is_some_and(has_any);
         let mut found = None;
         if has_abandoned {
+            let plans = self.runtime.plans.load_full();
+            let workers = plans.iter().flat_map(|plan| plan.workers_within(tree));
+            let services = workers.filter(|it| !it.oneshot && !it.files.is_empty());
+            let services: Vec<String> = services.map(|it| it.path.to_string()).collect();
+
             let (revisions, tree) = (Arc::clone(&self.revisions), tree.to_owned());
-            found = hang::in_background("failed release", &[], move || revisions.find_failed_release(&tree))
-                .await;
+            let find = move || revisions.find_failed_release(&tree, &services);
+            found = hang::in_background("failed release", &[], find).await;
         }
 
         let mut known = self.revisions.failed_releases.locked();

@@ -13,6 +13,7 @@ use super::{Revisions, report};
 use crate::record::analysis::condition::Externals;
 use crate::record::format::rfc3339;
 use crate::runtime::Handle;
+use crate::runtime::apply::note_on_overdue_steps;
 use crate::runtime::plans::values;
 use crate::runtime::recovery::applied::Applied;
 use crate::tree;
@@ -196,8 +197,10 @@ impl Revisions {
                 {
                     listed.shared_digest = super::release::shared_digest(&self.applied.load(), tree);
                 }
-                listed.notices = self.next_start(tree, revision.stage, true).await;
                 let failed = self.failed_releases.locked().get(tree).map(FailedRelease::describe);
+                // A failed release already says what the next start would make of the files on disk.
+                listed.notices = self.next_start(tree, revision.stage, failed.is_none()).await;
+                listed.notices.extend(note_on_overdue_steps(runtime, revision));
                 listed.notices.extend(if failed.is_some() { failed } else { runtime.new_code(tree).await });
                 listed.notices.extend(self.store().error(tree));
                 if !self.store().has_state_directory() && revision.number > 1 {

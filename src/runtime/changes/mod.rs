@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
 
-use super::apply::{Applier, Batch, Operation, Refused, Reload, apply_first};
+use super::apply::{Applier, Batch, Operation, Refused, Reload, apply_first, note_on_overdue_steps};
 use super::{Handle, Who};
 use crate::os::{Os, clock};
 use crate::record::events::fact::FactLine;
@@ -80,6 +80,8 @@ pub(crate) struct Terms {
     pub saving: Vec<(String, Option<String>)>,
     /// Whether a rollback keeps the current environment files and secret variables.
     pub keeps_environment: bool,
+    /// Whether a rollback demands the very files of its target, and runs no `apply_first` step.
+    pub is_exact: bool,
     /// The ID of the rollout to store with the revisions.
     pub rollout: Option<String>,
     /// Whether to interrupt busy services.
@@ -590,6 +592,14 @@ impl Changes {
                         refusal.failure.hint = Some(release.advice);
                     }
                 }
+                // The refusal itself has the error, and the operator is about to correct it.
+                Err(_) if is_apply && release.is_invalid => {
+                    let text = format!(
+                        "the files on disk are invalid, so the next start of {} would fail too",
+                        part.tree
+                    );
+                    notices.push(notice(&part.tree, text));
+                }
                 _ => notices.push(notice(&part.tree, release.describe())),
             }
         }
@@ -618,7 +628,11 @@ impl Changes {
 
             // An apply has just read the files on disk.
             let compares_files = revision.configuration.cause != Cause::Apply;
-            for text in self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await {
+            let mut notes = self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await;
+            if revision.configuration.cause != Cause::Apply {
+                notes.extend(note_on_overdue_steps(&self.runtime, revision));
+            }
+            for text in notes {
                 let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
             }
         }

@@ -9,7 +9,7 @@ use crate::plan::{Bound, Stdin, WorkerPlan};
 use crate::record::format;
 
 /// Returns a program that runs `command` with the child's environment, user, limits and sandbox.
-pub(super) fn program(path: &Arc<str>, plan: &WorkerPlan, command: Vec<String>) -> Arc<Program> {
+pub(in crate::runtime) fn program(path: &Arc<str>, plan: &WorkerPlan, command: Vec<String>) -> Arc<Program> {
     Arc::new(Program {
         path: path.clone(),
         command,

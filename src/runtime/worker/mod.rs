@@ -47,6 +47,7 @@ use super::probes::health::WatchdogMessage;
 use super::probes::readiness::NotReady;
 use crate::os::SpawnError;
 use crate::record::events::typed::ProgramError;
+pub(super) use commands::program;
 pub(crate) use execution::{Execution, Streams};
 pub(super) use probing::{probe_busy, probe_health, run_busy_command, run_reload_command};
 pub(super) use state::{Adoption, Child, ProbeStart, StepRuns, WorkerContext, WorkerState};

@@ -30,6 +30,7 @@ mod images;
 mod keep;
 mod memory;
 mod networks;
+mod prefetch;
 mod signals;
 mod start;
 mod supervise;
@@ -81,6 +82,9 @@ pub struct Args {
     /// Only stop and remove what is left of the container
     #[arg(long, conflicts_with = "exec")]
     end: bool,
+    /// Only look for the image, or also pull it
+    #[arg(long, value_name = "MODE", conflicts_with_all = ["end", "exec"])]
+    image: Option<prefetch::Mode>,
     /// Run a command in the container
     #[arg(long)]
     exec: bool,
@@ -130,6 +134,9 @@ pub fn run(args: Args) -> ExitCode {
         !args.exec && RunArguments::parse(&args.words[own_words(&args.words)..]).is_on("--tty", "-t");
     let container = Container { engine: args.engine, name, has_tty, keep: args.keep };
 
+    if let Some(mode) = args.image {
+        return container.fetch_image(&args.words, mode);
+    }
     if args.exec {
         let is_starting = match args.engine {
             Engine::Docker => args.early && (!container.is_running() || is_wrapper_starting()),

@@ -102,11 +102,7 @@ impl Container {
             local if policy == "never" => local?,
             local => {
                 print_stderr(format_args!("{PULLING}{image}"));
-                let options = run.options.iter().filter(|option| PULL_OPTIONS.contains(&&*option.name));
-                let options: Vec<String> = options.map(RunOption::argument).collect();
-                let pull = ["pull", "--quiet"].into_iter().chain(options.iter().map(String::as_str));
-                let pull: Vec<&str> = pull.chain([image]).collect();
-                match announcing_pull(image, self.query(&pull)).await {
+                match announcing_pull(image, self.pull(image, run)).await {
                     // podman prints the ID, which is the only way to refer to an image that came from an
                     // archive.
                     Ok(id) if self.engine == Engine::Podman => {
@@ -125,6 +121,14 @@ impl Container {
         let volumes: Option<BTreeMap<String, serde_json::Value>> = serde_json::from_str(&answer)
             .map_err(|error| format!("cannot read the volumes of the image {image}: {error}"))?;
         Ok(volumes.unwrap_or_default().keys().map(|path| normalize(path)).collect())
+    }
+
+    /// Pulls an image with the options of `run` that concern a pull, and returns the runtime's output.
+    pub(super) async fn pull(&self, image: &str, run: &RunArguments) -> Result<String, String> {
+        let options = run.options.iter().filter(|option| PULL_OPTIONS.contains(&&*option.name));
+        let options: Vec<String> = options.map(RunOption::argument).collect();
+        let pull = ["pull", "--quiet"].into_iter().chain(options.iter().map(String::as_str));
+        self.query(&pull.chain([image]).collect::<Vec<_>>()).await
     }
 
     /// Reports the anonymous volumes of a leftover container, which another tool or an older release has
@@ -267,7 +271,7 @@ impl RunArguments {
         }
     }
 
-    fn last(&self, name: &'static str) -> Option<&str> {
+    pub(super) fn last(&self, name: &'static str) -> Option<&str> {
         self.values(name).last()
     }
 

@@ -117,6 +117,13 @@ impl Recorded {
             && later.iter().all(|other| self.paths.keys().any(|path| is_back(other, to_path(path))))
     }
 
+    /// Returns whether this is the `earlier` release once more. It is if it has the same files, or if it has the
+    /// links and commits that the `running` release had left. A build rarely gives the same output twice.
+    pub(crate) fn returns_to(&self, earlier: &Recorded, running: &Recorded) -> bool {
+        let has_same_origin = self.has_origin() && !self.has_other_origin(earlier);
+        self.digests() == earlier.digests() || has_same_origin && running.has_other_origin(earlier)
+    }
+
     /// Returns whether a link or the commit, which the `later` release had changed, is this revision's again.
     fn has_moved_back(&self, later: &Recorded, root: &Path) -> bool {
         let [Some(own), Some(theirs)] = [self, later].map(|it| it.paths.get(&from_path(root))) else {

@@ -133,6 +133,16 @@ impl ChangedPath {
         !self.files.is_empty() && self.files.iter().all(|file| file.before.is_none())
     }
 
+    /// Returns a line for each file, with its whole path.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        if self.files.is_empty() {
+            return vec![format!("{} differs, or cannot be read", self.root.display())];
+        }
+        // The name is empty if the named path is itself the file.
+        let whole = |file: &ChangedFile| self.root.join(&file.name).components().collect::<PathBuf>();
+        self.files.iter().map(|file| ChangedFile { name: whole(file), ..file.clone() }.to_string()).collect()
+    }
+
     /// Returns the first few files in parentheses, after a space. It is empty if there are none to name.
     pub(crate) fn details(&self) -> String {
         let all = self.files.iter().filter(|file| !file.name.as_os_str().is_empty());

@@ -88,6 +88,11 @@ impl Origin {
         }
         // Unlike a checkout of the commit, this stays on the branch, so the next `git pull` works.
         let (directory, commit) = self.checkout.as_ref()?;
-        Some(quoted(&["git", "-C", directory, "reset", "--keep", commit]))
+        let mut command = quoted(&["git", "-C", directory, "reset", "--keep", commit]);
+        if hang::stat(&to_path(directory).join(".gitmodules")).is_ok() {
+            command += " && ";
+            command += &quoted(&["git", "-C", directory, "submodule", "update", "--recursive"]);
+        }
+        Some(command)
     }
 }

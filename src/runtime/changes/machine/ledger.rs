@@ -83,6 +83,9 @@ pub(crate) struct Configuration {
     /// The `apply_first` steps that going back has skipped, although their files were replaced in place.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped_steps: Vec<String>,
+    /// The steps that it or an earlier revision has skipped, and that may be migrations. The next start runs them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overdue_steps: Vec<String>,
     /// The earlier identity of the same release. Data among the named files gives each cold start an identity
     /// of its own, and a build does that for a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -103,6 +106,7 @@ impl Configuration {
             summary,
             changed_variables: Vec::new(),
             skipped_steps: Vec::new(),
+            overdue_steps: Vec::new(),
             continues: None,
         }
     }

@@ -1,0 +1,74 @@
+//! An apply gets the new image before it stops the running container.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use super::host::Host;
+use crate::support::bed::{free_port, repository};
+
+#[track_caller]
+fn apply(host: &Host, args: &[&str], code: i32) -> String {
+    let output = host.bed.client(&[&["apply"], args].concat());
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{text}");
+    text
+}
+
+fn a_container_is_replaced_only_when_its_image_is_there(mut host: Host) {
+    let insecure = if host.runtime == "podman" { ", '--tls-verify=false'" } else { "" };
+    host.sh("$RUNTIME tag localhost/small localhost/other; tar -C root -cf layer.tar ./bin/sh ./bin/busybox");
+    host.start(&format!(
+        r#"
+id   = "t"
+vars = {{ image = "localhost/small", pull = "missing" }}
+[[child]]
+id        = "s"
+command   = ["/bin/sh", "-c", "trap exit TERM; /bin/busybox sleep 1000 & wait"]
+container = {{ engine = "ENGINE", image = "${{image}}", options = ['--pull=${{pull}}'{insecure}] }}
+"#
+    ));
+    host.bed.wait_until_up();
+    let pid = host.bed.pid("t/s");
+
+    // No registry listens yet.
+    let port = free_port();
+    let remote = format!("image=127.0.0.1:{port}/new");
+    assert!(apply(&host, &["--var", &remote, "--dry-run"], 0).contains("needs a pull"));
+    assert!(apply(&host, &["--var", &remote], 1).contains("of t/s is not available"));
+    assert!(!apply(&host, &["--var", &remote, "--var", "pull=never"], 1).contains("pulling"));
+    assert_eq!(host.bed.pid("t/s"), pid);
+    assert!(!apply(&host, &["--var", "image=localhost/other"], 0).contains("pulling"));
+
+    let mut registry = Command::new("python3")
+        .arg(repository("tests/containers/registry.py"))
+        .args([&port.to_string(), "layer.tar", "0"])
+        .current_dir(host.bed.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("Python runs");
+    let mut lines =
+        BufReader::new(registry.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+    assert_eq!(lines.next().as_deref(), Some("listening"));
+    apply(&host, &["--var", &remote, "--dry-run"], 0);
+    assert!(!host.sh("$RUNTIME images").contains("/new"));
+    assert!(apply(&host, &["--var", &remote], 0).contains("note: pulling the image"));
+    registry.wait().expect("it exits when its input is closed");
+
+    // The image is on the host now, but this start would not accept it.
+    let pid = host.bed.pid("t/s");
+    apply(&host, &["--var", "pull=always"], 1);
+    assert_eq!(host.bed.pid("t/s"), pid);
+    host.shut_down();
+}
+
+#[test]
+fn a_podman_container_is_replaced_only_when_its_image_is_there() {
+    a_container_is_replaced_only_when_its_image_is_there(Host::podman().with_networks());
+}
+
+#[test]
+fn a_docker_container_is_replaced_only_when_its_image_is_there() {
+    a_container_is_replaced_only_when_its_image_is_there(Host::docker().with_networks());
+}
