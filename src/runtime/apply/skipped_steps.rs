@@ -80,7 +80,8 @@ impl Applier<'_> {
     /// Returns the steps that the revision of a proposal will have left to the next start.
     pub(super) async fn overdue_steps(&self, proposal: &Proposal, who: &Who) -> Result<Vec<String>, Refused> {
         let stored = self.runtime.revisions().stored();
-        let current = stored.ledgers.get(&proposal.source.id).and_then(RevisionLedger::current);
+        let ledger = stored.ledgers.get(&proposal.source.id);
+        let current = ledger.and_then(RevisionLedger::current);
         let earlier = current.map(|it| not_run_since(self.runtime, it, &it.configuration.overdue_steps));
 
         let mut steps = earlier.unwrap_or_default();
@@ -92,7 +93,11 @@ impl Applier<'_> {
         }
 
         steps.extend(proposal.skipped_steps.iter().cloned());
-        steps.retain(|step| !proposal.builds.contains_key(step));
+        // A build meets no schema. It may have written to the directory of another release.
+        steps.retain(|step| {
+            let last_run = ledger.and_then(|ledger| ledger.builds.get(step));
+            !proposal.builds.contains_key(step) && last_run.is_none_or(|run| run.outputs.is_empty())
+        });
         Ok(steps)
     }
 

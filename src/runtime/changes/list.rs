@@ -197,10 +197,9 @@ impl Revisions {
                 {
                     listed.shared_digest = super::release::shared_digest(&self.applied.load(), tree);
                 }
-                let failed = self.failed_releases.locked().get(tree).map(FailedRelease::describe);
-                // A failed release already says what the next start would make of the files on disk.
-                listed.notices = self.next_start(tree, revision.stage, failed.is_none()).await;
+                listed.notices = self.next_start(tree, revision.stage, true).await;
                 listed.notices.extend(note_on_overdue_steps(runtime, revision));
+                let failed = self.failed_releases.locked().get(tree).map(FailedRelease::describe);
                 listed.notices.extend(if failed.is_some() { failed } else { runtime.new_code(tree).await });
                 listed.notices.extend(self.store().error(tree));
                 if !self.store().has_state_directory() && revision.number > 1 {
