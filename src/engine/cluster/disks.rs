@@ -4,57 +4,30 @@
 //! owner starts the group only when the other live nodes have reported for its epoch. No report from before the
 //! assignment can therefore allow a start, and an operator has no record to delete.
 //!
-//! A node that has the disk without running the group is a *holder*. Placement chooses no other node. A node of
-//! an earlier release publishes no report, and is not waited for. A dead node is left to fencing.
+//! A node that has the disk without running the group is a *holder*. Placement chooses no other node, and no
+//! node at all if the holder's mount is [stale](super::stale_mounts). A node of an earlier release publishes no
+//! report, and is not waited for. A dead node is left to fencing.
 //!
 //! The disks on the same mount point of two nodes count as one, unless they have different UUIDs, in fstab or else
 //! on the devices. Placement trusts any reading of a device, but a start needs readings for its own epoch.
 
+use super::checks::{Check, DiskReport, Published};
 use super::machine::Cluster;
-use super::mounts::entry;
 use super::place::{Placement, PlacementOptions, PlacementResult, Presence};
-use super::register::{Member, Why};
-use super::{Epoch, Group, Key, Name, Register, Value, View};
+use super::register::Why;
+use super::{Epoch, Group, Name, Register, View};
 use crate::interface::time::Time;
-
-/// The start of the name of a group's entry. Its text is the epoch, a space, and the mounts.
-const ENTRY: &str = "check/disk/";
-/// The same for the UUID that a node's fstab has for a mount point. The text is empty if the line has none.
-const UUID: &str = "check/uuid/";
-/// The same for a group and a mount point. The text is an epoch, a space, and the UUID on the device, if known.
-const PROBED: &str = "check/probed/";
-
-/// What a node has found out about the disks of a group.
-#[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct DiskReport {
-    epoch: Epoch,
-    mounted: Option<String>,
-}
-
-impl DiskReport {
-    /// `mounted` has a line for each disk that the host has mounted, with its mount point in fstab. A tab and
-    /// another place follow if the disk is there instead. It must have been looked up after `epoch` was seen.
-    pub fn new(epoch: Epoch, mounted: Option<String>) -> DiskReport {
-        DiskReport { epoch, mounted }
-    }
-}
 
 /// Returns whether two nodes have different file systems for a mount point. With an `epoch`, a reading of a device
 /// counts only if it was made for that epoch.
-fn disks_differ(group: &str, point: &str, holder: &Member, other: &Member, epoch: Option<Epoch>) -> bool {
-    let declared = [holder, other].map(|member| entry(&member.versions, UUID, point));
+fn disks_differ(group: &str, point: &str, holder: Published, other: Published, epoch: Option<Epoch>) -> bool {
+    let declared = [holder, other].map(|node| node.declared_uuid(point));
     if let [Some(held), Some(uuid)] = declared.map(|uuid| uuid.filter(|it| !it.is_empty())) {
         return !held.eq_ignore_ascii_case(uuid);
     }
 
-    let is_valid =
-        |(at, uuid): (&str, &str)| !uuid.is_empty() && epoch.is_none_or(|it| at == it.0.to_string());
-    let disk = format!("{group}{point}");
-    match [holder, other]
-        .map(|member| entry(&member.versions, PROBED, &disk).and_then(|it| it.split_once(' ')))
-    {
+    let is_valid = |(at, uuid): (Epoch, &str)| !uuid.is_empty() && epoch.is_none_or(|it| at == it);
+    match [holder, other].map(|node| node.probed_uuid(group, point)) {
         [Some(held), Some(reading)] => is_valid(held) && is_valid(reading) && held.1 != reading.1,
         // The other node has yet to read its device, and must not lose the group in the meantime.
         [Some(held), None] => is_valid(held) && epoch.is_none() && declared[1].is_some(),
@@ -62,62 +35,83 @@ fn disks_differ(group: &str, point: &str, holder: &Member, other: &Member, epoch
     }
 }
 
-/// Returns the mount point in fstab and the actual place of each mount in a report.
-fn split_mounts(mounts: &str) -> impl Iterator<Item = (&str, &str)> {
-    mounts.lines().map(|line| line.split_once('\t').unwrap_or((line, line)))
+/// Returns whether the disks of two nodes for a mount point have the same UUID, or `None` if that is not known.
+pub(super) fn have_same_uuid(group: &str, point: &str, one: Published, other: Published) -> Option<bool> {
+    let declared = [one, other].map(|node| node.declared_uuid(point).filter(|uuid| !uuid.is_empty()));
+    let probed = [one, other].map(|node| node.probed_uuid(group, point).map(|(_, uuid)| uuid));
+    let probed = probed.map(|uuid| uuid.filter(|uuid| !uuid.is_empty()));
+
+    let (one, other) = match declared {
+        [Some(one), Some(other)] => (one, other),
+        [one, other] => (probed[0].or(one)?, probed[1].or(other)?),
+    };
+    Some(one.eq_ignore_ascii_case(other))
 }
 
 impl Register {
-    fn disk_report(&self, group: &str, node: &Name) -> Option<DiskReport> {
-        let (epoch, mounts) = entry(&self.member(node)?.versions, ENTRY, group)?.split_once(' ')?;
-        let shared = split_mounts(mounts).find(|(point, _)| !self.is_local_disk(group, node, point));
-        Some(DiskReport::new(Epoch(epoch.parse().ok()?), shared.map(|(_, place)| place.to_owned())))
+    /// Returns the mount point in fstab and the actual place of each mount of `node` that may be a shared disk.
+    fn shared_mounts<'r>(&'r self, group: &str, node: &Name) -> Vec<(&'r str, &'r str)> {
+        let mounts = Published::of(self, node).mounts(group);
+        mounts.filter(|(point, _)| !self.is_local_disk(group, node, point)).collect()
     }
 
     /// Returns whether the other nodes with the group's tree all have another file system for a mount point.
     fn is_local_disk(&self, group: &str, node: &Name, point: &str) -> bool {
-        let Some(holder) = self.member(node) else { return false };
+        let holder = Published::of(self, node);
 
         let mut others = Vec::new();
-        for (key, (_, value)) in &self.entries {
-            if let (Key::Epoch(other), Value::Epoch(member)) = (key, value)
-                && other != node
-            {
-                // A node that is leaving announces that it has no trees.
-                let has_uuid = entry(&member.versions, UUID, point).is_some_and(|it| !it.is_empty())
-                    || entry(&member.versions, PROBED, &format!("{group}{point}")).is_some();
-                if has_uuid || member.groups.iter().any(|it| **it == *group) {
-                    others.push(member);
-                }
+        for (_, member) in self.members().filter(|(other, _)| *other != node) {
+            let other = Published::among(&member.versions);
+            // A node that is leaving announces that it has no trees.
+            let has_uuid = other.declared_uuid(point).is_some_and(|it| !it.is_empty())
+                || other.probed_uuid(group, point).is_some();
+            if has_uuid || member.groups.iter().any(|it| **it == *group) {
+                others.push(other);
             }
         }
-        !others.is_empty() && others.iter().all(|other| disks_differ(group, point, holder, other, None))
+        !others.is_empty() && others.iter().all(|other| disks_differ(group, point, holder, *other, None))
     }
 
     /// Returns a mount of `node` that is not proved to differ from the disk that `owner` would use under `epoch`.
     fn unproved_mount(&self, group: &str, node: &Name, owner: &Name, epoch: Epoch) -> Option<&str> {
-        let holder = self.member(node)?;
-        let (_, mounts) = entry(&holder.versions, ENTRY, group)?.split_once(' ')?;
-        let is_proved = |point: &str| {
-            self.member(owner).is_some_and(|it| disks_differ(group, point, holder, it, Some(epoch)))
-        };
-        split_mounts(mounts).find(|(point, _)| !is_proved(point)).map(|(_, place)| place)
+        let [holder, owner] = [node, owner].map(|node| Published::of(self, node));
+        let is_proved = |point: &str| disks_differ(group, point, holder, owner, Some(epoch));
+
+        holder.mounts(group).find(|(point, _)| !is_proved(point)).map(|(_, place)| place)
     }
 
     /// Returns where `node` has mounted a disk of a group that it does not run.
     #[doc(hidden)]
     pub fn mounted_disk(&self, group: &str, node: &Name) -> Option<String> {
-        self.disk_report(group, node)?.mounted
+        self.shared_mounts(group, node).first().map(|(_, place)| (*place).to_owned())
+    }
+
+    /// Like [`Register::mounted_disk`], but only for a mount that is stale.
+    #[doc(hidden)]
+    pub fn stale_mount(&self, group: &str, node: &Name) -> Option<&str> {
+        let published = Published::of(self, node);
+        published.mounts(group).find(|(point, _)| published.is_stale(group, point)).map(|(_, place)| place)
     }
 }
 
 impl Placement<'_> {
-    /// Returns a clause if a live node other than `node` is a holder.
-    pub(super) fn disk_held_elsewhere(&self, group: &Group, node: &Name) -> Option<String> {
-        let others = group.nodes.iter().filter(|other| *other != node);
-        let mut live = others.filter(|it| matches!(self.presence(it), Presence::Alive | Presence::Doubtful));
+    fn live_nodes<'g>(&self, group: &'g Group) -> impl Iterator<Item = &'g Name> {
+        group.nodes.iter().filter(|it| matches!(self.presence(it), Presence::Alive | Presence::Doubtful))
+    }
 
-        live.find_map(|other| {
+    /// Returns a live node that has a stale mount, with the place of that mount.
+    fn stale_holder<'g>(&self, group: &'g Group) -> Option<(&'g Name, &str)> {
+        self.live_nodes(group).find_map(|node| Some((node, self.register.stale_mount(&group.name, node)?)))
+    }
+
+    /// Returns a clause if a mount keeps the group from starting on `node`. That is a stale mount on any live node,
+    /// or any mount on another live node.
+    pub(super) fn disk_obstacle(&self, group: &Group, node: &Name) -> Option<String> {
+        if let Some((holder, place)) = self.stale_holder(group) {
+            return Some(format!("{place} is mounted on {holder}, and that mount is stale"));
+        }
+
+        self.live_nodes(group).filter(|other| *other != node).find_map(|other| {
             Some(format!("{} is mounted on {other}", self.register.mounted_disk(&group.name, other)?))
         })
     }
@@ -125,18 +119,24 @@ impl Placement<'_> {
     /// Returns a clause if a standby is a holder. That rules out every planned move, also to the holder, whose
     /// cache lacks what the owner has written.
     pub(super) fn disk_held_by_standby(&self, group: &Group) -> Option<String> {
-        self.disk_held_elsewhere(group, self.node_of(&group.name)?)
+        self.disk_obstacle(group, self.node_of(&group.name)?)
     }
 }
 
 impl View {
+    /// Returns a live node that has a stale mount of a group's disk.
+    #[doc(hidden)]
+    pub fn stale_holder<'g>(&self, group: &'g Group) -> Option<&'g Name> {
+        self.placement().stale_holder(group).map(|(node, _)| node)
+    }
+
     /// Returns a clause if a group that has not started is waiting for a holder, or for the report of a node.
     #[doc(hidden)]
     pub fn disk_wait(&self, group: &Group) -> Option<String> {
         let placement = self.placement();
         let (epoch, owner) = self.register.owner(&group.name)?;
         let Some(node) = &owner.node else {
-            return group.nodes.iter().find_map(|node| placement.disk_held_elsewhere(group, node));
+            return group.nodes.iter().find_map(|node| placement.disk_obstacle(group, node));
         };
         if self.register.state(&group.name).is_some_and(|state| state.epoch == epoch) {
             return None;
@@ -145,7 +145,7 @@ impl View {
         let is_late = |other: &&Name| {
             *other != node
                 && placement.presence(other) == Presence::Alive
-                && self.register.disk_report(&group.name, other).is_some_and(|report| report.epoch != epoch)
+                && Published::of(&self.register, other).disk_epoch(&group.name).is_some_and(|at| at != epoch)
         };
         let unproved = |other: &Name| {
             let place = self.register.unproved_mount(&group.name, other, node, epoch)?;
@@ -153,10 +153,10 @@ impl View {
                 .then(|| format!("{place} is mounted on {other}, and may be the same disk"))
         };
         match group.nodes.iter().find(is_late) {
-            Some(other) => Some(format!("{other} has not reported whether it has mounted the disk")),
-            None => {
-                placement.disk_held_elsewhere(group, node).or_else(|| group.nodes.iter().find_map(unproved))
+            Some(other) if placement.stale_holder(group).is_none() => {
+                Some(format!("{other} has not reported whether it has mounted the disk"))
             }
+            _ => placement.disk_obstacle(group, node).or_else(|| group.nodes.iter().find_map(unproved)),
         }
     }
 }
@@ -179,10 +179,10 @@ impl Cluster {
 
     pub(super) fn disk_entries(&self) -> Vec<(Name, Name)> {
         let mut entries = Vec::new();
-        for (group, local) in self.config.groups.iter().zip(&self.local_groups) {
-            if let Some(DiskReport { epoch, mounted }) = &local.disk {
-                let text = format!("{} {}", epoch.0, mounted.as_deref().unwrap_or_default());
-                entries.push((format!("{ENTRY}{}", group.name).into(), text.into()));
+        for (i, group) in self.config.groups.iter().enumerate() {
+            if let Some(report) = &self.local_groups[i].disk {
+                entries.push(Check::Disks { group: &group.name, report }.entry());
+                entries.extend(self.stale_entries(i));
             }
         }
         entries
@@ -197,26 +197,30 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the other nodes let a group start under `epoch`, and otherwise schedules another check.
+    /// Returns whether the mounts let a group start under `epoch`, and otherwise schedules another check.
     pub(super) fn is_disk_free(&mut self, i: usize, epoch: Epoch) -> bool {
-        let mut others = self.config.groups[i].nodes.iter().filter(|node| **node != self.config.me);
-        let must_wait = others.any(|node| self.may_hold_disk(i, node, epoch));
+        let must_wait = self.must_wait_for_disk(i, epoch);
         if must_wait {
             self.wake_at(self.now + self.config.timing.beat);
         }
         !must_wait
     }
 
+    /// A node of an earlier release may assign the group to a stale mount, so the owner looks at its own mounts too.
+    fn must_wait_for_disk(&self, i: usize, epoch: Epoch) -> bool {
+        let mut others = self.config.groups[i].nodes.iter().filter(|node| **node != self.config.me);
+        self.stale_points(i).next().is_some() || others.any(|node| self.may_hold_disk(i, node, epoch))
+    }
+
     fn may_hold_disk(&self, i: usize, node: &Name, epoch: Epoch) -> bool {
-        let report = self.register.disk_report(&self.config.groups[i].name, node);
-        let unproved =
-            self.register.unproved_mount(&self.config.groups[i].name, node, &self.config.me, epoch);
+        let group = &self.config.groups[i].name;
+        let has_mount = self.register.mounted_disk(group, node).is_some()
+            || self.register.unproved_mount(group, node, &self.config.me, epoch).is_some();
         let is_live = matches!(self.presence(node), Presence::Alive | Presence::Doubtful);
 
-        match report {
-            Some(DiskReport { mounted: Some(_), .. }) if is_live => true,
-            Some(_) if is_live && unproved.is_some() => true,
-            Some(report) if is_live && report.epoch == epoch => false,
+        match Published::of(&self.register, node).disk_epoch(group) {
+            Some(_) if is_live && has_mount => true,
+            Some(reported) if is_live && reported == epoch => false,
             // During a pause, a node that has died counts as live for hours.
             Some(_) if is_live && !(self.current_pause().is_some() && self.is_unresponsive(node)) => true,
             _ => self.rejoin_deadline(i, node).is_some_and(|deadline| self.now < deadline),
@@ -234,7 +238,8 @@ impl Cluster {
         }
 
         let after_restore = self.local_groups[i].awaits_all_reports_until;
-        if self.presence(node) == Presence::Silent && self.register.disk_report(group, node).is_some() {
+        let has_report = Published::of(&self.register, node).disk_epoch(group).is_some();
+        if self.presence(node) == Presence::Silent && has_report {
             return after_restore.max(Some(self.active_term()?.since + self.config.timing.wait / 2));
         }
         after_restore
@@ -245,17 +250,16 @@ impl Cluster {
     pub(super) fn handover_for_disk(&self, i: usize, placement: &Placement) -> Option<(Option<Name>, Why)> {
         let (group, local) = (&self.config.groups[i], &self.local_groups[i]);
         let epoch = self.owned_epoch(i)?;
-        let mut others = group.nodes.iter().filter(|node| **node != self.config.me);
-        if !others.any(|node| self.may_hold_disk(i, node, epoch)) {
+        if !self.must_wait_for_disk(i, epoch) {
             return None;
         }
         if let Some(why) = self.requested_stop(&group.name) {
             return (!local.cleanup.is_pending).then_some((None, why));
         }
 
-        let clause = placement.disk_held_elsewhere(group, &self.config.me)?;
+        let clause = placement.disk_obstacle(group, &self.config.me)?;
         let holder = match self.way_back(i, placement) {
-            Some(origin) if placement.disk_held_elsewhere(group, origin).is_none() => origin.clone(),
+            Some(origin) if placement.disk_obstacle(group, origin).is_none() => origin.clone(),
             _ if self.register.maintenance().is_some() => return None,
             _ => match placement.place(group, PlacementOptions::default()) {
                 PlacementResult::On(node) => node,
@@ -263,7 +267,7 @@ impl Cluster {
             },
         };
 
-        let is_current = self.register.disk_report(&group.name, &holder)?.epoch == epoch;
+        let is_current = Published::of(&self.register, &holder).disk_epoch(&group.name)? == epoch;
         let is_first = self.register.owner(&group.name)?.1.why == Why::First;
         let why = if is_first { Why::First } else { Why::Rollback(clause) };
         (is_current && local.cleanup.is_done()).then_some((Some(holder), why))

@@ -142,7 +142,7 @@ impl View {
             reasons.extend(self.register.missing_mount(group, node).map(str::to_owned));
             reasons.extend(placement.disk_held_by_standby(rules));
         } else {
-            reasons.extend(placement.disk_held_elsewhere(rules, node));
+            reasons.extend(placement.disk_obstacle(rules, node));
         }
         if let Some((_, owner)) = self.register.owner(group)
             && owner.node.is_none()

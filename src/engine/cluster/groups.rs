@@ -18,8 +18,9 @@ use super::prepare::Preparation;
 use super::register::{State, Why};
 use super::term::Membership;
 use super::trial::Trial;
-use super::{DiskReport, Down, Effect, Epoch, Fact, Fencing, Held, Name};
+use super::{DiskReport, Down, Effect, Epoch, Fact, Fencing, Held, MountHistory, Name};
 use crate::interface::time::Time;
+use std::collections::BTreeMap;
 
 /// The local state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -55,6 +56,8 @@ pub(super) struct LocalGroup {
     pub cleanup: Cleanup,
     /// What this node publishes about the group's disks, if it has any.
     pub disk: Option<DiskReport>,
+    /// The history of each disk that this host has mounted, by its mount point in fstab.
+    pub mounts: BTreeMap<Name, MountHistory>,
     /// Until when a start also waits for the reports of nodes that seem to be gone.
     pub awaits_all_reports_until: Option<Time>,
     /// When a group that has not cleaned up starts here again, because no other node can take it.

@@ -19,6 +19,8 @@
 //! | lost network links | `links` |
 //! | leaving a node that lacks a mount | `mounts` |
 //! | a disk that another node has mounted | `disks` |
+//! | a mount that was there while another node ran the group | `stale_mounts` |
+//! | the results of a node's checks, as they are published | `checks` |
 //! | where a group may run | `place` |
 //! | the state of each group on this node | `groups` |
 //! | why a group leaves this node | `handover` |
@@ -204,6 +206,7 @@ impl Cluster {
         self.reply_to_visible_requests(effects);
         self.read_if_needed(effects);
         self.detect_silent_nodes(effects);
+        self.follow_runs_beside_mounts();
         self.join_if_needed(effects);
         self.send_heartbeat_if_due(effects);
 

@@ -37,6 +37,7 @@
 //! | previews of node failures | [`foresee`] |
 //! | input events, effects, and events for the history | [`event`], [`effect`], [`fact`] |
 
+mod checks;
 mod cleanup;
 pub mod config;
 mod containment;
@@ -66,6 +67,7 @@ mod requests;
 mod retiming;
 mod scope;
 mod shutdown;
+mod stale_mounts;
 mod status_writer;
 mod stop;
 mod term;
@@ -76,9 +78,9 @@ mod watch;
 
 #[doc(hidden)]
 pub use crate::interface::compat::split_failed_cleanup;
-pub use config::{Absence, Config, Fenced, Held, Saved, Sight, View};
 #[doc(hidden)]
-pub use disks::DiskReport;
+pub use checks::{Check, DiskReport, Published};
+pub use config::{Absence, Config, Fenced, Held, Saved, Sight, View};
 pub use effect::Effect;
 pub use event::{Answer, Down, Event, Request};
 pub use fact::Fact;
@@ -86,6 +88,8 @@ pub use foresee::Foreseen;
 pub use group::{Fencing, Group};
 pub use machine::Cluster;
 pub use register::{Condition, Key, Register, Transaction, Value, Write};
+#[doc(hidden)]
+pub use stale_mounts::{MountHistory, OwnMount};
 pub use timing::Timing;
 
 use std::sync::Arc;

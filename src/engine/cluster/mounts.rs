@@ -3,29 +3,20 @@
 //! The daemon publishes the wait among this node's checks. A node is better only if its own checks have found
 //! nothing, so the group cannot go back and forth.
 
+use super::checks::Published;
 use super::groups::Handover;
 use super::machine::Cluster;
 use super::{Name, Register};
 use std::time::Duration;
 
-/// The start of the name of the entry that names the awaited mount point of a group.
-const ENTRY: &str = "check/unmounted/";
-/// The same for a directory that does not respond, of a service that is failing.
-const HUNG: &str = "check/hung/";
-/// The same for the clause about a file system that a node would need for a group, and lacks.
-const MISSING: &str = "check/storage/";
 /// How long another node must have been better. When a file server returns, the nodes notice that at different
 /// times.
 const SETTLING_TIME: Duration = Duration::from_secs(15);
 
-pub(super) fn entry<'v>(versions: &'v [(Name, Name)], prefix: &str, group: &str) -> Option<&'v str> {
-    versions.iter().find(|(name, _)| name.strip_prefix(prefix) == Some(group)).map(|(_, text)| &**text)
-}
-
 impl Register {
     /// Returns a clause if a group would only wait for a mount on `node`.
     pub(super) fn missing_mount(&self, group: &str, node: &Name) -> Option<&str> {
-        entry(&self.member(node)?.versions, MISSING, group)
+        Published::of(self, node).storage(group)
     }
 }
 
@@ -48,7 +39,8 @@ impl Cluster {
 
     fn handover_for_mount(&self, i: usize) -> Option<Handover> {
         let group = &self.config.groups[i].name;
-        let why = match [ENTRY, HUNG].map(|prefix| entry(&self.config.versions, prefix, group)) {
+        let own = Published::among(&self.config.versions);
+        let why = match [own.unmounted(group), own.hung(group)] {
             [Some(point), _] => format!("{point} is not mounted"),
             [None, directory] => format!("the file system of {} does not respond", directory?),
         };

@@ -7,7 +7,7 @@
 //! * The node is alive and not drained.
 //! * The group has not given up on the node recently.
 //! * The node runs no group that must be kept `apart` from this one.
-//! * No other live node has the group's disk mounted without running the group.
+//! * No other live node has the group's disk mounted without running the group, and no mount of it is stale.
 //! * The interfaces of the group's addresses have a link, unless that is true of no eligible node.
 //!
 //! Nodes that are known to lack something come last, after those with an outdated release. Among the others,
@@ -241,7 +241,7 @@ impl<'a> Placement<'a> {
                 true => self.disk_held_by_standby(group),
                 // A node that has yet to join may turn out to have a disk of its own.
                 false if wanted.patient && self.register.member(node).is_none() => None,
-                false => self.disk_held_elsewhere(group, node),
+                false => self.disk_obstacle(group, node),
             };
             if let Some(clause) = held {
                 reasons.push(format!("{node}: {clause}"));

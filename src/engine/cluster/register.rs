@@ -303,6 +303,14 @@ impl Register {
         }
     }
 
+    /// Returns each node that has ever joined, with its membership record.
+    pub(super) fn members(&self) -> impl Iterator<Item = (&Name, &Member)> {
+        self.entries.iter().filter_map(|entry| match entry {
+            (Key::Epoch(node), (_, Value::Epoch(member))) => Some((node, member)),
+            _ => None,
+        })
+    }
+
     /// Returns a group's epoch and assignment.
     pub fn owner(&self, group: &Name) -> Option<(Epoch, &Owner)> {
         match self.entries.get(&Key::Owner(group.clone())) {

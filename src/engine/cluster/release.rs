@@ -6,14 +6,13 @@
 //! In the daemon, `runtime/changes/release.rs` computes the fingerprint, and `cluster/problems/release.rs`
 //! reports differences.
 
+use super::checks::Published;
 use super::machine::Cluster;
 use super::{Name, Register, Value};
 use std::collections::BTreeMap;
 
 /// The start of the name of a group's entry. No tree has a slash in its name.
 const ENTRY: &str = "release/";
-/// The same for the entry in which the daemon publishes what its host lacks for a group.
-const LACKS: &str = "check/lacks/";
 
 /// What a node would run as a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -116,7 +115,7 @@ impl Register {
 
     /// Returns what `node` lacks for a group, or `None` if it has not checked that.
     pub(super) fn lacks(&self, group: &str, node: &Name) -> Option<&str> {
-        super::mounts::entry(&self.member(node)?.versions, LACKS, group)
+        Published::of(self, node).lacks(group)
     }
 
     pub(super) fn has_known_obstacle(&self, group: &str, node: &Name) -> bool {

@@ -1,6 +1,8 @@
 //! Tests each rule of the cluster protocol in a small simulated world, where the store responds at once and
 //! keepers and trees are scripted.
 
+#[path = "cluster/rules/checks.rs"]
+mod checks;
 #[path = "cluster/rules/cleanup.rs"]
 mod cleanup;
 #[path = "cluster/rules/deadline.rs"]
@@ -37,6 +39,8 @@ mod requests;
 mod scope;
 #[path = "cluster/rules/shutdown.rs"]
 mod shutdown;
+#[path = "cluster/rules/stale_mounts.rs"]
+mod stale_mounts;
 #[path = "cluster/rules/stop.rs"]
 mod stop;
 #[path = "cluster/rules/takeover.rs"]

@@ -6,7 +6,7 @@
 //! * Requests and responses are late, lost, duplicated or reordered.
 //! * Watches lag, break and stall, and the store has outages.
 //! * Trees give up, start slowly or get stuck.
-//! * Disks cannot be unmounted, and operators mount them (`disks.rs`, with the invariants I9 and I10).
+//! * Disks cannot be unmounted, and operators mount them (`disks.rs`, with the invariants I9 to I11).
 //! * Operators send arbitrary requests.
 //! * In failsafe mode, messages are late, lost and replayed, the nodes' lists differ, and some nodes run an
 //!   earlier release (`failsafe.rs`).

@@ -5,10 +5,12 @@
 //!
 //! I10: a group does not start while a node whose heartbeats arrive has had its disk mounted since before the
 //! assignment.
+//!
+//! I11: a group does not start on a mount beside which its node has seen a run on another node begin.
 
 use super::{MS, SimEvent, World};
 use std::collections::BTreeMap;
-use woodward_engine::cluster::{DiskReport, Epoch, Event, Fencing, Name, Request, Sight};
+use woodward_engine::cluster::{Check, DiskReport, Epoch, Event, Fencing, Name, OwnMount, Request, Sight};
 
 /// The disks that one host has mounted, by group.
 pub type Mounts = BTreeMap<Name, Mount>;
@@ -22,6 +24,16 @@ pub struct Mount {
     is_excused: bool,
     /// The incarnation of the daemon that is running the hook late.
     late_hook: Option<u64>,
+}
+
+/// A disk that an operator has mounted for writing.
+pub struct ManualMount {
+    /// The store's revision at that time.
+    since: u64,
+    /// The epoch of the latest run that the host's daemon had seen when it first found the mount.
+    first_seen: Option<Epoch>,
+    /// Whether the daemon has seen a later run on another node.
+    is_stale: bool,
 }
 
 impl World {
@@ -45,13 +57,21 @@ impl World {
         if !begins {
             host.manual_mounts.remove(&group.name);
         } else if host.power && group.nodes.contains(&self.plan.nodes[n]) {
-            host.manual_mounts.entry(group.name.clone()).or_insert(self.store.register.revision);
+            host.manual_mounts.entry(group.name.clone()).or_insert(ManualMount {
+                since: self.store.register.revision,
+                first_seen: None,
+                is_stale: false,
+            });
         }
     }
 
     pub(super) fn check_manual_mounts(&mut self, n: usize, group: &Name, epoch: Epoch) {
+        if self.hosts[n].manual_mounts.get(group).is_some_and(|mount| mount.is_stale) {
+            self.checker.report_violation(|| format!("I11: {group} starts on a stale mount on n{}", n + 1));
+        }
+
         for other in (0..self.hosts.len()).filter(|other| *other != n) {
-            if self.hosts[other].manual_mounts.get(group).is_none_or(|since| *since >= epoch.0) {
+            if self.hosts[other].manual_mounts.get(group).is_none_or(|mount| mount.since >= epoch.0) {
                 continue;
             }
             let view = self.hosts[n].daemon.as_ref().expect("it starts the group").view();
@@ -72,12 +92,25 @@ impl World {
         let host = &mut self.hosts[n];
         let (Some(daemon), true) = (&mut host.daemon, self.plan.reports_disks) else { return };
         let register = daemon.view().register;
+        daemon.set_versions(vec![Check::DeclaredUuid { point: "/srv", uuid: "shared" }.entry()]);
 
         for group in self.plan.groups.iter().map(|group| &group.name) {
             let is_left = |mount: &Mount| mount.is_pending || self.now < self.plan.heal * MS;
             let is_mounted =
                 host.manual_mounts.contains_key(group) || host.mounts.get(group).is_some_and(is_left);
             let epoch = register.owner(group).map(|(epoch, _)| epoch).unwrap_or_default();
+
+            let manual = host.manual_mounts.get_mut(group);
+            let identity = manual.as_ref().map(|mount| mount.since).unwrap_or_default().to_string();
+            if let Some(mount) = manual.filter(|_| register.revision > 0) {
+                let run = register.state(group).map(|state| state.epoch).unwrap_or_default();
+                let owner = register.owner(group).and_then(|(_, owner)| owner.node.as_ref());
+                let is_elsewhere = run == epoch && owner.is_some_and(|node| *node != self.plan.nodes[n]);
+                mount.is_stale |= run > *mount.first_seen.get_or_insert(run) && is_elsewhere;
+            }
+
+            let own = is_mounted.then(|| OwnMount::new("/srv".into(), identity.into(), true));
+            daemon.report_mounts(group, Vec::from_iter(own));
             daemon.report_disk(group, Some(DiskReport::new(epoch, is_mounted.then(|| "/srv".to_owned()))));
         }
     }

@@ -36,7 +36,11 @@ impl World {
 
     pub(super) fn kill_daemon(&mut self, n: usize) {
         let host = &mut self.hosts[n];
-        host.daemon = None;
+        if let Some(daemon) = host.daemon.take() {
+            let histories = daemon.mount_histories();
+            host.mount_histories =
+                histories.map(|(group, point, it)| (group.clone(), point.clone(), it.clone())).collect();
+        }
         host.daemon_incarnation += 1;
         host.pending_transactions.clear();
         (host.watch, host.news_under_way, host.timer) = (None, false, None);
@@ -88,6 +92,10 @@ impl World {
 
         if let Some(time) = self.plan.stop_time {
             cluster.set_stop_times(self.plan.groups.iter().map(|group| (group.name.clone(), time)).collect());
+        }
+
+        for (group, point, history) in host.mount_histories.drain(..) {
+            cluster.resume_mount_history(&group, point, history);
         }
 
         host.daemon = Some(cluster);

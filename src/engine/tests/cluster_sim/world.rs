@@ -134,8 +134,10 @@ pub struct Host {
     /// The simulation time at which the host last woke, in microseconds.
     pub woke: u64,
     mounts: disks::Mounts,
-    /// The disks that an operator has mounted, each with the store's revision at that time.
-    manual_mounts: BTreeMap<Name, u64>,
+    /// The disks that an operator has mounted.
+    manual_mounts: BTreeMap<Name, disks::ManualMount>,
+    /// What the last daemon has stored about the mounts, each with its group and its mount point.
+    mount_histories: Vec<(Name, Name, woodward_engine::cluster::MountHistory)>,
     busy_disks: u32,
     /// Whether the daemon was told to shut down.
     is_leaving: bool,
@@ -204,6 +206,7 @@ impl World {
             woke: 0,
             mounts: disks::Mounts::new(),
             manual_mounts: BTreeMap::new(),
+            mount_histories: Vec::new(),
             busy_disks: 0,
             is_leaving: false,
         });
