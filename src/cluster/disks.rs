@@ -14,14 +14,14 @@ use tokio::io::Interest;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
-use woodward_engine::cluster::{DiskReport, Name, View};
+use woodward_engine::cluster::{DiskReport, Name, OwnMount, Published, View};
 
-use super::disk_uuids::{Readings, Target};
-use crate::os::Os;
+use super::disk_uuids::{Readings, Target, Uuids};
 use crate::os::own_process::run_state::watch_mount_table;
+use crate::os::{Os, clock};
 use crate::plan::mounts::exclusive_disks;
 use crate::runtime::Handle;
-use crate::util::block_devices;
+use crate::util::block_devices::{self, Medium};
 use crate::util::fstab::MountPoint;
 use crate::util::mounts::{self, Mount};
 use crate::util::task::spawn_blocking;
@@ -33,15 +33,39 @@ const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The results of one check, which have to be published together.
 pub(super) struct Reports {
-    pub(super) groups: GroupReports,
-    pub(super) uuids: Vec<(Name, Name)>,
+    pub(super) groups: Vec<GroupReport>,
+    pub(super) uuids: Uuids,
 }
 
-/// The report for each group, or `None` if it has no disk.
-type GroupReports = Vec<(Name, Option<DiskReport>)>;
+pub(super) struct GroupReport {
+    pub(super) group: Name,
+    /// `None` if the group has no disk.
+    pub(super) report: Option<DiskReport>,
+    pub(super) mounts: Vec<OwnMount>,
+}
+
+/// The file system of a mount, as it was when the mount was last seen.
+#[derive(Clone, Copy)]
+struct Superblock {
+    /// See [`block_devices::superblock`].
+    id: Option<u64>,
+    is_writable: bool,
+}
+
+impl Superblock {
+    fn of(mount: &Mount) -> Superblock {
+        let id = block_devices::resolve(&mount.source).and_then(|device| block_devices::superblock(&device));
+        Superblock { id, is_writable: mount.has_writable_superblock() }
+    }
+
+    fn own_mount(self, point: &str) -> OwnMount {
+        let identity = format!("{} {}", clock::boot().unwrap_or_default(), self.id.unwrap_or_default());
+        OwnMount::new(point.into(), identity.into(), self.is_writable)
+    }
+}
 
 /// The devices that were seen mounted, and that have not been proved free since.
-type Claimed = BTreeSet<PathBuf>;
+type Claimed = BTreeMap<PathBuf, (Option<Medium>, Superblock)>;
 
 /// Sends new reports whenever the mounts change or `outdated` is notified, forever.
 pub(super) async fn watch(
@@ -62,12 +86,14 @@ pub(super) async fn watch(
         let ((groups, targets), still_claimed) = checked.await.unwrap_or_default();
         claimed = still_claimed;
         for target in targets {
-            readings.update(&os, target).await;
+            if readings.update(&os, &target).await {
+                claimed.remove(&target.line.path);
+            }
         }
 
-        let has_disks = groups.iter().any(|(_, report)| report.is_some());
+        let has_disks = groups.iter().any(|it| it.report.is_some());
         // The receiver is gone only when the daemon is exiting.
-        let _ = sender.send(Reports { groups, uuids: readings.entries() });
+        let _ = sender.send(Reports { groups, uuids: readings.uuids() });
 
         let mounts_changed = async {
             let Some(table) = &table else { return pending().await };
@@ -87,7 +113,7 @@ fn check_groups(
     dispatcher: &Handle,
     view: &View,
     claimed: &mut BTreeMap<PathBuf, Claimed>,
-) -> (GroupReports, Vec<Target>) {
+) -> (Vec<GroupReport>, Vec<Target>) {
     let (mut reports, mut targets) = (Vec::new(), Vec::new());
     let Ok(table) = mounts::read() else { return (reports, targets) };
 
@@ -95,64 +121,73 @@ fn check_groups(
         let name = &group.name;
         let disks = dispatcher.plan_of(name).map(|plan| exclusive_disks(&plan.workers)).unwrap_or_default();
         if disks.is_empty() {
-            reports.push((name.clone(), None));
+            reports.push(GroupReport { group: name.clone(), report: None, mounts: Vec::new() });
             continue;
         }
 
-        // The test claims the device for a moment, which must not disturb a mount by the group.
         let assignment = view.register.owner(name);
         let epoch = assignment.map(|(epoch, _)| epoch).unwrap_or_default();
         let is_owner = assignment.is_some_and(|(_, owner)| owner.node.as_ref() == Some(&view.me));
         let may_be_running = is_owner || view.register.state(name).is_some_and(|state| state.epoch == epoch);
-        let is_mounted_elsewhere =
-            group.nodes.iter().any(|node| *node != view.me && reports_mount(view, name, node));
+        // Even the mount of a local disk needs current UUIDs, which prove that it is one.
+        let has_mount = |node: &Name| Published::of(&view.register, node).mounts(name).next().is_some();
+        let is_mounted_elsewhere = group.nodes.iter().any(|node| *node != view.me && has_mount(node));
 
-        let mut lines = Vec::new();
-        for disk in &disks {
+        let (mut places, mut own_mounts) = (Vec::new(), Vec::new());
+        for disk in disks {
             let claimed = claimed.entry(disk.path.clone()).or_default();
-            let mut place = find_mount(disk, &table, claimed);
-            if place.is_none() && !may_be_running {
-                claimed.retain(|device| block_devices::is_in_use(device).unwrap_or(false));
-                place = claimed.first().map(|device| format!("{} (without a mount point)", device.display()));
+            claimed.retain(|device, (medium, _)| block_devices::medium(device) == *medium);
+            let found = find_mount(&disk, &table, claimed).or_else(|| find_detached(claimed, may_be_running));
+            let needed_for = (is_mounted_elsewhere || found.is_some() && !is_owner).then_some(epoch);
+
+            if let Some((place, superblock)) = found {
+                let point = disk.path.display().to_string();
+                own_mounts.push(superblock.own_mount(&point));
+                places.push((point, place));
             }
             targets.push(Target {
                 group: name.clone(),
-                point: disk.path.clone(),
-                source: source_of(disk, &table, claimed),
-                needed_for: (is_mounted_elsewhere || place.is_some() && !is_owner).then_some(epoch),
+                source: source_of(&disk, &table, claimed),
+                unnamed: if is_owner { None } else { only_unnamed_device(&disk, &table, claimed) },
+                needed_for,
+                line: disk,
             });
-            lines.extend(place.map(|place| format!("{}\t{place}", disk.path.display())));
         }
 
-        let mounted = (!lines.is_empty()).then(|| lines.join("\n"));
-        reports.push((name.clone(), Some(DiskReport::new(epoch, mounted))));
+        let report = Some(DiskReport::of_mounts(epoch, &places));
+        reports.push(GroupReport { group: name.clone(), report, mounts: own_mounts });
     }
     (reports, targets)
 }
 
-/// Returns whether the report of a node has any mount, even that of a local disk.
-fn reports_mount(view: &View, group: &Name, node: &Name) -> bool {
-    let entry = format!("check/disk/{group}");
-    let Some(member) = view.register.member(node) else { return false };
-    member.versions.iter().any(|(name, text)| **name == *entry && text.contains('\t'))
-}
-
 /// Returns where to read the UUID of a disk. If several devices are in use for it, any of them may be shared.
 fn source_of(disk: &MountPoint, table: &[Mount], claimed: &Claimed) -> Option<PathBuf> {
-    let mut devices = claimed.clone();
+    let mut devices: BTreeSet<PathBuf> = claimed.keys().cloned().collect();
     devices.extend(block_devices::of_line(disk, table));
 
-    match (devices.pop_first(), disk.tag()) {
-        (Some(device), _) => devices.is_empty().then_some(device),
-        (None, Some((tag, value))) => Some(format!("{tag}={value}").into()),
-        (None, None) => disk.is_image().then(|| disk.source.clone()),
+    match devices.pop_first() {
+        Some(device) => devices.is_empty().then_some(device),
+        None if disk.tag().is_some() || disk.is_image() => disk.disk(),
+        None => None,
     }
 }
 
+/// Returns a device on the mount point that fstab does not name, unless another device is in use for the disk too.
+fn only_unnamed_device(disk: &MountPoint, table: &[Mount], claimed: &Claimed) -> Option<PathBuf> {
+    let unnamed = block_devices::unnamed_on(disk, table)?;
+    let devices = block_devices::of_line(disk, table);
+    let mounted = table.iter().filter_map(|mount| block_devices::resolve(&mount.source));
+
+    let mut in_use = mounted.filter(|device| devices.contains(device)).chain(claimed.keys().cloned());
+    in_use.all(|device| device == unnamed).then_some(unnamed)
+}
+
 /// Describes a mount of a disk, on its own mount point or on any other, and adds its device to `claimed`.
-fn find_mount(disk: &MountPoint, table: &[Mount], claimed: &mut Claimed) -> Option<String> {
-    let is_shared = block_devices::serves_another_line(disk, table);
-    let devices = if is_shared { Vec::new() } else { block_devices::of_line(disk, table) };
+fn find_mount(disk: &MountPoint, table: &[Mount], claimed: &mut Claimed) -> Option<(String, Superblock)> {
+    let mut devices = block_devices::of_line(disk, table);
+    if block_devices::serves_another_line(disk, &devices, table) {
+        devices.clear();
+    }
     let device_of = |mount: &Mount| block_devices::resolve(&mount.source).filter(|it| devices.contains(it));
 
     let mount = mounts::at(table, &disk.path).or_else(|| table.iter().find(|it| device_of(it).is_some()))?;
@@ -160,9 +195,26 @@ fn find_mount(disk: &MountPoint, table: &[Mount], claimed: &mut Claimed) -> Opti
         return None;
     }
 
+    let superblock = Superblock::of(mount);
     // The loop device of an image is given to another image after the unmount.
-    if !disk.is_image() {
-        claimed.extend(device_of(mount));
+    if !disk.is_image()
+        && let Some(device) = device_of(mount)
+    {
+        let medium = block_devices::medium(&device);
+        claimed.insert(device, (medium, superblock));
     }
-    Some(mount.point.display().to_string())
+    Some((mount.point.display().to_string(), superblock))
+}
+
+/// Describes a claimed device that is still in use although it has no mount point, as after `umount -l`.
+fn find_detached(claimed: &mut Claimed, may_be_running: bool) -> Option<(String, Superblock)> {
+    // This test claims the device for a moment, which must not disturb a mount by the group.
+    if !may_be_running {
+        claimed.retain(|device, _| block_devices::is_in_use(device).unwrap_or(false));
+    }
+
+    let (device, (_, superblock)) = claimed.iter().find(|(device, (_, superblock))| {
+        !may_be_running || superblock.id.is_some_and(|id| block_devices::superblock(device) == Some(id))
+    })?;
+    Some((format!("{} (without a mount point)", device.display()), *superblock))
 }

@@ -1,9 +1,10 @@
-//! What this node has seen in etcd, kept in the state directory. It serves four purposes:
+//! What this node has seen in etcd, kept in the state directory. It serves five purposes:
 //!
 //! * A restore of etcd is noticed even if every node has lost power, so that fencing tokens never go back.
 //! * The operators' orders that are newer than the backup are written again when the restore is confirmed.
 //! * Deploys are ordered without trusting the clocks of the nodes.
 //! * A standby knows whether its release of a group has run here, or has failed.
+//! * A stale mount stays known as such when woodward is restarted.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 use woodward_engine::cluster::register::{Owner, Why};
-use woodward_engine::cluster::{Cluster, Key, Name, Register, Value, View};
+use woodward_engine::cluster::{Cluster, Epoch, Key, MountHistory, Name, Register, Value, View};
 
 use super::messages;
 use super::runner::RunnerContext;
@@ -57,6 +58,19 @@ struct Contents {
     /// For each group, the time of each deploy by this node's clock, and the time that is published for it.
     deploys: BTreeMap<String, Vec<(u64, u64)>>,
     runs: BTreeMap<String, Run>,
+    mounts: Vec<StoredMount>,
+}
+
+/// The [`MountHistory`] of one disk of a group.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct StoredMount {
+    group: String,
+    point: String,
+    identity: String,
+    is_writable: bool,
+    last_run: Option<u64>,
+    beside: Vec<(String, bool)>,
 }
 
 /// How the current release of a group has fared on this node.
@@ -123,6 +137,43 @@ impl Memory {
         let beat = (self.contents.beat, Key::Beat(self.me.clone()));
 
         cluster.remember(self.contents.revision, keys.chain([beat]).collect());
+    }
+
+    /// Gives the engine the histories of the mounts that an earlier daemon has seen.
+    pub(super) fn resume_mounts(&self, cluster: &mut Cluster) {
+        for stored in &self.contents.mounts {
+            let mut history = MountHistory::default();
+            history.identity = stored.identity.as_str().into();
+            history.is_writable = stored.is_writable;
+            history.last_run = stored.last_run.map(Epoch);
+            history
+                .beside
+                .extend(stored.beside.iter().map(|(node, is_same)| (node.as_str().into(), *is_same)));
+
+            cluster.resume_mount_history(
+                &stored.group.as_str().into(),
+                stored.point.as_str().into(),
+                history,
+            );
+        }
+    }
+
+    /// Stores the histories of the mounts if they have changed.
+    pub(super) fn follow_mounts(&mut self, cluster: &Cluster) {
+        let mounts = cluster.mount_histories().map(|(group, point, history)| StoredMount {
+            group: group.to_string(),
+            point: point.to_string(),
+            identity: history.identity.to_string(),
+            is_writable: history.is_writable,
+            last_run: history.last_run.map(|epoch| epoch.0),
+            beside: history.beside.iter().map(|(node, is_same)| (node.to_string(), *is_same)).collect(),
+        });
+
+        let mounts: Vec<StoredMount> = mounts.collect();
+        if mounts != self.contents.mounts {
+            self.contents.mounts = mounts;
+            self.store();
+        }
     }
 
     /// Has the confirmation of a restore write the remembered orders.

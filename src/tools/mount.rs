@@ -7,17 +7,18 @@
 use std::fs::{File, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use tokio::io::Interest;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::os::own_process::run_state::watch_mount_table;
+use crate::os::process::busy_disks;
 use crate::os::sidecar::Manager;
 use crate::plan::mounts::mountable_line;
-use crate::plan::mounts::proxy::UnmountError;
+use crate::plan::mounts::proxy::{BUSY_TIMEOUT_VARIABLE, UnmountError};
 use crate::plan::programs::DEFAULT_PATH;
 use crate::safe_path::{self, NewDirectories};
 use crate::util::block_devices;
@@ -25,10 +26,26 @@ use crate::util::fstab::{self, MountPoint};
 use crate::util::mounts::{self, Mount};
 use crate::util::report::print_stderr;
 
-/// How often a busy disk is tried. A probe may be passing through it, and Linux takes a moment to dissolve the
-/// mount namespace of a sandbox.
+/// How often an unmount is tried after any error. Linux takes a moment to dissolve the mount namespace of a sandbox.
 const ATTEMPTS: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The most processes and mounts that a message names.
+const MAX_NAMED: usize = 5;
+
+/// Why a disk has not been released.
+struct UnmountFailure {
+    error: UnmountError,
+    /// The message for the log.
+    details: String,
+    /// A clause about what uses the disk, if that is known.
+    users: Option<String>,
+}
+
+impl UnmountFailure {
+    fn new(error: UnmountError, details: String) -> UnmountFailure {
+        UnmountFailure { error, details, users: None }
+    }
+}
 
 /// Runs `attend --mount`, with or without `--end`.
 pub(super) async fn main(point: &Path, is_end: bool) -> ExitCode {
@@ -43,10 +60,7 @@ async fn attend(point: &Path) -> ExitCode {
     };
 
     print_stderr(&why);
-    if let Some(manager) = Manager::find() {
-        // The log has the reason too.
-        let _ = manager.tell(&format!("BUSERROR={why}")).and_then(|()| manager.understood());
-    }
+    report_failure(&why);
     ExitCode::FAILURE
 }
 
@@ -54,10 +68,32 @@ async fn attend(point: &Path) -> ExitCode {
 async fn end(point: &Path) -> ExitCode {
     match unmount(point).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err((error, details)) => {
-            print_stderr(details);
+        Err(UnmountFailure { error, details, users }) => {
+            match users {
+                Some(users) => {
+                    print_stderr(format_args!("{}; {users}", details.trim_end_matches('.')));
+                    report_failure(&users);
+                }
+                None => print_stderr(details),
+            }
             ExitCode::from(error as u8)
         }
+    }
+}
+
+/// Gives the daemon a clause for its message about the coming exit.
+fn report_failure(clause: &str) {
+    if let Some(manager) = Manager::find() {
+        // The log has the reason too.
+        let _ = manager.tell(&format!("BUSERROR={clause}")).and_then(|()| manager.understood());
+    }
+}
+
+/// Sets the child's status text.
+fn report_status(text: &str) {
+    if let Some(manager) = Manager::find() {
+        // The text is only for display.
+        let _ = manager.tell(&format!("STATUS={text}"));
     }
 }
 
@@ -105,22 +141,60 @@ fn run(program: &str, operand: &Path) -> Result<String, String> {
     }
 }
 
+/// Returns the UUID of the file system on a device, an image or a tag, if it can be read.
+fn uuid_of(source: &Path) -> Option<String> {
+    let scratch = File::from(memfd_create(c"superblock", MFdFlags::MFD_CLOEXEC).ok()?);
+    let arguments = block_devices::uuid_command(source, DEFAULT_PATH)?;
+
+    // A command can be given only the standard descriptors, so a shell moves the file to its place.
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", "exec \"$@\" 3<&0 </dev/null", "sh"]).args(arguments);
+    let output = command.stdin(scratch).stderr(Stdio::null()).output().ok()?;
+    block_devices::uuid_in(&String::from_utf8_lossy(&output.stdout)).filter(|_| output.status.success())
+}
+
+/// Describes the file system on the mount point of a line, if its UUID is known to differ from the line's.
+fn foreign_mount(line: &MountPoint, table: &[Mount]) -> Option<String> {
+    let device = block_devices::unnamed_on(line, table)?;
+    let found = uuid_of(&device)?;
+    let named = line.uuid().map(str::to_owned).or_else(|| uuid_of(&line.disk()?))?;
+
+    (!found.eq_ignore_ascii_case(&named)).then(|| {
+        format!(
+            "another file system is mounted there: {} has the UUID {found}, but the disk in {} has {named}",
+            device.display(),
+            line.place()
+        )
+    })
+}
+
 async fn mount_and_watch(written: &Path) -> Result<(), String> {
     let changes = watch_mount_table().map_err(|error| format!("cannot watch the mount table: {error}"))?;
     let point = resolve(written)?;
     let line = mountable_line(written).map_err(|error| error.to_string())?;
+    if let Some(why) = foreign_mount(&line, &mount_table()?) {
+        return Err(why);
+    }
 
+    let lacks_write_access = || -> Result<bool, String> {
+        let is_read_only = mounts::at(&mount_table()?, &point).is_some_and(|mount| !mount.is_writable());
+        Ok(is_read_only && !line.has_option("ro"))
+    };
     // An operator has had a look at the disk, or Linux has found an error on it.
-    let is_read_only = mounts::at(&mount_table()?, &point).is_some_and(|mount| !mount.is_writable());
-    if is_read_only
-        && !line.has_option("ro")
+    if lacks_write_access()?
         && let Err(why) = run("umount", &point)
     {
         print_stderr(format_args!("warning: {} stays read-only: {why}", point.display()));
     }
-
     if !is_mounted(&point)? {
         mount(&line)?;
+    }
+
+    // mount(8) falls back to that for a disk that is write-protected. A service that only reads still works.
+    if lacks_write_access()? {
+        let text = format!("{} is read-only, although {} lacks `ro`", point.display(), line.place());
+        print_stderr(format_args!("warning: {text}"));
+        report_status(&text);
     }
     if let Some(manager) = Manager::find() {
         manager.tell("READY=1").map_err(|error| format!("cannot report readiness: {error}"))?;
@@ -140,7 +214,10 @@ fn mount(line: &MountPoint) -> Result<(), String> {
             .map_err(|error| format!("cannot create the mount point: {error}"))?;
     }
 
-    run("mount", &line.path)?;
+    let warnings = run("mount", &line.path)?;
+    if !warnings.is_empty() {
+        print_stderr(warnings);
+    }
     if is_mounted(&line.path)? {
         Ok(())
     } else {
@@ -148,23 +225,19 @@ fn mount(line: &MountPoint) -> Result<(), String> {
     }
 }
 
-async fn unmount(written: &Path) -> Result<(), (UnmountError, String)> {
-    let unproved = |why: String| (UnmountError::Unproved, why);
+async fn unmount(written: &Path) -> Result<(), UnmountFailure> {
     let point = resolve(written).map_err(unproved)?;
-    let before = mount_table().map_err(unproved)?;
+    let mut before = mount_table().map_err(unproved)?;
 
-    for attempt in 1.. {
-        if !is_mounted(&point).map_err(unproved)? {
-            break;
-        }
-        // Several file systems can be mounted on top of each other.
-        match run("umount", &point) {
-            Ok(_) if attempt <= ATTEMPTS => {}
-            Ok(_) => return Err((UnmountError::StillMounted, "`umount` has had no effect".to_owned())),
-            Err(_) if attempt < ATTEMPTS => sleep(RETRY_DELAY).await,
-            Err(why) if why.contains(" busy") => return Err((UnmountError::Busy, why)),
-            Err(why) => return Err((UnmountError::StillMounted, why)),
-        }
+    // A start that has failed leaves another file system alone. What a start has adopted is unmounted whatever fstab
+    // says by now.
+    let has_failed_to_start = std::env::var("SERVICE_RESULT").is_ok_and(|result| result == "resources");
+    if has_failed_to_start
+        && fstab::line_of(&point).is_some_and(|line| foreign_mount(&line, &before).is_some())
+    {
+        before.retain(|mount| mount.point != point);
+    } else {
+        remove_mounts(&point).await?;
     }
 
     // Other users cannot open a disk.
@@ -177,15 +250,91 @@ async fn unmount(written: &Path) -> Result<(), (UnmountError, String)> {
     Ok(())
 }
 
+fn unproved(why: String) -> UnmountFailure {
+    UnmountFailure::new(UnmountError::Unproved, why)
+}
+
+/// Returns how long a busy disk is tried. A hook that runs after a lost lease is not given that time, because another
+/// node may soon have the disk, and a late unmount would write to it.
+fn busy_timeout() -> Duration {
+    let millis = std::env::var(BUSY_TIMEOUT_VARIABLE).ok().and_then(|text| text.parse().ok());
+    millis.map_or(RETRY_DELAY * ATTEMPTS, Duration::from_millis)
+}
+
+/// Unmounts everything from a mount point. Several file systems can be mounted on top of each other.
+async fn remove_mounts(point: &Path) -> Result<(), UnmountFailure> {
+    let deadline = Instant::now() + busy_timeout();
+    let (mut attempts, mut is_announced) = (0, false);
+
+    while is_mounted(point).map_err(unproved)? {
+        let result = run("umount", point);
+        if let Err(why) = &result
+            && why.contains(" busy")
+        {
+            if Instant::now() + RETRY_DELAY > deadline {
+                return Err(UnmountFailure {
+                    error: UnmountError::Busy,
+                    details: why.clone(),
+                    users: users_of(point),
+                });
+            }
+            if !std::mem::replace(&mut is_announced, true) {
+                announce_wait(point);
+            }
+            sleep(RETRY_DELAY).await;
+            continue;
+        }
+
+        attempts += 1;
+        let why = match result {
+            Ok(_) if attempts <= ATTEMPTS => continue,
+            Ok(_) => "`umount` has had no effect".to_owned(),
+            Err(_) if attempts < ATTEMPTS => {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            Err(why) => why,
+        };
+        return Err(UnmountFailure::new(UnmountError::StillMounted, why));
+    }
+    Ok(())
+}
+
+/// Reports what the unmount waits for. The search for the processes must not delay the next attempt.
+fn announce_wait(point: &Path) {
+    let wait = format!("the unmount of {}, which is busy", point.display());
+    report_status(&wait);
+
+    let point = point.to_owned();
+    let search = move || users_of(&point).inspect(|users| report_status(&format!("{wait}: {users}")));
+    // Without a thread, the status only lacks the names.
+    let _ = std::thread::Builder::new().spawn(search);
+}
+
+/// Returns a clause about the processes and the other mounts that keep a mount point busy.
+fn users_of(point: &Path) -> Option<String> {
+    let table = mounts::read().unwrap_or_default();
+    let below = table.iter().filter(|mount| mount.point != point && mount.point.starts_with(point));
+
+    let mut users = busy_disks::users_below(point);
+    users.extend(below.map(|mount| format!("the mount on {}", mount.point.display())));
+    describe_users(&users)
+}
+
+fn describe_users(users: &[String]) -> Option<String> {
+    let (named, others) = users.split_at(users.len().min(MAX_NAMED));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+
+    (!named.is_empty())
+        .then(|| format!("it is used by {}{more}", named.join(", ").replace(char::is_control, "")))
+}
+
 /// Returns the devices that an unmount must have released. `before` is the mount table from before it.
 fn devices(point: &Path, before: &[Mount]) -> Vec<PathBuf> {
     let Some(line) = fstab::line_of(point) else {
         let whole = mounts::at(before, point).filter(|mount| mount.root == Path::new("/"));
         return Vec::from_iter(whole.and_then(|mount| block_devices::resolve(&mount.source)));
     };
-    if block_devices::serves_another_line(&line, before) {
-        return Vec::new();
-    }
 
     let mut devices = block_devices::of_line(&line, before);
     // Without udev, only a search of the disks finds a label.
@@ -195,18 +344,24 @@ fn devices(point: &Path, before: &[Mount]) -> Vec<PathBuf> {
     {
         devices.extend(block_devices::resolve(Path::new(&found)));
     }
+    if block_devices::serves_another_line(&line, &devices, before) {
+        devices.clear();
+    }
     devices
 }
 
-async fn await_release(device: &Path) -> Result<(), (UnmountError, String)> {
+async fn await_release(device: &Path) -> Result<(), UnmountFailure> {
     for _ in 0..ATTEMPTS {
         match block_devices::is_in_use(device) {
             Ok(false) => return Ok(()),
             Ok(true) => sleep(RETRY_DELAY).await,
-            Err(error) => {
-                return Err((UnmountError::Unproved, format!("cannot open {}: {error}", device.display())));
-            }
+            Err(error) => return Err(unproved(format!("cannot open {}: {error}", device.display()))),
         }
     }
-    Err((UnmountError::DeviceInUse, format!("{} is still in use", device.display())))
+
+    Err(UnmountFailure {
+        error: UnmountError::DeviceInUse,
+        details: format!("{} is still in use", device.display()),
+        users: describe_users(&busy_disks::users_of_device(device)),
+    })
 }

@@ -40,6 +40,21 @@ impl MountPoint {
             .then(|| (tag, value.trim_matches('"')))
     }
 
+    /// Returns the value of `UUID=`, if that is the source.
+    #[cfg(feature = "full")]
+    pub(crate) fn uuid(&self) -> Option<&str> {
+        if let ("UUID", uuid) = self.tag()? { Some(uuid) } else { None }
+    }
+
+    /// Returns the device, the image, or the tag without its quotes. Other sources have no UUID.
+    #[cfg(feature = "full")]
+    pub(crate) fn disk(&self) -> Option<PathBuf> {
+        match self.tag() {
+            Some((tag, value)) => Some(format!("{tag}={value}").into()),
+            None => (self.source.starts_with("/dev") || self.is_image()).then(|| self.source.clone()),
+        }
+    }
+
     /// Returns whether the source is a file, which gets a loop device.
     pub(crate) fn is_image(&self) -> bool {
         let is_file = self.source.is_absolute() && !self.source.starts_with("/dev");
@@ -51,7 +66,9 @@ impl MountPoint {
 
     /// Returns whether several hosts can mount the file system at once. A disk on iSCSI has `_netdev` too.
     pub(crate) fn is_shareable(&self) -> bool {
-        let is_disk = self.source.starts_with("/dev") || self.tag().is_some() || self.is_image();
+        let has_device = self.source.starts_with("/dev") || self.tag().is_some() || self.is_image();
+        // The source of a ZFS dataset names its pool, which only one host may import.
+        let is_disk = has_device || self.file_system == "zfs";
         let is_remote = self.has_option("_netdev") || self.source.to_string_lossy().contains(":/");
 
         mounts::is_for_several_hosts(&self.file_system) || self.has_option("ro") || is_remote && !is_disk
@@ -289,6 +306,7 @@ mod tests {
             "LABEL=a /m ext4 _netdev,errors=remount-ro",
             "/dev/rbd0 /m xfs _netdev",
             "/a.img /m ext4 _netdev",
+            "tank/data /m zfs noauto,_netdev",
         ] {
             assert!(!is_shareable(line), "{line}");
         }

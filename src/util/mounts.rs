@@ -33,6 +33,12 @@ impl Mount {
         self.options.split(',').chain(self.super_options.split(',')).all(|option| option != "ro")
     }
 
+    /// Returns whether this host may write to the file system, through this mount or through another one.
+    #[cfg(feature = "full")]
+    pub(crate) fn has_writable_superblock(&self) -> bool {
+        self.super_options.split(',').all(|option| option != "ro")
+    }
+
     /// Returns where `path`, a path inside the file system, appears. Returns `None` if it is not below the
     /// mount's root.
     pub(crate) fn locate(&self, path: &str) -> Option<PathBuf> {

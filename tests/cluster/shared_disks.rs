@@ -182,6 +182,76 @@ fn a_standby_may_mount_a_disk_with_another_uuid() {
     wait_until_on(&owner, "n1");
 }
 
+/// Starts a pair with a `mount` child on these two devices.
+fn pair_on(etcd: &Etcd, share: &Share, [first, second]: [&str; 2]) -> [Bed; 2] {
+    let node =
+        |name: &str| start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &with_disk(share));
+    share.sh(&format!("echo {first} ROOT/share ext4 noauto >fstab"));
+    let owner = node("n0");
+    wait_until_on(&owner, "n0");
+
+    share.enter_namespace();
+    share.sh(&format!("echo {second} ROOT/share ext4 noauto >other"));
+    share.sh("umount share /etc/fstab && mount --bind other /etc/fstab");
+    let standby = node("n1");
+    wait_for_verdict(&owner, "yes", "n1 would take over");
+    [owner, standby]
+}
+
+#[test]
+fn a_group_never_starts_on_a_stale_mount_even_after_a_restart_of_its_node() {
+    let etcd = Etcd::with_members(1);
+    let share = Share::new("noauto");
+    share.sh("truncate -s 8M disk.img && mkfs.ext4 -q disk.img");
+    let devices = ["first", "second"].map(|name| attach(&share, "disk.img", name));
+    let [owner, mut standby] = pair_on(&etcd, &share, devices.each_ref().map(|(device, _)| device.as_str()));
+
+    owner.client_ok(&["cluster", "drain", "n1"]);
+    share.sh("mount ROOT/share");
+    wait_for_verdict(&owner, "no", "is mounted on this standby too, and that mount is stale");
+    owner.client_ok(&["cluster", "undrain", "n1"]);
+    owner.client_ok(&["cluster", "stop", "g"]);
+
+    standby.client_ok(&["shutdown"]);
+    standby.wait_for_exit();
+    standby.run(&["tree.toml"]);
+    wait_for_heartbeats(&owner, "n0");
+    owner.client_ok(&["cluster", "start", "g", "--no-wait"]);
+    owner.wait("the problem", |bed| list(bed).to_string().contains("g is down on all nodes, because"));
+    let problems = list(&owner).to_string();
+    assert!(problems.contains("mounted on n1, and that mount is stale"), "{problems}");
+    assert!(problems.contains("power off n1"), "{problems}");
+
+    // The cache outlasts a lazy unmount, and the next mount gets it back.
+    let reader = File::open(share.join("share")).unwrap();
+    share.sh("umount -l share");
+    wait_for_text(
+        &owner,
+        &["cluster", "why", "g"],
+        "(without a mount point) is mounted on n1, and that mount is stale",
+    );
+    drop(reader);
+    wait_until_on(&owner, "n0");
+}
+
+#[test]
+fn another_file_system_on_the_standby_does_not_attract_the_group() {
+    let etcd = Etcd::with_members(1);
+    let share = Share::new("noauto");
+    share.sh("truncate -s 8M disk.img old && mkfs.ext4 -q disk.img && mkfs.ext4 -q old");
+    let devices = ["first", "second"].map(|name| attach(&share, "disk.img", name));
+    let [owner, _standby] = pair_on(&etcd, &share, devices.each_ref().map(|(device, _)| device.as_str()));
+
+    share.sh("mount -o loop old share");
+    wait_for_verdict(&owner, "no", "share has another file system than /etc/fstab names");
+    owner.client_ok(&["cluster", "stop", "g"]);
+    owner.client_ok(&["cluster", "start", "g"]);
+    wait_until_on(&owner, "n0");
+
+    share.sh("umount share");
+    wait_for_verdict(&owner, "yes", "n1 would take over");
+}
+
 #[test]
 fn a_restore_of_etcd_does_not_hide_a_mount_on_the_standby() {
     let mut etcd = Etcd::with_members(1);
@@ -221,16 +291,25 @@ fn neither_the_share_of_a_job_nor_a_removed_hook_prevents_a_move() {
     owner.client_ok(&["cluster", "move", "g", "n1"]);
 }
 
+fn run_postgresql_trial(arguments: &[&str]) {
+    let mut trial = std::process::Command::new(repository("tests/sites/postgres-disk"));
+    let output = trial.arg(program()).args(arguments).output().expect("it runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+}
+
 #[test]
 fn the_guides_postgresql_loses_no_write_on_ext4_or_xfs() {
     for file_system in ["ext4", "xfs"] {
-        let mut trial = std::process::Command::new(repository("tests/sites/postgres-disk"));
-        let output = trial.arg(program()).arg(file_system).output().expect("it runs");
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-        );
+        run_postgresql_trial(&[file_system]);
+    }
+}
+
+#[test]
+fn the_guides_postgresql_never_runs_on_a_stale_mount() {
+    for file_system in ["ext4", "xfs"] {
+        for event in ["stop", "outage", "power-cut"] {
+            run_postgresql_trial(&[file_system, event]);
+        }
     }
 }
 
@@ -289,13 +368,40 @@ fn a_group_that_waits_for_its_mount_moves_to_the_node_that_has_it() {
     wait_for_text(&second, &["cluster", "why", "g"], "share is not mounted");
 }
 
-/// Starts a node with the tree from a section of the guide. Only its paths, its timing and its restart limit differ.
-fn guide_node(etcd: &Etcd, share: &Share, section: &str, name: &str) -> Bed {
+/// Redis on a disk that only the active node mounts. A busy disk is tried for half of `shutdown`.
+const REDIS_ON_A_DISK: &str = r#"id       = "cache"
+strategy = "rest_for_one"
+
+[failover]
+nodes   = ["gas01", "gas02"]
+fencing = { command = ["fence_ipmilan"], options_file = "/etc/woodward/ipmi.secret", action = "reboot" }
+
+[[child]]
+id    = "disk"
+mount = "/srv/data"
+shutdown = "10s"
+
+[[child]]
+id                = "redis"
+user              = "redis"
+directories       = ["/srv/data/redis"]
+working_directory = "/srv/data/redis"
+output.file       = "/srv/data/redis.log"
+command           = "redis-server --appendonly yes --appendfsync always"
+ready             = { tcp = "127.0.0.1:6379" }
+health            = { exec = "dd if=/dev/zero of=/srv/data/redis/probe count=1 conv=fsync status=none" }
+"#;
+
+/// Returns the tree from a section of the guide.
+fn guide_tree(section: &str) -> String {
     let guide = fs::read_to_string(repository("docs/guides/failover.md")).expect("the guide is there");
     let (_, section) = guide.split_once(&format!("### {section}\n")).expect("the guide has the section");
-    let tree =
-        section.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("it has a tree");
+    let tree = section.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
+    tree.expect("it has a tree").to_owned()
+}
 
+/// Starts a node with a tree like those of the guide. Only its paths, its timing and its restart limit are changed.
+fn guide_node(etcd: &Etcd, share: &Share, tree: &str, name: &str) -> Bed {
     let failover =
         "intensity = 0\n[failover]\ngate = false\ntiming = { beat = '1s', hold = '14s', wait = '15s' }";
     let tree = tree
@@ -308,22 +414,22 @@ fn guide_node(etcd: &Etcd, share: &Share, section: &str, name: &str) -> Bed {
     start(&format!("node = \"{name}\"\netcd = {:?}\n", etcd.urls()), &share.fill(&tree))
 }
 
-/// Starts the pair of a section of the guide, and has Redis acknowledge one write. The standby lacks the mount.
-fn guide_pair(etcd: &Etcd, share: &Share, section: &str, meanwhile: impl FnOnce()) -> [Bed; 2] {
+/// Starts a pair with such a tree, and has Redis acknowledge one write. The standby lacks the mount.
+fn guide_pair(etcd: &Etcd, share: &Share, tree: &str, meanwhile: impl FnOnce()) -> [Bed; 2] {
     let agent = "#!/bin/sh\ngrep -q action=off && touch ROOT/off && exit\n[ ! -e ROOT/off ] || exit 2\n";
     write_program(&share.join("agent"), &share.fill(agent));
     // The service's user may be unable to reach the build directory.
     fs::copy(program(), share.join("woodward")).expect("there is room");
     share.sh("touch options && chmod 600 options && chmod 755 . disk");
 
-    let owner = guide_node(etcd, share, section, "gas01");
+    let owner = guide_node(etcd, share, tree, "gas01");
     wait_until_on(&owner, "gas01");
     assert_eq!(count(&owner), "1");
     meanwhile();
 
     share.enter_namespace();
     share.sh("umount share");
-    [owner, guide_node(etcd, share, section, "gas02")]
+    [owner, guide_node(etcd, share, tree, "gas02")]
 }
 
 /// Increments a counter in Redis, which accepts connections before it has loaded its data.
@@ -337,7 +443,7 @@ fn the_guides_redis_on_a_shared_file_system_never_starts_empty() {
     in_a_network(|etcd| {
         let share = Share::new("_netdev");
         share.sh("mount ROOT/share");
-        let [owner, standby] = guide_pair(etcd, &share, "A shared file system", || {});
+        let [owner, standby] = guide_pair(etcd, &share, &guide_tree("A shared file system"), || {});
         wait_for_verdict(&owner, "no", "share is not mounted");
 
         owner.stop();
@@ -355,9 +461,8 @@ fn the_guides_redis_on_a_busy_disk_stays_in_a_move_and_is_fenced_in_a_failover()
     in_a_network(|etcd| {
         let share = Share::new("noauto");
         let mut open = None;
-        let section = "A disk that only the active node mounts";
         let [first, second] =
-            guide_pair(etcd, &share, section, || open = File::open(share.join("share")).ok());
+            guide_pair(etcd, &share, REDIS_ON_A_DISK, || open = File::open(share.join("share")).ok());
         wait_for_verdict(&first, "yes", "gas02 would take over");
         wait_for_heartbeats(&first, "gas01");
 

@@ -400,7 +400,7 @@ impl ClusterProblems {
             && group.nodes.iter().any(|node| !is_out_of_service(view, node))
             && let Some(clause) = view.disk_wait(group)
         {
-            let mut finding = texts::waits_for_disk(name, &clause);
+            let mut finding = texts::waits_for_disk(name, &clause, view.stale_holder(group));
             if let Some(details) = &mut finding.cluster {
                 details.is_delegated = reporter.is_some_and(|it| *it != self.me && group.nodes.contains(it));
             }

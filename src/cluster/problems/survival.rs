@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 
 use woodward_engine::cluster::register::Why;
-use woodward_engine::cluster::{Key, Name, Value};
+use woodward_engine::cluster::{Key, Name, Published, Value};
 
 use super::{CERTAIN, GENERAL, after, texts};
 use crate::alert::monitor::finding::{Survey, key_of};
 use crate::cluster::lookup::node_of;
 use crate::cluster::survival::obstacle::Obstacle;
-use crate::cluster::survival::self_check::Published;
 use crate::cluster::survival::{Evidence, lack_of};
 use crate::record::analysis::condition::{Condition, ProblemKind};
 

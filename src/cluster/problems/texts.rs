@@ -10,7 +10,7 @@ use crate::alert::monitor::finding::{Advice, ClusterDetails, Finding};
 use crate::cluster::messages;
 use crate::cluster::store::etcd::inventory::Contact;
 use crate::cluster::store::etcd::{is_full, is_separate};
-use crate::cluster::survival::obstacle::Obstacle;
+use crate::cluster::survival::obstacle::{Obstacle, stale_mount_advice};
 use crate::record::analysis::condition::{ProblemKind, RowFault};
 use crate::record::analysis::problems::Severity::{self, Critical, Warning};
 use crate::record::events::kinds::EventKind;
@@ -122,19 +122,29 @@ pub(super) fn nowhere(group: &str, from: Option<&str>, cause: String) -> Finding
     with_route(text.until(EventKind::GroupActive, format!("{group} is up again")), from, NO_NODE)
 }
 
-/// Describes a group that must not start, because another node has its disk or may have it.
-pub(super) fn waits_for_disk(group: &str, clause: &str) -> Finding {
-    let text = Text {
-        kind: ProblemKind::GroupBroken,
-        severity: Critical,
-        group,
-        headline: format!("{group} is down on all nodes, because {clause}"),
-        cause: "A second mount would destroy the data on its disk.".to_owned(),
-        advice: format!(
-            "Unmount the disk on that node, and {group} starts by itself. `woodward cluster why {group}` shows why \
-             it does not start there."
+/// Describes a group that must not start, because another node has its disk or may have it, or because the mount on
+/// `stale_holder` is stale.
+pub(super) fn waits_for_disk(group: &str, clause: &str, stale_holder: Option<&Name>) -> Finding {
+    let (cause, advice) = match stale_holder {
+        Some(node) => (
+            format!(
+                "{node} had the disk mounted for writing while another node ran {group}, so its cache lacks what was \
+                 written then."
+            ),
+            stale_mount_advice(group, node),
+        ),
+        None => (
+            "A second mount would destroy the data on its disk.".to_owned(),
+            format!(
+                "If that node could write to the disk while {group} ran on another one, power it off without a shutdown, \
+                 and check the file system. Otherwise release the disk there, and {group} starts by itself. \
+                 `woodward cluster why {group}` shows why it does not start there."
+            ),
         ),
     };
+
+    let headline = format!("{group} is down on all nodes, because {clause}");
+    let text = Text { kind: ProblemKind::GroupBroken, severity: Critical, group, headline, cause, advice };
     with_route(text.until(EventKind::GroupActive, format!("{group} is up again")), None, NO_NODE)
 }
 
@@ -260,8 +270,8 @@ pub(super) fn failed_cleanup(group: &str, node: &str, failure: &str, is_down: bo
         headline: format!("the cleanup of {group} has failed on {node}"),
         cause: format!("{failure}. {node} may still hold the group's disk, so no failback is attempted."),
         advice: format!(
-            "Read `woodward logs {group}` on {node}, and fix the hook or its cause. If the group does not run \
-             there, clean up manually. Then run `woodward cluster forgive {group} {node}`, with which you \
+            "Read `woodward logs {group}` on {node}, and remove the cause of the failure. If the group has not run on \
+             another node since, clean up manually. Otherwise power off {node} if it still has a shared disk. Then run `woodward cluster forgive {group} {node}`, with which you \
              vouch that nothing is left there that another node must not use too."
         ),
     };

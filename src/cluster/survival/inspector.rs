@@ -1,15 +1,16 @@
 //! Repeats the checks of this host and of etcd in the background, and keeps their latest results.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
-use woodward_engine::cluster::{Name, View};
+use woodward_engine::cluster::{Name, Published, View};
 
-use super::self_check::{GroupCheck, Published, SelfCheck, digest};
+use super::self_check::{GroupCheck, SelfCheck, digest};
 use super::usage::{Host, OwnSockets, Usage};
 use super::{EtcdState, host, is_active_here, last_owner};
 use crate::cluster::looks::{Look, can_fence};
@@ -17,6 +18,7 @@ use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::etcd::inventory::Inventory;
 use crate::os::failover::net::{NetError, address};
 use crate::os::{Os, clock};
+use crate::plan::mounts::declared_points;
 use crate::record::format::rfc3339;
 use crate::record::state::{Cause, Moment};
 use crate::runtime::Handle;
@@ -55,6 +57,8 @@ struct Results {
     groups: BTreeMap<Name, GroupCheck>,
     /// Counts the changes of the trees, so that a check of the previous trees is discarded.
     plan_number: u64,
+    /// The groups and mount points for which another file system is mounted than fstab names.
+    foreign_mounts: Vec<(Name, PathBuf)>,
     inventory: Option<Arc<Inventory>>,
     /// When each etcd member was last known to work.
     last_reached: BTreeMap<u64, Instant>,
@@ -74,13 +78,13 @@ impl Inspector {
     pub(in crate::cluster) async fn check_host(self, dispatcher: Handle, os: Os, view: Arc<ArcSwap<View>>) {
         let mut sockets = BTreeMap::new();
         loop {
-            let (plan_number, before) = {
+            let (plan_number, before, foreign) = {
                 let results = self.0.results.locked();
-                (results.plan_number, results.groups.clone())
+                (results.plan_number, results.groups.clone(), results.foreign_mounts.clone())
             };
             let (dispatcher, os, view) = (dispatcher.clone(), os.clone(), view.load_full());
             let checked = spawn_blocking(move || {
-                let groups = check_groups(&dispatcher, &os, &view, &before, &mut sockets);
+                let groups = check_groups(&dispatcher, &os, &view, &before, &foreign, &mut sockets);
                 (groups, sockets)
             });
 
@@ -105,6 +109,12 @@ impl Inspector {
     /// Has this host checked again, because a group has moved or a node has published something.
     pub(in crate::cluster) fn check_again(&self) {
         self.0.outdated.notify_one();
+    }
+
+    /// Sets the mount points on which a `mount` child would find another file system than fstab names.
+    pub(in crate::cluster) fn set_foreign_mounts(&self, mounts: Vec<(Name, PathBuf)>) {
+        self.0.results.locked().foreign_mounts = mounts;
+        self.check_again();
     }
 
     /// Waits until a check of this host has a new result.
@@ -172,6 +182,7 @@ fn check_groups(
     os: &Os,
     view: &View,
     before: &BTreeMap<Name, GroupCheck>,
+    foreign_mounts: &[(Name, PathBuf)],
     sockets: &mut BTreeMap<Name, OwnSockets>,
 ) -> BTreeMap<Name, GroupCheck> {
     let headers = dispatcher.plan_headers();
@@ -197,8 +208,15 @@ fn check_groups(
         let other = owner.filter(|owner| **owner != view.me);
         let theirs = other.and_then(|owner| Published::of(&view.register, owner).usage(name));
         let parsed = theirs.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        let host::Lacks { needs: mut lacks, data, storage, hung, jobs } =
+        let host::Lacks { needs: mut lacks, data, mut storage, hung, jobs } =
             host::lacks(&plan.workers, &host, &parsed);
+        for (_, point) in foreign_mounts.iter().filter(|(group, _)| group == name) {
+            if declared_points(&plan.workers).contains(point) {
+                let clause = format!("{} has another file system than /etc/fstab names", point.display());
+                lacks.push(clause.clone());
+                storage.get_or_insert(clause);
+            }
+        }
         lacks.extend(failover.addresses.iter().find_map(|it| match address::check(it) {
             Err(NetError::Taken { on, .. }) if other.is_some() => {
                 Some(format!("{} is already on {on}", it.ip))

@@ -26,14 +26,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use woodward_engine::cluster::register::Phase;
 use woodward_engine::cluster::release::Comparison;
-use woodward_engine::cluster::{Fencing, Foreseen, Group, Name, Register, Sight, View};
+use woodward_engine::cluster::{Fencing, Foreseen, Group, Name, Published, Register, Sight, View};
 
 use super::store::etcd::inventory::{Contact, Inventory, Voter};
 use crate::cluster::lookup::{is_in_phase, node_of, sight};
 use crate::record::format::rfc3339;
 use crate::util::sort::CollectMap;
 use obstacle::Obstacle;
-use self_check::Published;
 
 /// etcd counts as nearly full from this share of its quota, in percent.
 const NEARLY_FULL: u128 = 80;
@@ -148,10 +147,18 @@ pub(super) fn is_active_here(view: &View, group: &Name) -> bool {
     view.term.is_some() && node_of(view, group) == Some(&view.me) && is_in_phase(view, group, Phase::Active)
 }
 
+/// Returns the obstacle if a node has mounted a disk of a group that it does not run.
+fn mount_on(register: &Register, group: &Name, node: &Name) -> Option<Obstacle> {
+    let stale = register.stale_mount(group, node);
+    let point = stale.map(str::to_owned).or_else(|| register.mounted_disk(group, node))?;
+
+    Some(Obstacle::DiskMounted { node: node.clone(), group: group.clone(), point, is_stale: stale.is_some() })
+}
+
 /// Returns the obstacle that a node has found on its own host, if any.
 pub(super) fn lack_of(register: &Register, group: &Name, node: &Name) -> Option<Obstacle> {
-    if let Some(point) = register.mounted_disk(group, node) {
-        return Some(Obstacle::DiskMounted { node: node.clone(), group: group.clone(), point });
+    if let Some(mount) = mount_on(register, group, node) {
+        return Some(mount);
     }
 
     let published = Published::of(register, node);
@@ -182,11 +189,11 @@ pub(super) fn release_obstacle(
         Comparison::Newer => (standby, owner),
         _ => (owner, standby),
     };
-    let record = |node: &Name| Published::of(register, node).track_record(group);
+    let published = |node: &Name| Published::of(register, node);
 
-    Some(match [newer, older].into_iter().find(|node| record(node).is_deploying) {
+    Some(match [newer, older].into_iter().find(|node| published(node).is_deploying(group)) {
         Some(node) => Obstacle::Deploying(node.clone()),
-        None if record(newer).has_failed => {
+        None if published(newer).has_release_failed(group) => {
             Obstacle::FailedRelease { node: newer.clone(), other: older.clone(), group: group.clone() }
         }
         None => Obstacle::OtherRelease { standby: standby.clone(), outdated: older.clone() },
@@ -221,9 +228,8 @@ impl Evidence<'_> {
             let standby =
                 preview.iter().find(|one| one.group == group.name).and_then(|one| one.to.clone().ok());
             let obstacles = self.obstacles(group, host, standby.as_ref());
-            let last_ran = standby
-                .as_ref()
-                .and_then(|node| Published::of(&view.register, node).track_record(&group.name).ran);
+            let last_ran =
+                standby.as_ref().and_then(|node| Published::of(&view.register, node).ran(&group.name));
             let lack =
                 |node: &Name| Some((node.to_string(), lack_of(&view.register, &group.name, node)?.clause()));
             let standby_obstacles =
@@ -249,7 +255,12 @@ impl Evidence<'_> {
         }
 
         let others = || group.nodes.iter().filter(|node| *node != host);
-        let mut found: Vec<Obstacle> = match standby {
+        // A second mount endangers the data even on a node that takes no groups, so it comes first.
+        let alive = others().filter(|node| self.is_alive(node));
+        let mut found: Vec<Obstacle> =
+            alive.filter_map(|node| mount_on(&self.view.register, &group.name, node)).collect();
+
+        let mut of_standbys: Vec<Obstacle> = match standby {
             Some(standby) => {
                 let dead = std::slice::from_ref(host);
                 [
@@ -259,8 +270,11 @@ impl Evidence<'_> {
                 .concat()
             }
             None if others().next().is_none() => vec![Obstacle::Alone],
+            None if !found.is_empty() => others().filter_map(|node| self.absence(node)).collect(),
             None => others().map(|node| self.why_ineligible(group, node)).collect(),
         };
+        of_standbys.retain(|obstacle| !found.contains(obstacle));
+        found.extend(of_standbys);
 
         found.extend(self.etcd_risks());
         found
@@ -277,8 +291,8 @@ impl Evidence<'_> {
 
         let register = &self.view.register;
         let owner = last_owner(register, group).map(|owner| Published::of(register, owner));
-        let is_behind = owner.is_some_and(|owner| published.is_behind(group, owner));
-        let is_older = owner.is_some_and(|owner| published.ignores_usage(group, owner));
+        let is_behind = owner.is_some_and(|owner| self_check::is_behind(published, group, owner));
+        let is_older = owner.is_some_and(|owner| self_check::ignores_usage(published, group, owner));
         match published.lacks(group) {
             _ if !published.exists() => found.push(Obstacle::OlderWoodward(node())),
             Some("") if is_older => found.push(Obstacle::OlderWoodward(node())),

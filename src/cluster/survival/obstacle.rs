@@ -56,6 +56,8 @@ pub(crate) enum Obstacle {
         node: Name,
         group: Name,
         point: String,
+        /// Whether the mount is writable, and was there while another node ran the group.
+        is_stale: bool,
     },
     /// The group would start on an empty directory.
     NoData {
@@ -141,8 +143,9 @@ impl Obstacle {
             }
             Obstacle::Lacks { node, group, what } => format!("{node} cannot start {group}: {what}"),
             Obstacle::JobLacks { node, group, what } => format!("{node} cannot run a job of {group}: {what}"),
-            Obstacle::DiskMounted { node, group, point } => {
-                format!("{node} has the disk of {group}: {point} is mounted on this standby too")
+            Obstacle::DiskMounted { node, group, point, is_stale } => {
+                let stale = if *is_stale { ", and that mount is stale" } else { "" };
+                format!("{node} has the disk of {group}: {point} is mounted on this standby too{stale}")
             }
             Obstacle::NoData { node, group, what } => {
                 format!("{node} would start {group} without its data: {what}")
@@ -204,9 +207,11 @@ impl Obstacle {
             Obstacle::Lacks { node, .. } | Obstacle::JobLacks { node, .. } => {
                 format!("On {node}, provide what is missing, or release what a standby must not use.")
             }
-            Obstacle::DiskMounted { node, point, .. } => format!(
-                "Unmount {point} on {node} at once. If both nodes could write to it, stop the group and check the file system. \
-                 If each node has a disk of its own, name the disks by UUID= in /etc/fstab instead. The UUIDs must differ."
+            Obstacle::DiskMounted { node, group, is_stale: true, .. } => stale_mount_advice(group, node),
+            Obstacle::DiskMounted { node, group, .. } => format!(
+                "If {node} can write to a shared disk, power it off without a shutdown, stop {group} and check the file \
+                 system. Only a read-only mount is safe to remove. If each node has a disk of its own, name the disks by \
+                 UUID= in /etc/fstab instead. The UUIDs must differ."
             ),
             Obstacle::NoData { node, .. } => format!(
                 "Add the file system to /etc/fstab on {node}, and mount it. Create the directory only if {node} is \
@@ -246,6 +251,15 @@ impl Obstacle {
             Obstacle::OlderWoodward(node) => format!("Install this woodward on {node}, and run `woodward upgrade` there."),
         }
     }
+}
+
+/// Returns what to do about a stale mount on `node`, in whole sentences.
+pub(in crate::cluster) fn stale_mount_advice(group: &str, node: &str) -> String {
+    format!(
+        "Run `woodward cluster stop {group}`, and power off {node} without a shutdown, because removing its mount would \
+         write its old cache to the disk. Check the file system, and then run `woodward cluster start {group}`. If {node} \
+         has a disk of its own that is a clone, give that disk a new UUID instead."
+    )
 }
 
 fn unusable(members: &[String]) -> String {

@@ -1,32 +1,10 @@
-//! What a node has found out about itself, and the entries in which it publishes that.
-//!
-//! The entries are among the `versions` of its membership record, where earlier releases ignore them. Each
-//! change rewrites that record, so an entry contains nothing that changes all the time.
+//! What a node has found out about itself. The engine's `Check` is the form in which it publishes that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use woodward_engine::cluster::{Name, Register};
+use woodward_engine::cluster::{Check, Name, Published};
 
 use crate::util::values::fnv1a;
-
-/// The entry that every node with these checks has from its start.
-const MARKER: &str = "check/";
-// The engine reads the next four entries too.
-const LACKS: &str = "check/lacks/";
-const UNMOUNTED: &str = "check/unmounted/";
-const HUNG: &str = "check/hung/";
-const STORAGE: &str = "check/storage/";
-const EMPTY: &str = "check/empty/";
-const JOBS: &str = "check/jobs/";
-const BASIS: &str = "check/basis/";
-const USAGE: &str = "check/usage/";
-const DEPLOYING: &str = "check/deploying/";
-const FAILED: &str = "check/failed/";
-const RAN: &str = "check/ran/";
-const FENCE: &str = "check/fence/";
-const HOSTED: &str = "check/etcd/hosted";
-const REACHED: &str = "check/etcd/reached";
-const CERTIFICATE: &str = "check/certificate";
 
 /// The results of this node's checks for one group.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -66,11 +44,11 @@ pub(in crate::cluster) struct TrackRecord {
 impl TrackRecord {
     pub(in crate::cluster) fn entries(self, group: &str) -> impl Iterator<Item = (Name, Name)> {
         let all = [
-            (DEPLOYING, self.is_deploying.then(String::new)),
-            (FAILED, self.has_failed.then(String::new)),
-            (RAN, self.ran.map(|at| at.to_string())),
+            self.is_deploying.then_some(Check::Deploying { group }),
+            self.has_failed.then_some(Check::ReleaseFailed { group }),
+            self.ran.map(|at| Check::Ran { group, at }),
         ];
-        all.into_iter().filter_map(move |(name, text)| Some((format!("{name}{group}").into(), text?.into())))
+        all.into_iter().flatten().map(Check::entry)
     }
 }
 
@@ -88,100 +66,35 @@ pub(in crate::cluster) struct SelfCheck {
 
 impl SelfCheck {
     pub(in crate::cluster) fn entries(&self) -> Vec<(Name, Name)> {
-        let mut entries = vec![(MARKER.into(), Name::default())];
-        let mut add = |name: &str, text: &str| entries.push((name.into(), text.into()));
+        let members = self.members.clone().map(|sets| sets.map(Vec::from_iter));
+        let mut checks = vec![Check::Marker];
 
         for (group, check) in &self.groups {
-            check.lacks.iter().for_each(|what| add(&format!("{LACKS}{group}"), what));
-            check.usage.iter().for_each(|usage| add(&format!("{USAGE}{group}"), usage));
-            check.unmounted.iter().for_each(|point| add(&format!("{UNMOUNTED}{group}"), point));
-            check.hung.iter().for_each(|point| add(&format!("{HUNG}{group}"), point));
-            check.storage.iter().for_each(|what| add(&format!("{STORAGE}{group}"), what));
-            check.jobs.iter().for_each(|what| add(&format!("{JOBS}{group}"), what));
-            if check.starts_empty {
-                add(&format!("{EMPTY}{group}"), "");
-            }
-            add(&format!("{BASIS}{group}"), &check.basis);
+            checks.extend(check.lacks.as_deref().map(|what| Check::Lacks { group, what }));
+            checks.extend(check.usage.as_deref().map(|json| Check::Usage { group, json }));
+            checks.extend(check.unmounted.as_deref().map(|point| Check::Unmounted { group, point }));
+            checks.extend(check.hung.as_deref().map(|point| Check::Hung { group, point }));
+            checks.extend(check.storage.as_deref().map(|what| Check::Storage { group, what }));
+            checks.extend(check.jobs.as_deref().map(|what| Check::JobsLack { group, what }));
+            checks.extend(check.starts_empty.then_some(Check::StartsEmpty { group }));
+            checks.push(Check::Basis { group, digest: &check.basis });
         }
-        self.fence_faults.iter().for_each(|(node, why)| add(&format!("{FENCE}{node}"), why));
-        for (name, ids) in [HOSTED, REACHED].into_iter().zip(self.members.iter().flatten()) {
-            add(name, &ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(" "));
+        checks.extend(self.fence_faults.iter().map(|(node, why)| Check::FenceFault { node, why }));
+        if let Some([hosted, reached]) = &members {
+            checks.extend([Check::Hosted(hosted), Check::Reached(reached)]);
         }
-        self.certificate.iter().for_each(|warning| add(CERTIFICATE, warning));
+        checks.extend(self.certificate.as_deref().map(Check::Certificate));
 
-        entries
+        checks.into_iter().map(Check::entry).collect()
     }
 }
 
-/// The results that a node has published.
-#[derive(Clone, Copy)]
-pub(in crate::cluster) struct Published<'r>(&'r [(Name, Name)]);
+/// Returns whether a standby runs a woodward that ignores what a group uses on its `owner`.
+pub(super) fn ignores_usage(standby: Published<'_>, group: &str, owner: Published<'_>) -> bool {
+    owner.usage(group).is_some() && standby.basis(group).is_none()
+}
 
-impl<'r> Published<'r> {
-    pub(in crate::cluster) fn of(register: &'r Register, node: &Name) -> Published<'r> {
-        Published(register.member(node).map_or(&[], |member| &member.versions))
-    }
-
-    fn find(self, prefix: &str, rest: &str) -> Option<&'r str> {
-        self.0.iter().find(|(name, _)| name.strip_prefix(prefix) == Some(rest)).map(|(_, text)| &**text)
-    }
-
-    fn ids(self, name: &str) -> Option<Vec<u64>> {
-        Some(self.find(name, "")?.split(' ').filter_map(|id| u64::from_str_radix(id, 16).ok()).collect())
-    }
-
-    /// Returns whether the node runs a woodward that has these checks.
-    pub(in crate::cluster) fn exists(self) -> bool {
-        self.find(MARKER, "").is_some()
-    }
-
-    pub(super) fn lacks(self, group: &str) -> Option<&'r str> {
-        self.find(LACKS, group)
-    }
-
-    pub(super) fn jobs_lack(self, group: &str) -> Option<&'r str> {
-        self.find(JOBS, group)
-    }
-
-    pub(super) fn starts_empty(self, group: &str) -> bool {
-        self.find(EMPTY, group).is_some()
-    }
-
-    pub(super) fn usage(self, group: &str) -> Option<&'r str> {
-        self.find(USAGE, group)
-    }
-
-    /// Returns whether the node runs a woodward that ignores what a group uses on its `owner`.
-    pub(super) fn ignores_usage(self, group: &str, owner: Published<'_>) -> bool {
-        owner.usage(group).is_some() && self.find(BASIS, group).is_none()
-    }
-
-    /// Returns whether the node has yet to compare itself with what a group uses on its `owner`.
-    pub(super) fn is_behind(self, group: &str, owner: Published<'_>) -> bool {
-        self.find(BASIS, group).is_some_and(|basis| basis != digest(owner.usage(group)))
-    }
-
-    pub(in crate::cluster) fn track_record(self, group: &str) -> TrackRecord {
-        TrackRecord {
-            is_deploying: self.find(DEPLOYING, group).is_some(),
-            has_failed: self.find(FAILED, group).is_some(),
-            ran: self.find(RAN, group).and_then(|at| at.parse().ok()),
-        }
-    }
-
-    pub(super) fn fence_fault(self, node: &str) -> Option<&'r str> {
-        self.find(FENCE, node)
-    }
-
-    pub(super) fn hosted(self) -> Option<Vec<u64>> {
-        self.ids(HOSTED)
-    }
-
-    pub(super) fn reached(self) -> Option<Vec<u64>> {
-        self.ids(REACHED)
-    }
-
-    pub(super) fn certificate(self) -> Option<&'r str> {
-        self.find(CERTIFICATE, "")
-    }
+/// Returns whether a standby has yet to compare itself with what a group uses on its `owner`.
+pub(super) fn is_behind(standby: Published<'_>, group: &str, owner: Published<'_>) -> bool {
+    standby.basis(group).is_some_and(|basis| basis != digest(owner.usage(group)))
 }

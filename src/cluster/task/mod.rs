@@ -38,6 +38,7 @@ use woodward_engine::cluster::{
 };
 
 use super::deaths::Deaths;
+use super::disk_uuids::Uuids;
 use super::failsafe::{Failsafe, Statuses};
 use super::handle::RequestMessage;
 use super::links::Links;
@@ -53,7 +54,7 @@ use super::state_watch::StateWatch;
 use super::stops::StopsFile;
 use super::survival::inspector::Inspector;
 use super::survival::self_check::SelfCheck;
-use super::{config, deferral, disk_uuids, disks, failovers, messages};
+use super::{config, deferral, disks, failovers, messages};
 use crate::cluster::store::{Snapshot, Store};
 use crate::os::failover::lease::{Lease, LeaseEvent};
 use crate::os::{Os, clock};
@@ -93,8 +94,8 @@ pub(super) struct Task {
     pub(super) inspector: Inspector,
     /// What this node publishes about itself.
     self_check: SelfCheck,
-    /// The entries with the UUIDs that were read from the disks.
-    probed_uuids: Vec<(Name, Name)>,
+    /// The UUIDs that were read from the disks.
+    uuids: Uuids,
     /// Has the disks checked again, because a group has a new epoch or a new plan.
     disks_outdated: Arc<Notify>,
     deaths: Deaths,
@@ -233,11 +234,13 @@ impl Task {
     }
 
     fn handle_disk_reports(&mut self, reports: disks::Reports) {
-        for (group, report) in reports.groups {
+        for disks::GroupReport { group, report, mounts } in reports.groups {
+            self.cluster.report_mounts(&group, mounts);
             self.cluster.report_disk(&group, report);
         }
-        if self.probed_uuids != reports.uuids {
-            self.probed_uuids = reports.uuids;
+        if self.uuids != reports.uuids {
+            self.inspector.set_foreign_mounts(reports.uuids.foreign.clone());
+            self.uuids = reports.uuids;
             self.publish_releases();
         }
     }
@@ -255,6 +258,7 @@ impl Task {
         if is_memorable {
             self.memorize(&self.cluster.view().register);
         }
+        self.memory.follow_mounts(&self.cluster);
         self.propagate_timing();
         self.saved.set_failsafe(self.cluster.saved_failsafe());
         self.stops.set(self.cluster.unstored_stops());
@@ -296,8 +300,7 @@ impl Task {
             }
         }
         config.versions.extend(self.self_check.entries());
-        config.versions.extend(disk_uuids::declared_entries());
-        config.versions.extend_from_slice(&self.probed_uuids);
+        config.versions.extend(self.uuids.entries());
 
         config
     }

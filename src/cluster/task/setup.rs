@@ -14,6 +14,7 @@ use woodward_engine::cluster::{Cluster, Config, Name, Saved, Timing, View};
 use super::Task;
 use crate::cluster::changes::Changes;
 use crate::cluster::deaths::Deaths;
+use crate::cluster::disk_uuids::Uuids;
 use crate::cluster::failsafe::Failsafe;
 use crate::cluster::links::Links;
 use crate::cluster::mail::Mail;
@@ -104,6 +105,7 @@ impl Task {
         cluster.resume_stops(stops.get());
         let memory = Memory::open(&runner_context, prepared.etcd.clone(), cluster.saved().is_some());
         memory.remind(&mut cluster);
+        memory.resume_mounts(&mut cluster);
         let ended_term = EndedTermFile::open(&runner_context, cluster.saved().is_some());
         cluster.resume_ended_term(ended_term.ended);
 
@@ -152,7 +154,7 @@ impl Task {
             releases: Releases::default(),
             inspector: Inspector::new(prepared.etcd),
             self_check: SelfCheck::default(),
-            probed_uuids: Vec::new(),
+            uuids: Uuids::default(),
             disks_outdated: Arc::default(),
             deaths: Deaths::default(),
             is_cut_off,

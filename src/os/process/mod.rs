@@ -1,5 +1,7 @@
 //! Prepares the processes of services, and finds out about them.
 
+#[cfg(feature = "full")]
+pub(crate) mod busy_disks;
 pub(crate) mod container;
 pub(crate) mod core_dump;
 pub(crate) mod credentials;

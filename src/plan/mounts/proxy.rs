@@ -5,12 +5,24 @@
 //! service, and a failed unmount is a failed cleanup.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::plan::container::OWN;
+use crate::plan::outline::after_stop_timeout;
 use crate::util::values::encoding;
 
 const MOUNT: [&str; 3] = [OWN, "attend", "--mount"];
 const UNMOUNT: [&str; 4] = [OWN, "attend", "--mount", "--end"];
+
+/// The variable that gives the unmount its [`busy_timeout`], in milliseconds.
+pub(crate) const BUSY_TIMEOUT_VARIABLE: &str = "WOODWARD_BUSY_TIMEOUT";
+/// A monitoring script or `updatedb` has usually left the disk by then.
+const MAX_BUSY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns how long a busy disk is tried. The other half of `shutdown` is left for the unmount and the hooks.
+pub(crate) fn busy_timeout(shutdown: Option<Duration>) -> Duration {
+    shutdown.map_or(MAX_BUSY_TIMEOUT, |shutdown| MAX_BUSY_TIMEOUT.min(after_stop_timeout(shutdown) / 2))
+}
 
 pub(crate) fn mount_command(point: &str) -> Vec<String> {
     MOUNT.into_iter().chain([point]).map(str::to_owned).collect()

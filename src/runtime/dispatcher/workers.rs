@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use woodward_engine::Input as EngineInput;
+use woodward_engine::view::State;
 use woodward_engine::{Event, Exit, FailedStart, Gen, Incident, Key, PathId, Time};
 
 use super::gates::Gate;
@@ -276,12 +277,20 @@ impl Dispatcher {
                     .path_of(generation)
                     .is_some_and(|path| self.engine.is_on_apply_trial(path)) => {}
             WorkerEvent::StartDelayed | WorkerEvent::AwaitsMount => {
+                let worker = live.worker.clone();
+                worker.give_way_to_mount(|path| self.is_exit_queued(path));
                 if let Some(within) = self.engine.ready_timeout(generation) {
                     let by = within + crate::plan::container::PULL_NOTICE_INTERVAL;
                     self.feed_engine(Event::Extended { generation, by });
                 }
             }
         }
+    }
+
+    /// Returns whether a child has exited, and its supervisor has yet to handle that.
+    fn is_exit_queued(&self, path: &str) -> bool {
+        let row = self.engine.find(path).and_then(|id| self.engine.row(id));
+        row.is_some_and(|row| row.state == State::Stopping && !self.live.contains_key(&row.generation))
     }
 
     /// Gives the `after_stop` hooks of a stopped service their own time, however much the service has used.

@@ -25,7 +25,9 @@ pub(crate) fn describe(row: &Row) -> String {
 /// Describes the next change of a child in transition, to follow the words "waiting for".
 pub(crate) fn next_change(row: &Row) -> String {
     let (change, detail) = match row.state {
-        State::Stopping => ("to stop", None),
+        // A job has its schedule in `waits_for`.
+        State::Stopping if row.kind == Kind::Oneshot => ("to stop", None),
+        State::Stopping => ("to stop", row.waits_for.as_deref()),
         State::Backoff => ("to be restarted", row.reason.as_deref()),
         State::Starting if row.kind == Kind::Oneshot => ("to finish", None),
         _ => ("to become ready", row.waits_for.as_deref()),

@@ -179,7 +179,9 @@ pub(crate) fn shut_down_with_progress(
         request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
     }
     match failed_unmount {
-        Some(why) => Err(Failure::new(Code::Failed, why).hint("free the disk, and unmount it with umount")),
+        Some(why) => Err(Failure::new(Code::Failed, why).hint(
+            "if another node of a failover group has taken the disk over, power off this host; otherwise free the disk and unmount it",
+        )),
         None => Ok(()),
     }
 }

@@ -104,10 +104,22 @@ pub fn read(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &mu
         report
             .error(span, format!("{path}: `mount` must be an absolute path other than /"))
             .hint("write the mount point as in /etc/fstab, such as \"/srv/data\"");
-    } else if !reader.is_for_units
-        && let Err(error) = mountable_line(&point)
-    {
-        report.error_if_strict(span, format!("cannot mount {text}: {error}")).hint(error.hint(&text));
+    } else if !reader.is_for_units {
+        match mountable_line(&point) {
+            Ok(line) if line.has_option("x-systemd.automount") => {
+                let message = format!(
+                    "{path}: systemd also mounts and unmounts {text}, because {} has `x-systemd.automount`",
+                    line.place()
+                );
+                report.warning(span, message).hint(
+                    "replace that option by `noauto`, or remove this child: each unmount by systemd counts as a crash",
+                );
+            }
+            Ok(_) => {}
+            Err(error) => {
+                report.error_if_strict(span, format!("cannot mount {text}: {error}")).hint(error.hint(&text));
+            }
+        }
     }
 
     plan.command = proxy::mount_command(&text);

@@ -12,6 +12,7 @@
 mod connect;
 mod lifecycle;
 mod reader;
+mod sparing;
 
 use std::collections::HashMap;
 use std::fmt;

@@ -122,6 +122,10 @@ impl WorkerState {
         if let Some(main) = &adoption.main {
             worker.adopt_main(main, step, plan.kill_mode());
         }
+        if matches!(step, Step::AfterReadyHook(_) | Step::Serving | Step::Signalled | Step::AfterStopHook(0))
+        {
+            worker.spare_mount_daemons(true);
+        }
 
         if adoption.leftovers_signalled {
             os.resume_stop_of_leftovers(path, generation.0);

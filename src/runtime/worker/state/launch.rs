@@ -206,6 +206,7 @@ impl WorkerState {
             progress.helper = Helper::Running(number);
             number
         };
+        let additions = [additions, self.prepare_unmount(command)].concat();
         self.launch_helper(number, command, additions, self.log_pipe(), self.step_helper_sink(number));
         None
     }
@@ -369,6 +370,7 @@ impl WorkerState {
             Notice::Failure(text) if is_container && text == OUT_OF_MEMORY => {
                 worker.lock().rare().has_container_oom_kill = true;
             }
+            Notice::Failure(text) if worker.child.plan.mount.is_some() => worker.note_mount_failure(text),
             Notice::Failure(text) => worker.report(WorkerEvent::ExitCause(text)),
             Notice::MainPid(pid) => worker.change_main_pid(pid),
             Notice::Extend(time) => worker.report(WorkerEvent::Extended(time)),

@@ -197,6 +197,7 @@ struct Rare {
     reading_step_files: Option<crate::util::input::hang::Task>,
     mount_wait: Option<mounts::MountWait>,
     log_closures: Vec<mounts::LogClosure>,
+    proxy: mounts::proxy::Proxy,
     previous_run: task::PreviousRun,
     /// The stamp of the readiness file from before the start.
     file_stamp: Option<FileStamp>,

@@ -76,7 +76,8 @@ impl WorkerState {
         }
 
         let (aim, helper) = self.goal_and_helper();
-        if aim != Goal::Run {
+        // A start that gives way to a `mount` child has its outcome already.
+        if aim != Goal::Run || self.lock().outcome.is_some() {
             return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }
 
@@ -160,7 +161,7 @@ impl WorkerState {
     fn step_running(self: &Arc<WorkerState>, step: Step) -> Option<Step> {
         if let Some(exit) = self.main_exit().filter(|_| step != Step::StopCommand) {
             self.report_oom_kill(exit);
-            return Some(self.end_with(Outcome::Ended(exit)));
+            return Some(self.end_with(self.failed_mount().unwrap_or(Outcome::Ended(exit))));
         }
         if self.lock().goal > Goal::Run && !matches!(step, Step::StopCommand | Step::Signalled) {
             return Some(self.begin_stop());
@@ -200,7 +201,11 @@ impl WorkerState {
         };
         let mut progress = self.lock();
         match progress.readiness {
-            Readiness::Met => Some(Step::AfterReadyHook(0)),
+            Readiness::Met => {
+                drop(progress);
+                self.spare_mount_daemons(true);
+                Some(Step::AfterReadyHook(0))
+            }
             Readiness::Probing(_) => None,
             Readiness::NotProbed => {
                 let mark = progress.rare.as_ref().and_then(|rare| rare.file_stamp);
@@ -454,6 +459,11 @@ impl WorkerState {
             return Some(Step::KillingLeftovers);
         }
 
+        if is_late {
+            self.spare_mount_daemons(false);
+        } else if self.awaits_mount_daemons() {
+            return None;
+        }
         if let (Helper::Idle, Some(command)) = (&helper, hook)
             && let Some(user) = self.context.disks.in_the_way_of(command)
         {
@@ -499,20 +509,25 @@ impl WorkerState {
                 additions.extend(self.container_cleanup_variables(n));
                 self.start_step_helper(Hook::AfterStop(n), command, additions)
             }
-            (Helper::Finished(end), Some(command)) => match cleanup_result(command, end) {
-                Ok(()) => {
-                    if let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
-                        failed_hooks::record_success(run, &self.child.path, n);
+            (Helper::Finished(end), Some(command)) => {
+                match cleanup_result(command, end, self.take_mount_failure()) {
+                    Ok(()) => {
+                        if unmount_target(command).is_some() {
+                            self.finish_unmount();
+                        }
+                        if let Some(run) = self.context.groups.hooks_directory(&self.child.path) {
+                            failed_hooks::record_success(run, &self.child.path, n);
+                        }
+                        Some(Step::AfterStopHook(n + 1))
                     }
-                    Some(Step::AfterStopHook(n + 1))
+                    Err(why) => {
+                        self.report_failed_cleanup(n, command, why);
+                        // The hooks of a disk could take the device away from under its file system.
+                        let is_unmount = unmount_target(command).is_some();
+                        Some(if is_unmount { Step::KillingLeftovers } else { Step::AfterStopHook(n + 1) })
+                    }
                 }
-                Err(why) => {
-                    self.report_failed_cleanup(n, command, why);
-                    // The hooks of a disk could take the device away from under its file system.
-                    let is_unmount = unmount_target(command).is_some();
-                    Some(if is_unmount { Step::KillingLeftovers } else { Step::AfterStopHook(n + 1) })
-                }
-            },
+            }
         };
 
         if next == Some(Step::AfterStopHook(1)) && plan.after_stop.len() > 1 {
@@ -647,12 +662,18 @@ impl WorkerState {
     }
 }
 
-/// Like [`hook_result`] for an `after_stop` hook, which may be the unmount of a `mount` child.
-fn cleanup_result(hook: &Vec<String>, end: Result<ExitStatus, Box<SpawnError>>) -> Result<(), String> {
+/// Like [`hook_result`] for an `after_stop` hook, which may be the unmount of a `mount` child. `users` is its
+/// clause about what uses the disk.
+fn cleanup_result(
+    hook: &Vec<String>,
+    end: Result<ExitStatus, Box<SpawnError>>,
+    users: Option<String>,
+) -> Result<(), String> {
     if let Ok(ExitStatus::Code(status)) = end
         && let Some(error) = UnmountError::of(hook, status)
     {
-        return Err(format!("{}: {error}", cleanup_label(hook)));
+        let users = users.map(|clause| format!("; {clause}")).unwrap_or_default();
+        return Err(format!("{}: {error}{users}", cleanup_label(hook)));
     }
     if let Ok(status) = end
         && status != ExitStatus::Code(0)

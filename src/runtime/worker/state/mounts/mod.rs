@@ -2,13 +2,18 @@
 //! a disk that an `after_stop` hook unmounts.
 
 mod compat;
+pub(super) mod proxy;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
-use super::{Goal, WorkerState};
+use woodward_engine::Time;
+
+use super::{Goal, Outcome, WorkerState};
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::plan::container::PULL_NOTICE_INTERVAL;
 use crate::plan::mounts::proxy::unmount_target;
 use crate::plan::mounts::{first_bare, unmounted_by};
@@ -20,9 +25,15 @@ use crate::util::mounts;
 use crate::util::sync::Locked;
 use crate::util::task::spawn;
 
+/// How long the restart of a `mount` child may be queued before a start that waits for its disk gives way. A
+/// supervisor that can work around the start does so sooner.
+const MAX_QUEUED_TIME: Duration = Duration::from_secs(2);
+
 /// The wait of a generation for a mount.
 pub(super) struct MountWait {
     point: MountPoint,
+    /// Since when the supervisor has not handled the exit of the `mount` child for `point`.
+    blocks_since: Option<Time>,
     _poller: Task,
 }
 
@@ -92,6 +103,36 @@ impl WorkerState {
         Some(self.lock().rare.as_ref()?.mount_wait.as_ref()?.point.clone())
     }
 
+    /// Fails a start that waits for a disk whose `mount` child cannot be restarted until that start is over.
+    /// `is_exit_queued` returns whether the child at a path has exited, and its supervisor has yet to handle that.
+    pub(in crate::runtime) fn give_way_to_mount(
+        self: &Arc<WorkerState>,
+        is_exit_queued: impl Fn(&str) -> bool,
+    ) {
+        let Some(point) = self.awaited_mount().filter(|_| self.child.plan.tree_has_mounts) else { return };
+        let tree = ChildPath::new(&self.child.path).tree();
+        let plans = self.context.plans.load();
+        let mut workers = plans.iter().flat_map(|plan| plan.workers_within(tree));
+        let is_blocking = workers.any(|worker| {
+            worker
+                .mount
+                .as_deref()
+                .is_some_and(|it| is_exit_queued(&worker.path) && fstab::resolve(it) == point.path)
+        });
+
+        let now = clock::now();
+        let mut progress = self.lock();
+        let Some(wait) = &mut progress.rare().mount_wait else { return };
+        wait.blocks_since = is_blocking.then(|| wait.blocks_since.unwrap_or(now));
+        let is_overdue = wait.blocks_since.is_some_and(|since| now >= since + MAX_QUEUED_TIME);
+        drop(progress);
+
+        if is_overdue {
+            let why = format!("{} has to be mounted again first", point.path.display());
+            self.update(|progress| progress.outcome = Some(Outcome::Failed(Box::new(why.into()))));
+        }
+    }
+
     /// Returns the bare mount point that the `before_start` hook with index `next` has to wait for. The index
     /// after the last hook stands for the main process.
     fn missing_mount(&self, next: usize) -> Option<MountPoint> {
@@ -139,7 +180,8 @@ impl WorkerState {
         });
 
         let why = point.to_string();
-        self.lock().rare().mount_wait = Some(MountWait { point, _poller: Task(poller.abort_handle()) });
+        self.lock().rare().mount_wait =
+            Some(MountWait { point, blocks_since: None, _poller: Task(poller.abort_handle()) });
         self.report(WorkerEvent::AwaitsMount);
         self.mark_not_ready(&why);
         true

@@ -1,0 +1,79 @@
+//! Finds the processes that keep a file system busy, so that a message can name them.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use crate::util::{block_devices, mounts};
+
+/// A search may hang on another process's memory or file server. It then returns what it has found.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns each process that has a file or a directory at or below `point`, like `bash (pid 812)`.
+pub(crate) fn users_below(point: &Path) -> Vec<String> {
+    let (top, point) = (point.to_owned(), point.to_owned());
+    let is_below = move |link: PathBuf| fs::read_link(link).is_ok_and(|file| file.starts_with(&top));
+    let users = search(move |pid| links_of(pid).any(&is_below));
+    if !users.is_empty() {
+        return users;
+    }
+
+    // Reading the mappings of all processes takes much longer.
+    search(move |pid| mapped_files(pid).iter().any(|file| file.starts_with(&point)))
+}
+
+/// Returns each process that uses a device without a mount point here. It has a file there from before `umount -l`,
+/// or it is in another mount namespace that has the device.
+pub(crate) fn users_of_device(device: &Path) -> Vec<String> {
+    let Ok(number) = device.metadata().map(|it| it.rdev()) else { return Vec::new() };
+    let namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
+    let is_device = move |source: &Path| {
+        block_devices::resolve(source).is_some_and(|it| it.metadata().is_ok_and(|it| it.rdev() == number))
+    };
+
+    search(move |pid| {
+        let has_mount = || {
+            let table = mounts::parse(&fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default());
+            table.iter().any(|mount| is_device(&mount.source))
+        };
+        namespace(&pid.to_string()) != namespace("self") && has_mount()
+            || links_of(pid).any(|link| link.metadata().is_ok_and(|file| file.dev() == number))
+    })
+}
+
+fn search(is_user: impl Fn(u32) -> bool + Send + 'static) -> Vec<String> {
+    let (sender, found) = mpsc::channel();
+    let (done, finished) = mpsc::channel::<()>();
+    let scan = move || {
+        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        for pid in pids.filter(|pid| *pid != std::process::id() && is_user(*pid)) {
+            let name = fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
+            let name = String::from_utf8_lossy(name.trim_ascii_end());
+            // The receiver is gone after the timeout.
+            let _ = sender.send(format!("{name} (pid {pid})"));
+        }
+        drop(done);
+    };
+
+    if std::thread::Builder::new().spawn(scan).is_ok() {
+        // The end of the search disconnects the channel.
+        let _ = finished.recv_timeout(TIMEOUT);
+    }
+    found.try_iter().collect()
+}
+
+/// Returns the links to the working directory, the root directory, the program and the open files of a process.
+fn links_of(pid: u32) -> impl Iterator<Item = PathBuf> {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let others = ["cwd", "root", "exe"].map(|name| PathBuf::from(format!("/proc/{pid}/{name}")));
+    others.into_iter().chain(descriptors.map(|entry| entry.path()))
+}
+
+fn mapped_files(pid: u32) -> Vec<PathBuf> {
+    let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
+    let file = |line: &str| Some(PathBuf::from(&line[line.find('/')?..]));
+    String::from_utf8_lossy(&maps).lines().filter_map(file).collect()
+}
