@@ -129,7 +129,8 @@ pub(super) fn waits_for_disk(group: &str, clause: &str, stale_holder: Option<&Na
         Some(node) => (
             format!(
                 "{node} had the disk mounted for writing while another node ran {group}, so its cache lacks what was \
-                 written then."
+                 written then. Stop {group}, power off {node} without a shutdown and check the file system, or give a \
+                 cloned disk a new UUID."
             ),
             stale_mount_advice(group, node),
         ),
