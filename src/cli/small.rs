@@ -8,6 +8,7 @@ mod control {
     pub(super) mod attach;
     pub(super) mod exec;
     pub(super) mod selection;
+    mod sequence;
     pub(super) mod waits;
 }
 mod deploy {

@@ -277,6 +277,9 @@ impl<'a> ChildPlan<'a> {
             if !child.after.is_empty() {
                 say("after", child.after.join(", "));
             }
+            if !child.optional_after().is_empty() {
+                say("optional_after", child.optional_after().join(", "));
+            }
             if !child.restart_with().is_empty() {
                 say("restart_with", child.restart_with().join(", "));
             }

@@ -6,18 +6,20 @@
 //! |---|---|
 //! | `interface` | Specifications, input events, effects, events for the history and status rows |
 //! | `records` | The records of paths, supervisors and children, their timers, and adding and removing trees |
-//! | `ordering` | Starts and stops, in listed order as in OTP or in dependency order, and `restart_with` |
+//! | `ordering` | Starts and stops, in listed order as in OTP or in dependency order, `restart_with` and `optional_after` |
 //! | `exits` | The outcomes that children report, restart decisions, restart limits and parking |
 //! | `requests` | OTP's supervisor API, operator commands and their impact, and jobs |
 //! | `changes` | Applying a new plan |
 //! | `forecast` | What a crash or a command would lead to, played on a copy |
 //! | `recovery` | Saving state and adopting running services |
 
+use crate::changes::order::ApplyOrder;
 use crate::changes::trial::Trial;
 use crate::exits::blame::Suspicions;
 use crate::interface::event::{Event, Gen, PathId, ReqId};
 use crate::interface::fact::Incident;
 use crate::ordering::followers::Followers;
+use crate::ordering::optional::OptionalWaits;
 use crate::ordering::queued::Queued;
 use crate::records::child::{ChildIndex, Children};
 use crate::records::forest::{Tree, forest_node};
@@ -60,8 +62,11 @@ pub struct Engine {
     pub(crate) saved_stops: std::collections::BTreeSet<String>,
     /// The generations that a rolling restart stops only with the embedder's permission.
     pub(crate) roll_guards: std::collections::BTreeSet<Gen>,
+    /// The applies that have to order the work of several supervisors, at most one for each tree.
+    pub(crate) apply_orders: Vec<ApplyOrder>,
     pub(crate) suspicions: Suspicions,
     pub(crate) followers: Followers,
+    pub(crate) optional_waits: OptionalWaits,
     last_generation: u64,
     last_incident: u64,
     stale_event_count: u64,
@@ -88,8 +93,10 @@ impl Default for Engine {
             trees_without_trials: Vec::new(),
             saved_stops: Default::default(),
             roll_guards: Default::default(),
+            apply_orders: Vec::new(),
             suspicions: Suspicions::default(),
             followers: Followers::default(),
+            optional_waits: OptionalWaits::default(),
             last_generation: 0,
             last_incident: 0,
             stale_event_count: 0,
@@ -205,10 +212,19 @@ impl Engine {
         let result = change(self);
         self.run_supervisors();
         // Followers come first, so that no dependent starts against a run that is about to be replaced.
-        while self.advance_followers() || self.retry_waiting_dependents() || self.begin_second_tries() {
+        while self.advance_followers()
+            || self.retry_waiting_dependents()
+            || self.begin_second_tries()
+            || self.advance_apply_orders()
+            || self.advance_optional_waits()
+        {
             self.run_supervisors();
         }
         self.retry_returning_followers();
+        // The start of a returning follower may have been held back just now.
+        while self.advance_apply_orders() || self.advance_optional_waits() {
+            self.run_supervisors();
+        }
         self.reply_to_finished_applies();
 
         let Engine { timers, child, nodes, paths, .. } = self;
@@ -223,7 +239,8 @@ impl Engine {
 
     /// Returns the time at which the engine next needs an [`Event::Tick`].
     pub fn next_deadline(&self) -> Option<Time> {
-        self.timers.first().map(|(at, ..)| at).into_iter().chain(self.followers.deadline).min()
+        let timer = self.timers.first().map(|(at, ..)| at);
+        [timer, self.followers.deadline, self.optional_waits.deadline].into_iter().flatten().min()
     }
 
     /// Returns whether no timer is left, other than the retries of parked children and the ends of holds.

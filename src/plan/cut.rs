@@ -98,6 +98,7 @@ fn pass_through_supervisor(supervisor: &Supervisor, below: &str) -> Option<(Supe
     child.significant = normal;
     child.after = Vec::new();
     child.set_restart_with(Vec::new());
+    child.set_optional_after(Vec::new());
     child.backoff = None;
 
     let auto_shutdown = if normal { AutoShutdown::AnySignificant } else { AutoShutdown::Never };
@@ -128,6 +129,7 @@ fn replace_supervisors(
                 workers.push(plan);
                 worker.key = Key(u32::try_from(workers.len() - 1).unwrap_or(u32::MAX));
                 worker.restart_with = std::mem::take(&mut inner.restart_with);
+                worker.optional_after = std::mem::take(&mut inner.optional_after);
                 child.kind = Kind::Worker(worker);
                 gone.insert(path);
             }

@@ -210,6 +210,7 @@ pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
     keys.service(*significant != new.significant, "significant");
     keys.service(*shutdown != new.shutdown, "shutdown");
     keys.service(*after != new.after, "after");
+    keys.service(old.optional_after() != new.optional_after(), "optional_after");
     keys.service(old.restart_with() != new.restart_with(), "restart_with");
     keys.service(*backoff != new.backoff, "backoff");
     match (kind, &new.kind) {
@@ -383,6 +384,7 @@ impl ChangeList {
             retries_aside: _,
             pool: _,
             restart_with: _,
+            optional_after: _,
         } = old;
         if *init != new.init && old.oneshot && new.oneshot {
             self.push(true, "kind", Effect::Now);
@@ -413,6 +415,7 @@ impl ChangeList {
             contains_failures,
             stops_in_turn: _,
             restart_with: _,
+            optional_after: _,
             children: _,
         } = old;
         self.record(*manual != new.manual, "autostart");

@@ -4,9 +4,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, Tree, after};
+use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, Tree, predecessors};
 #[cfg(feature = "full")]
-use woodward_engine::spec::{Restart, Strategy, Worker};
+use woodward_engine::spec::{Restart, Strategy, Worker, after};
 
 use super::{Plan, WorkerPlan};
 
@@ -45,13 +45,13 @@ pub(crate) fn workers(supervisor: &Supervisor) -> Vec<&Worker> {
 }
 
 /// Returns the start wave of each child, counting from 1. In listed order, it is the child's position. In
-/// dependency order, it is one more than the latest wave of the child's dependencies.
+/// dependency order, it is one more than the latest wave in the child's `after` and `optional_after`.
 pub fn waves(supervisor: &Supervisor) -> Vec<usize> {
     let children = children(supervisor);
     if supervisor.order == Order::Listed {
         return (1..=children.len()).collect();
     }
-    let before = after(children);
+    let before = predecessors(children);
     let mut waves = vec![0; children.len()];
     for at in in_start_order(&before) {
         waves[at] = before[at].iter().map(|from| waves[*from]).max().unwrap_or(0) + 1;
@@ -108,9 +108,9 @@ pub(crate) fn is_temporary(child: &Child) -> bool {
     child.restart == Restart::Temporary || child.is_job()
 }
 
-/// Returns whether the children's `after` keys form a cycle.
+/// Returns whether the children's `after` and `optional_after` keys form a cycle.
 pub fn is_cyclic(children: &[Child]) -> bool {
-    in_start_order(&after(children)).len() < children.len()
+    in_start_order(&predecessors(children)).len() < children.len()
 }
 
 /// Returns the chain of children that takes longest to stop, in stop order. Each index comes with that
@@ -129,7 +129,7 @@ pub(crate) fn slowest_stop_with_hooks(
     if supervisor.order == Order::Listed {
         return (0..children.len()).rev().map(|at| (at, times[at])).collect();
     }
-    let before = after(children);
+    let before = predecessors(children);
     // For each child, the total time of the longest chain that ends in it, and its predecessor in that chain.
     let mut longest: Vec<(Duration, Option<usize>)> = vec![(Duration::ZERO, None); children.len()];
     let far = |time: Option<Duration>| time.unwrap_or(Duration::from_secs(u32::MAX.into()));
@@ -207,7 +207,7 @@ fn start_time(supervisor: &Supervisor) -> Option<Duration> {
     if supervisor.order == Order::Listed {
         return Some(times.iter().sum());
     }
-    let before = after(children);
+    let before = predecessors(children);
     let mut done = vec![Duration::ZERO; children.len()];
     for at in in_start_order(&before) {
         let begun = before[at].iter().map(|from| done[*from]).max().unwrap_or_default();

@@ -59,6 +59,7 @@ pub fn spec(
 
     spec::Supervisor {
         restart_with: Vec::new(),
+        optional_after: Vec::new(),
         strategy,
         intensity: settings.integer("intensity").unwrap_or(intensity),
         period: settings.duration("period").map_or(period, seconds),

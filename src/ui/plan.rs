@@ -44,6 +44,8 @@ struct PlanFormatter<'a> {
     by_crash_tolerance: BTreeMap<Patience, Vec<String>>,
     /// The IDs of the children whose failures can be charged to a dependency.
     dependents: Vec<String>,
+    /// The IDs of the children with `optional_after`, by the siblings that they name there.
+    by_optional_after: BTreeMap<String, Vec<String>>,
     /// The children that are left out, by the path of their supervisor.
     left_out: BTreeMap<&'a str, Vec<&'a LeftOut>>,
 }
@@ -67,6 +69,7 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
         text: String::new(),
         by_crash_tolerance: BTreeMap::new(),
         dependents: Vec::new(),
+        by_optional_after: BTreeMap::new(),
         left_out: BTreeMap::new(),
     };
     for left in &plan.left_out {
@@ -83,6 +86,7 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     drawing.write_schedules();
     drawing.write_restart_limits();
     drawing.write_uncounted();
+    drawing.write_optional_order();
     drawing.write_shared_failures();
     drawing.write_consoles();
     drawing.write_before_kill();
@@ -184,6 +188,11 @@ impl PlanFormatter<'_> {
             if supervisor.contains_failures && !outline::is_temporary(child) && !child.after.is_empty() {
                 self.dependents.push(child.id.to_string());
             }
+            if !child.optional_after().is_empty() {
+                let earlier: Vec<&str> = child.optional_after().iter().map(|id| &**id).collect();
+                let later = self.by_optional_after.entry(list_first(&earlier, MAX_NAMED)).or_default();
+                later.push(child.id.to_string());
+            }
 
             let is_small = sizes[at] <= outline::SMALL_GROUP;
             let group = if is_small { Group::Small(effect_of(at)) } else { Group::Large { has_temporary } };
@@ -280,6 +289,15 @@ impl PlanFormatter<'_> {
                 "not counted while a dependency is down: exits of {}",
                 list_first(&self.dependents, MAX_NAMED)
             );
+            self.text += &wrap_indented(&text, 2);
+        }
+    }
+
+    /// Names the children that start after a sibling without needing it.
+    fn write_optional_order(&mut self) {
+        for (earlier, later) in std::mem::take(&mut self.by_optional_after) {
+            let text =
+                format!("ordered without a dependency: {} after {earlier}", list_first(&later, MAX_NAMED));
             self.text += &wrap_indented(&text, 2);
         }
     }

@@ -54,6 +54,7 @@ supervisor | vars | restart | include = "included.toml" | include = "included.to
 supervisor | restart | now | | restart = "transient"
 supervisor | significant | now | restart = "transient" | restart = "transient"; significant = true
 supervisor | after | now | | after = ["first"]
+supervisor | optional_after | now | | optional_after = ["first"]
 supervisor | restart_with | now | after = ["first"] | after = ["first"]; restart_with = ["first"]
 supervisor | autostart | now | | autostart = false
 supervisor | enabled | children | | enabled = false

@@ -38,6 +38,7 @@ mod missing_programs;
 mod named_files;
 pub mod notify;
 mod operator;
+mod order;
 mod output;
 mod probes;
 pub(crate) mod problems;

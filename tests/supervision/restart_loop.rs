@@ -162,6 +162,7 @@ exit 1"#;
         site("never", &format!("health = {{ exec = {probe}, every = '2s', timeout = '1m' }}"))
     }
 
+    /// A hang in the first minute of the outage would last until its end. Only `optional_after` avoids that.
     fn hang_after_a_minute_and_expect_a_restart(bed: Bed) {
         wait_for_a_minute_of_checks(&bed);
         bed.write("client.hang", "");
@@ -173,14 +174,14 @@ exit 1"#;
     }
 
     #[test]
-    fn a_hung_client_is_restarted_while_an_unused_ioc_is_stopped() {
+    fn a_hung_client_is_restarted_if_it_has_worked_for_a_minute_without_a_stopped_ioc() {
         let bed = checked_site("client.hang");
         bed.client_ok(&["stop", "vacuum"]);
         hang_after_a_minute_and_expect_a_restart(bed);
     }
 
     #[test]
-    fn a_hung_client_is_restarted_while_an_unused_ioc_keeps_coming_up_for_a_moment() {
+    fn a_hung_client_is_restarted_if_it_has_worked_for_a_minute_beside_an_ioc_in_a_crash_loop() {
         let bed = checked_site("client.hang");
         bed.write(
             "tree.toml",

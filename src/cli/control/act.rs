@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use nix::sys::signal::{SigSet, Signal};
 
 use super::selection::{Selection, is_pattern};
+use super::sequence::in_optional_order;
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
 use crate::control::client::{Client, Endpoint, routes};
 use crate::control::message::{Problem, Step, WithCutWork};
@@ -113,7 +114,7 @@ fn locate_here<'c>(
         found.iter().try_for_each(|(endpoint, path)| check_group_stop(client, endpoint, path))?;
     }
 
-    Ok(found)
+    Ok(in_optional_order(client, request.command, found))
 }
 
 fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {

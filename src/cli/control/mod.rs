@@ -8,6 +8,7 @@ pub(super) mod release;
 pub(super) mod reload;
 pub(super) mod restart;
 pub(super) mod selection;
+mod sequence;
 pub(super) mod set;
 pub(super) mod signal;
 pub(super) mod silence;

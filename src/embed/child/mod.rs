@@ -34,6 +34,7 @@ pub struct Child<K> {
     significant: bool,
     shutdown: Shutdown,
     after: Vec<String>,
+    optional_after: Vec<String>,
     backoff: Option<Backoff>,
     retry_after: Option<Duration>,
     kind: K,
@@ -125,6 +126,7 @@ impl<K> Child<K> {
             significant: false,
             shutdown,
             after: Vec::new(),
+            optional_after: Vec::new(),
             backoff: None,
             retry_after: None,
             kind,
@@ -218,6 +220,27 @@ impl<K> Child<K> {
         self
     }
 
+    /// Names the siblings, by ID, that this child starts after and stops before, but does not need. When they start
+    /// together, it waits only for their first attempts. Their failures neither restart it nor delay its restarts.
+    ///
+    /// Like [`Child::after`], this makes the supervisor use dependency order. It has no effect on a child that is
+    /// added to a running supervisor in list order.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Service, Supervisor};
+    ///
+    /// let service = |id| Service::new(id, ["sleep", "1000"]);
+    /// // The archiver also works while the camera is off.
+    /// let site = Supervisor::new("site")
+    ///     .child(service("camera"))
+    ///     .child(service("archiver").optional_after(["camera"]));
+    /// ```
+    pub fn optional_after<I: Into<String>>(mut self, siblings: impl IntoIterator<Item = I>) -> Self {
+        self.optional_after.extend(siblings.into_iter().map(Into::into));
+        self
+    }
+
     /// Sets the delays between restarts. By default, a child is restarted at once, as in OTP.
     ///
     /// # Examples
@@ -254,7 +277,7 @@ impl<K> Child<K> {
     }
 
     fn spec(&self, kind: spec::Kind) -> spec::Child {
-        spec::Child {
+        let mut child = spec::Child {
             id: self.id.as_str().into(),
             restart: self.restart,
             significant: self.significant,
@@ -262,7 +285,9 @@ impl<K> Child<K> {
             after: self.after.iter().map(|id| id.as_str().into()).collect(),
             backoff: self.backoff.clone(),
             kind,
-        }
+        };
+        child.set_optional_after(self.optional_after.iter().map(|id| id.as_str().into()).collect());
+        child
     }
 }
 

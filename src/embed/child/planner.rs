@@ -114,14 +114,20 @@ impl Planner {
         }
 
         let unknown = |id: &&str| !children.iter().any(|child| *child.id == **id);
-        if let Some(id) = children.iter().flat_map(|child| &child.after).map(|id| &**id).find(unknown) {
+        let named = || children.iter().flat_map(|child| child.after.iter().chain(child.optional_after()));
+        if let Some(id) = named().map(|id| &**id).find(unknown) {
             return wrong(format!("a child must start after {id:?}, which does not exist"));
+        }
+        for child in &children {
+            if let Some(id) = child.optional_after().iter().find(|id| child.after.contains(id)) {
+                return wrong(format!("{:?} has {id:?} in both `after` and `optional_after`", child.id));
+            }
         }
         if outline::is_cyclic(&children) {
             return wrong("its children have a dependency cycle".to_owned());
         }
 
-        let ordered = children.iter().any(|child| !child.after.is_empty());
+        let ordered = named().next().is_some();
         let order = if ordered { Order::Dependencies } else { of.kind.flags.order };
         Ok(spec::Supervisor { order, children: spec::Children::List(children), ..flags })
     }

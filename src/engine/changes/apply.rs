@@ -8,7 +8,8 @@
 //! 2. Swap the plans.
 //! 3. Start the new and changed children, in the order of the new plan.
 //!
-//! If the stops take long, the starts that they do not concern [go ahead](super::early_starts).
+//! If the stops take long, the starts that they do not concern [go ahead](super::early_starts). The work of
+//! different supervisors [keeps the order of the tree](super::order).
 //!
 //! | child | result |
 //! |---|---|
@@ -130,6 +131,7 @@ impl Engine {
             self.put_on_trial(place);
             self.unpark(root);
         }
+        self.order_apply(root, &token);
         self.post_apply_part(root, &token);
     }
 
@@ -145,7 +147,9 @@ impl Engine {
     /// Replies to each apply request whose parts have all finished.
     pub(crate) fn reply_to_finished_applies(&mut self) {
         for i in 0..self.trees.len() {
-            if let Some((id, _)) = self.trees[i].applying.take_if(|(_, token)| Arc::strong_count(token) == 1)
+            if !self.is_delayed_by_order(self.trees[i].root)
+                && let Some((id, _)) =
+                    self.trees[i].applying.take_if(|(_, token)| Arc::strong_count(token) == 1)
             {
                 let ends = self.child[self.trees[i].root]
                     .sub
@@ -157,7 +161,7 @@ impl Engine {
 
     /// Sends the supervisor `child_index` its part of the apply. The child record of `child_index` must
     /// already have the new specification.
-    fn post_apply_part(&mut self, child_index: ChildIndex, token: &ApplyToken) {
+    pub(super) fn post_apply_part(&mut self, child_index: ChildIndex, token: &ApplyToken) {
         let (Some(node_index), Some(sup)) =
             (self.child[child_index].sub, self.child[child_index].item.supervisor())
         else {
@@ -209,7 +213,7 @@ impl Engine {
         }
         self.nodes[node_index].roll = None;
 
-        let Difference { removed, mut changed, along } = self.difference(node_index, &part.sup, &part.token);
+        let Difference { removed, mut changed, along } = self.difference_in_round(node_index, &part);
         let rolling = self.children_to_roll(node_index, &part.sup, &changed);
         changed.retain(|child_index| !rolling.contains(child_index));
         if self.nodes[node_index].sup.is_pool() && part.sup.is_pool() && removed.is_empty() {
@@ -252,6 +256,7 @@ impl Engine {
         }
         for &(other, because) in &along {
             self.child[other].desired = DesiredState::Up;
+            self.child[other].incident = self.current_incident;
             if self.child[other].state.is_live() {
                 self.record_sibling_restart(other, because);
             }
@@ -452,6 +457,12 @@ impl Engine {
                 match self.child_by_id(node_index, &item.id) {
                     Some(child_index)
                         if reach == Reach::DownChildren && self.child[child_index].state.is_live() => {}
+                    // It restarts as a whole in the next round.
+                    Some(child_index)
+                        if self.child[child_index].sub.is_some() && self.is_postponed(child_index) =>
+                    {
+                        self.update_spec(child_index, item.clone())
+                    }
                     Some(child_index)
                         if self.child[child_index].state.is_live()
                             && self.child[child_index].is_supervisor() =>
@@ -693,7 +704,7 @@ impl Engine {
 
     /// Gives a child a new specification. Its `key` still identifies what the running generation was started
     /// with.
-    fn update_spec(&mut self, child_index: ChildIndex, item: Arc<ChildSpec>) {
+    pub(super) fn update_spec(&mut self, child_index: ChildIndex, item: Arc<ChildSpec>) {
         let wanted = item.key;
         self.replace_spec(child_index, item);
         self.set_wanted_key(child_index, wanted);

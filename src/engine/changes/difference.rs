@@ -1,6 +1,6 @@
 //! Compares the running tree with a new plan. An apply and its preview use the same comparison.
 
-use super::apply::ApplyToken;
+use super::apply::{ApplyPart, ApplyToken};
 use crate::Engine;
 use crate::interface::effect::ErrorKind;
 use crate::interface::event::{Apply, Gen, Key, PathId};
@@ -61,6 +61,21 @@ impl Engine {
         new: &SupervisorSpec,
         keys: &ApplyToken,
     ) -> Difference {
+        self.compare(node_index, new, keys, &|_| false)
+    }
+
+    /// Like [`Engine::difference`], without the changes that are left to the [next round](super::order).
+    pub(super) fn difference_in_round(&self, node_index: NodeIndex, part: &ApplyPart) -> Difference {
+        self.compare(node_index, &part.sup, &part.token, &|child_index| self.is_postponed(child_index))
+    }
+
+    fn compare(
+        &self,
+        node_index: NodeIndex,
+        new: &SupervisorSpec,
+        keys: &ApplyToken,
+        is_left_out: &dyn Fn(ChildIndex) -> bool,
+    ) -> Difference {
         let old = &self.nodes[node_index].sup;
         let mut difference = Difference::default();
         let alike = |a: &ChildSpec, b: &ChildSpec| a.supervisor().is_some() == b.supervisor().is_some();
@@ -75,6 +90,7 @@ impl Engine {
                 } else if self.wanted_instance_key(child_index, &old.items[0], &new.items[0], keys)
                     != self.child[child_index].key
                     && self.restarts_on_key_change(child_index, new.items[0].restart)
+                    && !is_left_out(child_index)
                 {
                     difference.changed.push(child_index);
                 }
@@ -93,6 +109,7 @@ impl Engine {
                     stay.push((i, child_index));
                     if self.needs_new_start(child_index, planned)
                         && self.restarts_on_key_change(child_index, planned.restart)
+                        && !is_left_out(child_index)
                     {
                         difference.changed.push(child_index);
                     }

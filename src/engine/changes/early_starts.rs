@@ -2,7 +2,8 @@
 //!
 //! Once the removed children are down, the supervisor and its children that are down get the new plan ahead of
 //! the swap. The running children keep their specification until the swap, and so nested supervisors and rolling
-//! restarts leave alone what a stopping child may still be using.
+//! restarts leave alone what a stopping child may still be using. Only if an early start has to
+//! [wait for a group](super::order) do the nested supervisors that are ordered by `after` get their parts too.
 //!
 //! A one-shot waits for the swap, because a migration must not run under the old code. So does every child that
 //! starts after it, or after a child that has yet to stop. If an early start fails, it gets a
@@ -81,6 +82,12 @@ impl Engine {
         let (late, early): (Vec<_>, Vec<_>) = to_start.into_iter().partition(|it| held_back.contains(it));
         early.iter().for_each(|&child_index| self.queue_trial(child_index));
         self.mark_children_dirty(node_index);
+        let may_wait = |&it: &ChildIndex| {
+            self.has_obstacle_in_apply(it) || !self.child[it].item.optional_after().is_empty()
+        };
+        if early.iter().any(may_wait) {
+            self.post_early_parts(node_index, &part, &held_back);
+        }
 
         let node = &mut self.nodes[node_index];
         if let Some(swap) = node.pending_swap_mut() {
@@ -100,6 +107,23 @@ impl Engine {
         true
     }
 
+    /// Sends their parts to the running supervisors that are ordered against a sibling and are not `held_back`.
+    fn post_early_parts(&mut self, node_index: NodeIndex, part: &ApplyPart, held_back: &HashSet<ChildIndex>) {
+        for item in &part.sup.items {
+            let Some(child_index) = self.child_by_id(node_index, &item.id) else { continue };
+            let child = &self.child[child_index];
+            let is_ordered = child.edges.is_some() || item.predecessors().next().is_some();
+            if child.sub.is_some()
+                && is_ordered
+                && !held_back.contains(&child_index)
+                && !self.is_postponed(child_index)
+            {
+                self.update_spec(child_index, item.clone());
+                self.post_apply_part(child_index, &part.token);
+            }
+        }
+    }
+
     /// Returns whether the running children can keep their old specification under the new plan.
     fn can_install_early(
         &self,
@@ -113,8 +137,8 @@ impl Engine {
             let child = &self.child[child_index];
             let Some(new) = planned.get(&*child.item.id) else { return true };
             // Old and new dependencies together could form a cycle.
-            let keeps_order =
-                child.item.after.iter().all(|id| new.after.contains(id) || !planned.contains_key(&**id));
+            let is_kept = |id: &str| new.predecessors().any(|it| it == id) || !planned.contains_key(id);
+            let keeps_order = child.item.predecessors().all(is_kept);
             // Once such a child is dropped, only the old plan shows that it has to run again.
             keeps_order && !(child.is_temporary() && has_new_oneshot(Some(&child.item), new))
         };
@@ -151,7 +175,9 @@ impl Engine {
         let mut found = HashSet::new();
         while let Some(child_index) = open.pop() {
             if found.insert(child_index) {
-                open.extend(self.edges(child_index, |edges| &edges.dependents));
+                let id = &*self.child[child_index].item.id;
+                let later = self.child[child_index].edges.iter().flat_map(|edges| edges.stop_earlier());
+                open.extend(later.filter(|&it| self.child[it].item.predecessors().any(|other| other == id)));
             }
         }
         found
@@ -176,7 +202,7 @@ impl Engine {
         early
     }
 
-    pub(super) fn is_on_its_way_up(&self, child_index: ChildIndex) -> bool {
+    pub(crate) fn is_on_its_way_up(&self, child_index: ChildIndex) -> bool {
         matches!(
             self.child[child_index].state,
             ChildStatus::Waiting | ChildStatus::Starting | ChildStatus::Up { ready: false }

@@ -3,6 +3,7 @@
 pub(super) mod apply;
 pub mod difference;
 mod early_starts;
+pub(super) mod order;
 pub(super) mod rolling_restart;
 pub(super) mod second_tries;
 #[doc(hidden)]

@@ -43,6 +43,14 @@ pub(crate) struct RollingRestart {
     incident: Incident,
 }
 
+impl RollingRestart {
+    /// Returns the children that have to be ready before the next instance restarts, or else that instance.
+    pub fn awaited_or_next(&self) -> Vec<ChildIndex> {
+        let next = self.remaining.front().map(|&(child_index, _)| child_index);
+        if self.awaited.is_empty() { Vec::from_iter(next) } else { self.awaited.clone() }
+    }
+}
+
 /// Returns the ids of the children in `plan` that follow one of `dependencies`, directly or indirectly.
 fn followers_in<'a>(
     plan: &'a SupervisorSpec,
@@ -99,6 +107,7 @@ impl Engine {
         {
             let node_index = self.child[child_index].node;
             self.nodes[node_index].roll = None;
+            self.cancel_next_round(child_index);
             self.wake(node_index);
         }
     }
@@ -139,6 +148,13 @@ impl Engine {
     fn is_new_instance(&self, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         self.paths[child.path].dynamic && child.history.restarts == 0
+    }
+
+    /// Returns whether this child is the instance that a rolling restart is replacing.
+    pub(crate) fn is_rolling(&self, child_index: ChildIndex) -> bool {
+        let roll = self.node_of(child_index).roll.as_ref();
+        roll.is_some_and(|roll| roll.awaited.contains(&child_index))
+            && self.are_in_one_pool(child_index, child_index)
     }
 
     /// Returns whether two siblings do the same work.
@@ -227,7 +243,8 @@ impl Engine {
             .children(node_index)
             .filter(|&child_index| self.is_unfinished(self.child[child_index].path))
             .collect();
-        let awaited = again.iter().chain(&unfinished).copied().filter(comes_first).collect();
+        let awaited = again.iter().chain(&unfinished).copied().filter(comes_first);
+        let awaited = awaited.filter(|&child_index| !self.is_left_to_next_round(child_index)).collect();
 
         let is_replaced = |child_index: &ChildIndex| {
             pools.contains_key(&pool(*child_index))
@@ -326,9 +343,10 @@ impl Engine {
             if !still {
                 continue;
             }
-            if self.roll_guards.contains(&generation) {
+            let is_early = self.await_turn_in_apply(child_index);
+            if is_early || self.roll_guards.contains(&generation) {
                 roll.remaining.push_front((child_index, generation));
-                roll.guarded = Some(generation);
+                roll.guarded = (!is_early).then_some(generation);
                 self.nodes[node_index].roll = Some(roll);
                 return false;
             }

@@ -76,6 +76,13 @@ impl Engine {
         if let Some(at) = self.tree_index(self.child[child_index].node) {
             self.trees[at].second_tries.failed.push((child_index, self.child[child_index].generation));
         }
+        self.note_second_try(child_index);
+    }
+
+    /// Returns whether this child has failed, and gets its second try when the stops have finished.
+    pub(crate) fn awaits_second_try(&self, child_index: ChildIndex) -> bool {
+        let failure = (child_index, self.child[child_index].generation);
+        self.trees.iter().any(|tree| tree.second_tries.failed.contains(&failure))
     }
 
     /// Starts the second tries in the trees whose stops have finished. Returns whether there are any.

@@ -285,6 +285,7 @@ impl Engine {
         self.cancel_timer(child_index);
         self.clear_stop_mark(child_index);
         self.child[child_index].at = self.now;
+        self.child[child_index].extensions().failed_start = Some(self.child[child_index].incident);
         self.record_fact(child_index, What::StartFailed { why });
         if why == FailedStart::Error
             && self.child[child_index].worker().is_some_and(|worker| worker.essential || worker.init)
@@ -488,6 +489,8 @@ impl Engine {
                 {
                     self.fail_start(child_index, FailedStart::TooLate);
                 } else {
+                    self.child[child_index].extensions().failed_start =
+                        Some(self.child[child_index].incident);
                     self.reply_to_waiters(
                         child_index,
                         |of| of == WaitKind::OperatorStart,

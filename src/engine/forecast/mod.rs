@@ -157,7 +157,7 @@ impl Engine {
         forecast
     }
 
-    fn path_and_ancestors(&self, id: PathId) -> impl Iterator<Item = PathId> + '_ {
+    pub(crate) fn path_and_ancestors(&self, id: PathId) -> impl Iterator<Item = PathId> + '_ {
         std::iter::successors(Some(id), |&at| Some(self.paths[at].parent)).take_while(|&at| at != FOREST)
     }
 

@@ -52,6 +52,8 @@ pub struct Supervisor {
     pub stops_in_turn: bool,
     /// *Beyond OTP.* See [`Child::restart_with`].
     pub restart_with: Vec<Box<str>>,
+    /// *Beyond OTP.* See [`Child::optional_after`].
+    pub optional_after: Vec<Box<str>>,
     /// The children, in start order, or the template of `simple_one_for_one`.
     pub children: Children,
 }
@@ -71,6 +73,7 @@ impl Default for Supervisor {
             contains_failures: false,
             stops_in_turn: false,
             restart_with: Vec::new(),
+            optional_after: Vec::new(),
             children: Children::List(Vec::new()),
         }
     }
@@ -106,6 +109,13 @@ impl Supervisor {
 /// Returns, for each child, the indices of the siblings named in its `after`.
 pub fn after(children: &[Child]) -> Vec<Vec<usize>> {
     positions(children, |child| &child.after)
+}
+
+/// Returns, for each child, the indices of the siblings named in its `after` or its `optional_after`.
+#[doc(hidden)]
+pub fn predecessors(children: &[Child]) -> Vec<Vec<usize>> {
+    let optional = positions(children, Child::optional_after);
+    after(children).into_iter().zip(optional).map(|(needed, optional)| [needed, optional].concat()).collect()
 }
 
 pub(crate) fn positions(children: &[Child], ids: impl Fn(&Child) -> &[Box<str>]) -> Vec<Vec<usize>> {
@@ -233,6 +243,23 @@ impl Child {
             Kind::Supervisor(supervisor) => supervisor.restart_with = ids,
         }
     }
+
+    /// *Beyond OTP*, with [`Order::Dependencies`]. Returns the ids of the siblings that the child starts after and
+    /// stops before, when they start or stop together. It does not need them, and waits only for their first attempts.
+    pub fn optional_after(&self) -> &[Box<str>] {
+        match &self.kind {
+            Kind::Worker(worker) => &worker.optional_after,
+            Kind::Supervisor(supervisor) => &supervisor.optional_after,
+        }
+    }
+
+    /// Replaces [`Child::optional_after`].
+    pub fn set_optional_after(&mut self, ids: Vec<Box<str>>) {
+        match &mut self.kind {
+            Kind::Worker(worker) => worker.optional_after = ids,
+            Kind::Supervisor(supervisor) => supervisor.optional_after = ids,
+        }
+    }
 }
 
 /// The kind of a child, with the settings for that kind.
@@ -277,6 +304,8 @@ pub struct Worker {
     pub pool: u32,
     /// See [`Child::restart_with`].
     pub restart_with: Vec<Box<str>>,
+    /// See [`Child::optional_after`].
+    pub optional_after: Vec<Box<str>>,
 }
 
 impl Worker {

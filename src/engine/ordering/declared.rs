@@ -163,7 +163,7 @@ impl Engine {
     }
 
     /// Returns whether a request starts this child itself, as opposed to everything below a supervisor.
-    fn is_started_by_name(&self, child_index: ChildIndex) -> bool {
+    pub(super) fn is_started_by_name(&self, child_index: ChildIndex) -> bool {
         self.node_of(child_index).waiters.iter().any(|waiter| {
             waiter.child == child_index
                 && !matches!(waiter.of, WaitKind::Stopped | WaitKind::JobResult)
@@ -260,13 +260,21 @@ impl Engine {
         }
     }
 
-    /// Holds back a waiting child whose turn has come, if a declared dependency is down. Returns whether it did.
+    /// Holds back a waiting child whose turn has come, if a declared dependency is down or an apply starts it
+    /// later. Returns whether it did.
     pub(crate) fn hold_back(&mut self, child_index: ChildIndex) -> bool {
         // A job that is not asked to run only becomes idle. Its dependencies are checked when a run is due.
         if self.child[child_index].summary.job && !self.has_start_request(child_index) {
             return false;
         }
-        let Some(wait) = self.wait_of(child_index) else { return false };
+        let Some(wait) = self.wait_of(child_index) else {
+            let is_early = self.await_turn_in_apply(child_index);
+            if is_early {
+                self.child[child_index].extensions().is_held_back = true;
+                self.mark_dirty(child_index);
+            }
+            return is_early;
+        };
 
         // A supervisor notices by itself when the state of one of its children changes.
         if self.is_inherited(child_index, wait) || self.is_available(wait.dependency) {
@@ -287,16 +295,21 @@ impl Engine {
 
         for wait in changed {
             for child_index in self.suspicions.held_back.remove(&wait).unwrap_or_default() {
-                let node_index = self.child[child_index].node;
-                if !self.is_child_of(child_index, node_index) || !self.child[child_index].is_held_back() {
-                    continue;
-                }
-
-                self.mark_dirty(child_index);
-                if !matches!(self.nodes[node_index].mail.back(), Some(Msg::DependencyChanged)) {
-                    self.post(node_index, Msg::DependencyChanged);
-                }
+                self.review_start(child_index);
             }
+        }
+    }
+
+    /// Has the supervisor examine the start of a child again, if it is held back.
+    pub(crate) fn review_start(&mut self, child_index: ChildIndex) {
+        let node_index = self.child[child_index].node;
+        if !self.is_child_of(child_index, node_index) || !self.child[child_index].is_held_back() {
+            return;
+        }
+
+        self.mark_dirty(child_index);
+        if !matches!(self.nodes[node_index].mail.back(), Some(Msg::DependencyChanged)) {
+            self.post(node_index, Msg::DependencyChanged);
         }
     }
 

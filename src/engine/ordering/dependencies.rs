@@ -85,7 +85,7 @@ impl Engine {
                     self.note_returning(child_index);
                 } else if self.is_blocked_by_sibling(node_index, child_index) {
                     self.nodes[node_index].barred.push(child_index);
-                } else {
+                } else if !self.await_first_attempts(child_index) {
                     self.current_incident = self.child[child_index].incident;
                     self.begin_start(child_index);
                 }
@@ -346,6 +346,9 @@ impl Engine {
             if self.child[dependent].item.after.iter().any(|after| **after == *id) {
                 self.link(dependent, child_index);
             }
+            if self.child[dependent].item.optional_after().iter().any(|after| **after == *id) {
+                self.link_indirectly(dependent, child_index);
+            }
         }
         if self.nodes[node_index].sup.items.iter().any(|item| item.id == id) {
             self.link_through_removed(node_index);
@@ -432,6 +435,11 @@ impl Engine {
         for id in &item.after {
             if let Some(dependency) = self.child_by_id(node_index, id) {
                 self.link(child_index, dependency);
+            }
+        }
+        for id in item.optional_after() {
+            if let Some(earlier) = self.child_by_id(node_index, id) {
+                self.link_indirectly(child_index, earlier);
             }
         }
     }

@@ -250,7 +250,7 @@ impl Engine {
             if !self.stops_jointly(child_index) || needed.contains(&*child.item.id) {
                 break;
             }
-            needed.extend(child.item.after.iter().map(|id| &**id));
+            needed.extend(child.item.predecessors());
             if matches!(child.state, ChildStatus::Up { .. } | ChildStatus::Starting) {
                 together.push(child_index);
             }
@@ -273,7 +273,10 @@ impl Engine {
         match self.child[child_index].state {
             ChildStatus::Starting | ChildStatus::Stopping { .. } => return false,
             ChildStatus::Waiting if self.may_start(child_index) => {
-                if self.hold_back(child_index) || self.step_before(child_index).is_some() {
+                if self.hold_back(child_index)
+                    || self.step_before(child_index).is_some()
+                    || self.await_first_attempts(child_index)
+                {
                     self.pop_start(node_index, at);
                 } else {
                     self.begin_start(child_index);

@@ -171,9 +171,13 @@ impl Engine {
 
     /// Takes the first message that all unfinished operations admit.
     pub(crate) fn take_admitted_message(&mut self, node_index: NodeIndex, progress: Progress) -> Option<Msg> {
+        let holds_part = self.hold_part(node_index);
+        let is_due = |msg: &Msg| !(holds_part && matches!(msg, Msg::Apply(_)));
+
         let node = &self.nodes[node_index];
         if progress == Progress::Idle {
-            return self.nodes[node_index].mail.pop_front();
+            let at = node.mail.iter().position(is_due)?;
+            return self.nodes[node_index].mail.remove(at);
         }
         if node.mail.is_empty() && node.roll.is_none() {
             return None;
@@ -188,8 +192,8 @@ impl Engine {
             return None;
         }
 
-        let at =
-            node.mail.iter().position(|msg| node.ops.iter().all(|op| self.admits(node_index, op, msg)))?;
+        let is_admitted = |msg: &Msg| node.ops.iter().all(|op| self.admits(node_index, op, msg));
+        let at = node.mail.iter().position(|msg| is_due(msg) && is_admitted(msg))?;
         self.nodes[node_index].mail.remove(at)
     }
 }

@@ -32,6 +32,7 @@ use crate::interface::event::{Exit, Gen, Key, PathId};
 use crate::interface::fact::{Fact, Incident, What};
 use crate::interface::spec::{Ends, Restart, Shutdown, Worker};
 use crate::interface::time::Time;
+use crate::ordering::optional::Turn;
 use crate::{Effect, Engine, Reason, Reply};
 use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
@@ -134,7 +135,8 @@ pub(crate) struct Edges {
     pub followed: Vec<ChildIndex>,
     /// The part of `dependents` that names the child in `restart_with`.
     pub followers: Vec<ChildIndex>,
-    /// The children that only stop after this child, such as its dependencies through a removed sibling.
+    /// The children that only stop after this child, such as those in its `optional_after` and its dependencies
+    /// through a removed sibling.
     pub indirect_after: BTreeSet<ChildIndex>,
     /// The reverse of `indirect_after`.
     pub indirect_dependents: BTreeSet<ChildIndex>,
@@ -203,8 +205,12 @@ pub(crate) struct Extensions {
     pub charges: Vec<Time>,
     /// The indirect or unhealthy dependency that has caused the child's failure, and that its retry waits for.
     pub awaited_dependency: Option<PathId>,
-    /// The child waits for a declared dependency whose return its supervisor would not notice.
+    /// The child waits for something whose change its supervisor would not notice.
     pub is_held_back: bool,
+    /// `Some` if `optional_after` has held back the start that the child waits for.
+    pub turn: Option<Turn>,
+    /// The latest incident in which a start of the child has failed.
+    pub failed_start: Option<Incident>,
     /// The dependencies that the next start does not wait for, each with the time at which its outage began.
     pub tolerated: Vec<(PathId, Time)>,
     /// The outages that the latest start has tolerated.
@@ -429,7 +435,7 @@ impl Engine {
             extensions.awaited_dependency = None;
         }
         if let Some(extensions) = &mut child.extensions {
-            extensions.is_held_back = false;
+            (extensions.is_held_back, extensions.turn) = (false, None);
             if matches!(state, ChildStatus::Down | ChildStatus::Parked) {
                 extensions.tolerated.clear();
             }
@@ -455,6 +461,7 @@ impl Engine {
         if is_lost {
             self.note_lost_dependency(child_index);
         }
+        self.note_state_for_apply(child_index);
     }
 
     /// Puts a new child at the end of the start order.

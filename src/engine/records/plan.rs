@@ -59,10 +59,11 @@ pub(crate) struct SupervisorSpec {
     pub contains_failures: bool,
     pub stops_in_turn: bool,
     pub restart_with: Vec<Box<str>>,
+    pub optional_after: Vec<Box<str>>,
     /// The children in start order. Under `simple_one_for_one`, this is the single template.
     pub items: Vec<Arc<ChildSpec>>,
-    /// The ids are unique, OTP accepts all combinations of settings, and `after` names only siblings and has
-    /// no cycle.
+    /// The ids are unique, OTP accepts all combinations of settings, and `after` and `optional_after` name
+    /// only siblings and have no cycle.
     pub valid: bool,
 }
 
@@ -143,6 +144,19 @@ impl ChildSpec {
         }
     }
 
+    /// See [`spec::Child::optional_after`].
+    pub fn optional_after(&self) -> &[Box<str>] {
+        match &self.kind {
+            ChildKind::Worker(worker) => &worker.optional_after,
+            ChildKind::Supervisor(sup) => &sup.optional_after,
+        }
+    }
+
+    /// Returns the ids in `after` and in `optional_after`.
+    pub fn predecessors(&self) -> impl Iterator<Item = &str> {
+        self.after.iter().chain(self.optional_after()).map(|id| &**id)
+    }
+
     /// Returns whether the child is started only by an operator.
     pub fn is_manual(&self) -> bool {
         match &self.kind {
@@ -187,6 +201,7 @@ impl SupervisorSpec {
             contains_failures: supervisor.contains_failures,
             stops_in_turn: supervisor.stops_in_turn,
             restart_with: supervisor.restart_with,
+            optional_after: supervisor.optional_after,
             items,
             valid,
         }
@@ -219,28 +234,27 @@ fn ids_are_unique(items: &[Arc<ChildSpec>]) -> bool {
     items.iter().all(|item| seen.insert(&item.id))
 }
 
-/// Returns whether every `after` names a sibling and the dependencies have no cycle.
+/// Returns whether all predecessors are siblings and have no cycle.
 fn dependencies_are_valid(items: &[Arc<ChildSpec>]) -> bool {
-    if items.iter().all(|item| item.after.is_empty()) {
-        return true;
-    }
+    items.iter().all(|item| item.predecessors().next().is_none()) || start_order(items).len() == items.len()
+}
 
+/// Returns the indices of the children, each after its predecessors. Leaves out those that wait for an unknown
+/// sibling or for a cycle.
+pub(crate) fn start_order(items: &[Arc<ChildSpec>]) -> Vec<usize> {
     let index: HashMap<&str, usize> = items.iter().enumerate().map(|(i, item)| (&*item.id, i)).collect();
-    let mut missing: Vec<usize> = items.iter().map(|item| item.after.len()).collect();
+    let mut missing: Vec<usize> = items.iter().map(|item| item.predecessors().count()).collect();
     let mut dependents = vec![Vec::new(); items.len()];
     for (i, item) in items.iter().enumerate() {
-        for id in &item.after {
-            match index.get(&**id) {
-                Some(&target) => dependents[target].push(i),
-                None => return false,
-            }
+        for &target in item.predecessors().filter_map(|id| index.get(id)) {
+            dependents[target].push(i);
         }
     }
 
     let mut free: Vec<usize> = (0..items.len()).filter(|&i| missing[i] == 0).collect();
-    let mut reached = 0;
+    let mut reached = Vec::new();
     while let Some(i) = free.pop() {
-        reached += 1;
+        reached.push(i);
         for &d in &dependents[i] {
             missing[d] -= 1;
             if missing[d] == 0 {
@@ -248,5 +262,5 @@ fn dependencies_are_valid(items: &[Arc<ChildSpec>]) -> bool {
             }
         }
     }
-    reached == items.len()
+    reached
 }

@@ -17,6 +17,7 @@
 //! | not in the plan, or meant to be down | returned to the embedder, which kills it | forgotten |
 
 use super::restore::RestoreInput;
+use crate::changes::apply::ApplyToken;
 use crate::interface::effect::TreeEnd;
 use crate::interface::event::{Exit, Gen, Key, PathId, Reason};
 use crate::interface::fact::Incident;
@@ -323,6 +324,7 @@ impl Engine {
                 found.into_iter().filter_map(|found| self.assign_found(&name, found, &mut memory)).collect();
             self.set_expected_trials();
             self.restore_tree(root, &mut memory);
+            self.order_apply(root, &ApplyToken::default());
             left.extend(memory.left().filter(|found| !matches!(found.fate, Fate::Ended(_))));
             left
         })

@@ -156,7 +156,7 @@ impl Engine {
             None => {}
         }
         if node.by_dependencies()
-            && item.after.iter().any(|after| self.child_by_id(node_index, after).is_none())
+            && item.predecessors().any(|after| self.child_by_id(node_index, after).is_none())
         {
             return error(ErrorKind::BadSpec);
         }

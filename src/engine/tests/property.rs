@@ -13,6 +13,8 @@
 //! * Once the processes behave, every apply, stop and restart finishes.
 //! * The trace of all inputs reproduces the engine's state.
 //! * Every stop finishes and leaves nothing running.
+//! * An apply keeps the order of the tree across groups, and restarts only what it has announced.
+//! * `optional_after` orders starts and stops, and changes no restart group, count or excuse.
 //!
 //! A failure prints its seed and the path of a file for `woodward replay`. `WOODWARD_WORLDS` sets the number
 //! of worlds, and `WOODWARD_SEED` the first seed.
@@ -29,14 +31,23 @@ mod mutate;
 #[path = "common/world.rs"]
 mod world;
 
+#[path = "common/calm_world.rs"]
+mod calm_world;
+
+#[path = "property/order.rs"]
+mod order;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::{World, WorldOptions};
 
-fn check(name: &str, mix: WorldOptions) {
+fn seeds() -> std::ops::Range<u64> {
     let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
     let first = number("WOODWARD_SEED").unwrap_or(1);
-    let worlds = number("WOODWARD_WORLDS").unwrap_or(2000);
-    for seed in first..first + worlds {
+    first..first + number("WOODWARD_WORLDS").unwrap_or(2000)
+}
+
+fn check(name: &str, mix: WorldOptions) {
+    for seed in seeds() {
         let mut world = World::new(seed, mix);
         let steps = 10 + world.random.below(150);
         let lived = catch_unwind(AssertUnwindSafe(|| world.run(steps)));
@@ -56,6 +67,7 @@ const OTP_ONLY: WorldOptions = WorldOptions {
     daemon_crashes: 0,
     applies: 0,
     followed: 0,
+    optional: 0,
 };
 
 #[test]
@@ -111,4 +123,17 @@ fn invariants_hold_with_restart_with_when_the_daemon_dies() {
 #[test]
 fn invariants_hold_with_restart_with_when_new_plans_are_applied() {
     check("followers_and_apply", WorldOptions { applies: 5, daemon_crashes: 1, ..FOLLOWERS });
+}
+
+#[test]
+fn invariants_hold_with_optional_after() {
+    let mix = WorldOptions {
+        dependencies: 70,
+        followed: 20,
+        optional: 60,
+        applies: 4,
+        daemon_crashes: 1,
+        ..FOLLOWERS
+    };
+    check("optional", mix);
 }

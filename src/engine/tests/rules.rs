@@ -2,6 +2,8 @@
 
 #[path = "rules/added.rs"]
 mod added;
+#[path = "rules/apply_order.rs"]
+mod apply_order;
 #[path = "rules/chain.rs"]
 mod chain;
 #[path = "rules/contain.rs"]
@@ -22,6 +24,8 @@ mod followers;
 mod manual;
 #[path = "rules/operator.rs"]
 mod operator;
+#[path = "rules/optional.rs"]
+mod optional;
 #[path = "common/play.rs"]
 mod play;
 #[path = "rules/queued.rs"]

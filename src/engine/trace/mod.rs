@@ -258,6 +258,9 @@ fn write_child(f: &mut fmt::Formatter<'_>, above: &str, child: &Child) -> fmt::R
     if !child.restart_with().is_empty() {
         let _ = write!(keys, " restart_with={}", child.restart_with().join(","));
     }
+    if !child.optional_after().is_empty() {
+        let _ = write!(keys, " optional_after={}", child.optional_after().join(","));
+    }
     if let Some(b) = &child.backoff {
         let first = b.first.as_millis();
         let max = b.max.as_millis();

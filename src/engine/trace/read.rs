@@ -266,6 +266,7 @@ fn read_supervisor(
         contains_failures: keys.flag("contains_failures"),
         stops_in_turn: keys.flag("stops_in_turn"),
         restart_with: keys.list("restart_with").into_iter().map(Into::into).collect(),
+        optional_after: keys.list("optional_after").into_iter().map(Into::into).collect(),
         children: match strategy {
             Strategy::SimpleOneForOne if children.len() == 1 => {
                 Children::Template(Box::new(children.remove(0)))
@@ -360,6 +361,7 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
         manual: keys.flag("manual"),
         pool: keys.parsed("pool")?.unwrap_or(0),
         restart_with: keys.list("restart_with").into_iter().map(Into::into).collect(),
+        optional_after: keys.list("optional_after").into_iter().map(Into::into).collect(),
     })
 }
 

@@ -104,7 +104,7 @@ const KEY_ALIASES: &[(&str, &str)] = &[
     ("type", "kind"),
     ("bindsto", "restart_with"),
     ("partof", "restart_with"),
-    ("wants", "after"),
+    ("wants", "optional_after"),
     ("statedirectory", "directories"),
     ("runtimedirectory", "directories"),
     ("readwritepaths", "directories"),

@@ -4,6 +4,7 @@ pub(super) mod access;
 pub(super) mod advice;
 pub(super) mod hints;
 pub(super) mod mounts;
+mod optional_after;
 pub(super) mod paths;
 mod restart_with;
 pub(super) mod rules;

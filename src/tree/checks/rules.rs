@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use woodward_engine::spec::{self, AutoShutdown, Kind, Order};
 
-use super::{hints, restart_with};
+use super::{hints, optional_after, restart_with};
 use crate::tree::expansion::expand::{PlannedChild, Reader};
 use crate::tree::expansion::variables::{Context, Mode, Variables};
 use crate::tree::keys::{self, Keys};
@@ -20,8 +20,9 @@ use crate::util::diagnostic::source::Span;
 
 /// A name in `after` that is not a sibling.
 pub struct UnknownSibling {
-    /// The path of the child whose `after` has the name.
+    /// The path of the child that has the name in `key`.
     pub path: String,
+    pub key: &'static str,
     /// The unknown name.
     pub name: String,
     /// The position of the name.
@@ -221,6 +222,7 @@ const TASK_KEYS: &[&str] = &[
     "restart",
     "significant",
     "after",
+    "optional_after",
     "restart_with",
     "each",
     "only",
@@ -266,8 +268,8 @@ pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t 
     all
 }
 
-/// Checks the rules between siblings (`significant`, `after`, `restart_with` and cycles), and fills in the
-/// dependencies of each child. The first `before` entries of `reader.left_out` belong to other supervisors.
+/// Checks the rules between siblings (`significant`, `after`, `optional_after`, `restart_with` and cycles), and
+/// fills in the dependencies of each child. The first `before` entries of `reader.left_out` belong to other supervisors.
 pub fn check_siblings(
     reader: &mut Reader,
     spec: &spec::Supervisor,
@@ -330,6 +332,7 @@ pub fn check_siblings(
             } else if !left_out.contains(&name) {
                 reader.unknown_siblings.push(UnknownSibling {
                     path: made.path.clone(),
+                    key: "after",
                     name,
                     span,
                     siblings: Rc::clone(&ids),
@@ -337,6 +340,10 @@ pub fn check_siblings(
             }
         }
     }
+
+    let siblings =
+        optional_after::Siblings { parent, order: spec.order, ids: &ids, left_out: &left_out, jobs: &jobs };
+    made.iter_mut().for_each(|made| optional_after::check(reader, made, &siblings));
 
     report_cycles(reader, made);
     restart_with::check(reader, made, &left_out);
@@ -357,12 +364,13 @@ fn wait_for_init_steps(made: &mut [PlannedChild]) {
 /// The maximum number of children that the error about a cycle names.
 const MAX_CYCLE_SHOWN: usize = 20;
 
-/// Reports each cycle of `after` among siblings, and removes one edge to break it.
+/// Reports each cycle of `after` and `optional_after` among siblings, and removes one edge to break it.
 fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
     let place: HashMap<&str, usize> =
         made.iter().enumerate().map(|(at, made)| (&*made.child.id, at)).collect();
     let next = |at: usize| {
-        made[at].child.after.iter().filter_map(|id| place.get(&**id).copied()).collect::<Vec<usize>>()
+        let ids = made[at].child.after.iter().chain(made[at].child.optional_after());
+        ids.filter_map(|id| place.get(&**id).copied()).collect::<Vec<usize>>()
     };
 
     let mut done = vec![false; made.len()];
@@ -411,14 +419,17 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
             .named
             .after
             .iter()
+            .chain(&made[at].named.optional_after)
             .find(|(name, _)| **name == *to)
             .map_or(made[at].span, |(_, span)| *span);
         reader.report().error(span, format!("dependency cycle: {chain} is after {to}"));
         made[at].child.after.retain(|id| *id != to);
+        let optional = made[at].child.optional_after().iter().filter(|id| **id != to).cloned().collect();
+        made[at].child.set_optional_after(optional);
     }
 }
 
-/// Reports each name in `after` that is not a sibling. The hint gives its real path or a similar sibling.
+/// Reports each name in `after` or `optional_after` that is not a sibling. The hint gives its real path or a similar sibling.
 pub fn report_unknown_siblings(reader: &mut Reader) {
     let unknown = std::mem::take(&mut reader.unknown_siblings);
     if unknown.is_empty() {
@@ -432,7 +443,7 @@ pub fn report_unknown_siblings(reader: &mut Reader) {
         paths.entry(leaf(path)).or_default().push(path.clone());
     }
 
-    for UnknownSibling { path, name, span, siblings } in unknown {
+    for UnknownSibling { path, key, name, span, siblings } in unknown {
         let parent = ChildPath::new(&path).parent().unwrap_or_default();
         let message = format!("\"{name}\" is not a child of {parent}");
         if !reader.report().would_keep(span, &message) {
@@ -442,7 +453,7 @@ pub fn report_unknown_siblings(reader: &mut Reader) {
         let below = format!("/{name}");
         let mut others = paths.get(&leaf(&name)).into_iter().flatten();
         let hint = match others.find(|other| **other == name || other.ends_with(&below)) {
-            Some(other) => other_branch_hint(&path, other),
+            Some(other) => other_branch_hint(key, &path, other),
             None => {
                 let near = reader.report().suggest(&name, siblings.iter().map(String::as_str));
                 near.map(|name| format!("did you mean \"{name}\"?"))
@@ -454,18 +465,18 @@ pub fn report_unknown_siblings(reader: &mut Reader) {
 
 /// Returns a hint for a dependency on `other` in another branch. It names the two ancestors that are
 /// siblings, if there are any.
-fn other_branch_hint(path: &str, other: &str) -> Option<String> {
+fn other_branch_hint(key: &str, path: &str, other: &str) -> Option<String> {
     let mine: Vec<&str> = path.split('/').collect();
     let theirs: Vec<&str> = other.split('/').collect();
     let same = mine.iter().zip(&theirs).take_while(|(a, b)| a == b).count();
     let (a, b) = (mine.get(same), theirs.get(same));
     match (a, b) {
         (Some(_), Some(b)) => Some(format!(
-            "`after` can only name siblings; to wait for {other}, set after = [\"{b}\"] on {}",
+            "`{key}` can only name siblings; to wait for {other}, set {key} = [\"{b}\"] on {}",
             mine[..=same].join("/")
         )),
         _ => Some(format!(
-            "`after` can only name siblings, and {other} is an ancestor or descendant of {path}"
+            "`{key}` can only name siblings, and {other} is an ancestor or descendant of {path}"
         )),
     }
 }

@@ -93,12 +93,13 @@ pub struct PlannedChild {
 /// The siblings that a child names, with their positions.
 pub struct NamedSiblings {
     pub after: Vec<(String, Span)>,
+    pub optional_after: Vec<(String, Span)>,
     pub restart_with: Vec<(String, Span)>,
 }
 
 impl NamedSiblings {
     pub fn is_empty(&self) -> bool {
-        self.after.is_empty() && self.restart_with.is_empty()
+        self.after.is_empty() && self.optional_after.is_empty() && self.restart_with.is_empty()
     }
 }
 

@@ -98,7 +98,8 @@ pub fn service(lines: &str) -> String {
 /// Returns a tree whose second child has these lines. It reads a file `env` next to it for
 /// `environment_file`.
 pub fn tree(lines: &str) -> String {
-    let order = if lines.starts_with("after =") { "dependencies" } else { "listed" };
+    let names_sibling = lines.starts_with("after =") || lines.starts_with("optional_after =");
+    let order = if names_sibling { "dependencies" } else { "listed" };
     format!(
         "id = 't'\norder = '{order}'\nauto_shutdown = 'any_significant'\n\
          [[child]]\nid = 'first'\ncommand = 'sleep 1000'\n[[child]]\n{}",

@@ -46,6 +46,18 @@ pub const CHILD: &[Key] = &[
     .sample("['first']")
     .was("[]"),
     key(
+        "optional_after",
+        Kind::Strings,
+        "",
+        "Siblings that this child starts after and stops before, but does not need. It waits only for their first \
+         attempts. Applies when the supervisor has order = \"dependencies\".",
+    )
+    .exported()
+    .directive()
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("['first']")
+    .was("[]"),
+    key(
         "restart_with",
         Kind::Strings,
         "",

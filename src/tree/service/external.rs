@@ -19,6 +19,7 @@ const KEYS: &[&str] = &[
     "runbook",
     "kind",
     "after",
+    "optional_after",
     "each",
     "only",
     "enabled",

@@ -25,6 +25,7 @@ const OWN_KEYS: &[&str] = &[
     "mount",
     "description",
     "after",
+    "optional_after",
     "restart_with",
     "each",
     "only",

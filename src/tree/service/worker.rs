@@ -206,6 +206,7 @@ fn specification(
         },
         kind: spec::Kind::Worker(spec::Worker {
             restart_with: Vec::new(),
+            optional_after: Vec::new(),
             key,
             oneshot,
             job,
@@ -243,10 +244,11 @@ fn read_runbook(vars: &mut Variables, own: &Table, settings: &DecodedTable, path
     Some(link)
 }
 
-/// Returns the names in a child's `after` and `restart_with`.
+/// Returns the names in a child's `after`, `optional_after` and `restart_with`.
 pub fn read_siblings(vars: &mut Variables, table: &Table, context: &Context<'_>) -> NamedSiblings {
     NamedSiblings {
         after: read_names(vars, table, "after", context),
+        optional_after: read_names(vars, table, "optional_after", context),
         restart_with: read_names(vars, table, "restart_with", context),
     }
 }

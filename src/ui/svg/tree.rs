@@ -2,10 +2,11 @@
 //!
 //! Each depth has a column, and each service has a row. The children of a supervisor are in start order. To
 //! the right of a column are the lanes in which arrows lead from a child to the siblings in its `after` key.
+//! Those of `optional_after` are dashed.
 
 use std::time::Duration;
 
-use woodward_engine::spec::{Child, Exhausted, Kind, Order, Restart, Strategy, Supervisor, after};
+use woodward_engine::spec::{Child, Exhausted, Kind, Order, Restart, Strategy, Supervisor, predecessors};
 
 use super::{MARGIN, Picture, small_width, text_width};
 use crate::plan::{Plan, outline};
@@ -42,6 +43,8 @@ struct Node {
     children: Vec<usize>,
     /// The nodes that start after this one, and the lane of their arrows.
     dependents: Vec<usize>,
+    /// The part of `dependents` that does not need this one.
+    optional: Vec<usize>,
     lane: usize,
 }
 
@@ -87,9 +90,12 @@ pub fn plan(plan: &Plan) -> String {
             picture.path("line dim", &format!("M{right} {y}H{trunk}M{trunk} {top}V{bottom}{branches}"));
         }
 
-        let sources: Vec<usize> =
-            node.dependents.iter().map(|&other| layout.nodes[other].y - ARROW_OFFSET).collect();
-        draw_arrow(&mut picture, right, node.lane, y + ARROW_OFFSET, &sources);
+        let needing = node.dependents.iter().copied().filter(|other| !node.optional.contains(other));
+        for (class, others) in [("line", needing.collect()), ("line dashed", node.optional.clone())] {
+            let sources: Vec<usize> =
+                others.iter().map(|&other| layout.nodes[other].y - ARROW_OFFSET).collect();
+            draw_arrow(&mut picture, class, right, node.lane, y + ARROW_OFFSET, &sources);
+        }
         draw_box(&mut picture, node, left, width);
     }
 
@@ -131,6 +137,7 @@ impl Layout {
             y,
             children,
             dependents: Vec::new(),
+            optional: Vec::new(),
             lane: 0,
         });
         self.nodes.len() - 1
@@ -159,8 +166,14 @@ impl Layout {
                 is_template || matches!(&child.kind, Kind::Worker(worker) if worker.is_external());
         }
 
-        for (at, needed) in after(children).iter().enumerate() {
-            needed.iter().for_each(|&other| self.nodes[indexes[other]].dependents.push(indexes[at]));
+        for (at, earlier) in predecessors(children).into_iter().enumerate() {
+            for other in earlier {
+                let node = &mut self.nodes[indexes[other]];
+                node.dependents.push(indexes[at]);
+                if children[at].optional_after().contains(&children[other].id) {
+                    node.optional.push(indexes[at]);
+                }
+            }
         }
         let in_order: Vec<usize> = order.iter().map(|&at| indexes[at]).collect();
 
@@ -247,7 +260,14 @@ fn draw_box(picture: &mut Picture, node: &Node, left: usize, width: usize) {
 }
 
 /// Draws arrows from the heights in `sources` to the height `target`, at the right `edge` of a column.
-fn draw_arrow(picture: &mut Picture, edge: usize, lane: usize, target: usize, sources: &[usize]) {
+fn draw_arrow(
+    picture: &mut Picture,
+    class: &str,
+    edge: usize,
+    lane: usize,
+    target: usize,
+    sources: &[usize],
+) {
     if sources.is_empty() {
         return;
     }
@@ -261,7 +281,7 @@ fn draw_arrow(picture: &mut Picture, edge: usize, lane: usize, target: usize, so
             format!("M{edge} {y}H{x}V{target}H{}", edge + 6)
         }
     };
-    picture.path(&format!("line {color}"), &sources.iter().map(bend).collect::<String>());
+    picture.path(&format!("{class} {color}"), &sources.iter().map(bend).collect::<String>());
     picture.path(color, &format!("M{} {target}l8 -4v8z", edge + 1));
 }
 
@@ -280,7 +300,14 @@ fn draw_legend(picture: &mut Picture, y: usize, layout: &Layout) -> usize {
     if layout.nodes.iter().all(|node| node.dependents.is_empty()) {
         return x;
     }
-    picture.path("line purple", &format!("M{} {}h12", x + 20, y - 4));
-    picture.path("purple", &format!("M{} {}l-8 -4v8z", x + 38, y - 4));
-    label(picture, x + 20, "starts after")
+    let arrow = |picture: &mut Picture, x: usize, class: &str, text: &str| {
+        picture.path(class, &format!("M{} {}h12", x + 20, y - 4));
+        picture.path("purple", &format!("M{} {}l-8 -4v8z", x + 38, y - 4));
+        label(picture, x + 20, text)
+    };
+    let x = arrow(picture, x, "line purple", "starts after");
+    if layout.nodes.iter().all(|node| node.optional.is_empty()) {
+        return x;
+    }
+    arrow(picture, x, "line dashed purple", "without needing it")
 }

@@ -192,6 +192,14 @@ impl<'p> Layout<'p> {
         }
     }
 
+    /// Returns the siblings in the `optional_after` of a node.
+    pub fn optional_predecessors(&self, at: NodeIndex) -> Vec<NodeIndex> {
+        let named = self.nodes[at].child.map_or(&[][..], |child| child.optional_after());
+        let Some(parent) = self.nodes[at].parent.filter(|_| !named.is_empty()) else { return Vec::new() };
+        let is_named = |other: &NodeIndex| self.nodes[*other].child.is_some_and(|it| named.contains(&it.id));
+        self.nodes[parent].children.iter().copied().filter(is_named).collect()
+    }
+
     /// Computes the direct and indirect dependencies of each of a supervisor's children.
     fn resolve_dependencies(&mut self, supervisor: NodeIndex) {
         let siblings = self.nodes[supervisor].children.clone();

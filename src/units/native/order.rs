@@ -46,6 +46,12 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
         };
         unit.set(Section::Unit, "After", before.join(" "), key, rule);
     }
+    let optional = place.ancestors.iter().chain([&at]).flat_map(|&step| layout.optional_predecessors(step));
+    let optional: Vec<String> = optional.flat_map(|elder| subtree_units(layout, elder)).collect();
+    if !optional.is_empty() {
+        let rule = "starts after these units, but does not need them";
+        unit.set(Section::Unit, "After", optional.join(" "), "optional_after", rule);
+    }
     if layout.is_template(at) {
         let later = successors(layout, at);
         if !later.is_empty() {
@@ -212,7 +218,9 @@ fn successors(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
     for &step in &layout.nodes[at].ancestors {
         let Some((parent, _)) = layout.supervisor_of(step) else { continue };
         for &sibling in &layout.nodes[parent].children {
-            if layout.predecessors(sibling).contains(&step) {
+            if layout.predecessors(sibling).contains(&step)
+                || layout.optional_predecessors(sibling).contains(&step)
+            {
                 found.extend(layout.nodes[sibling].subtree.clone());
             }
         }

@@ -45,6 +45,7 @@ const DIRECTIVES: &[(&str, &str)] = &[
         "[[child]]\nid = 'b'\ncommand = 'true'\nautostart = false\ncpu_scheduling_policy = 'rr'\ncpu_scheduling_priority = 7",
         "CPUSchedulingPriority=7",
     ),
+    ("optional_after = ['a']", ""),
 ];
 
 /// Returns the texts of the first trees of each generator.
@@ -214,7 +215,7 @@ fn a_key_that_becomes_one_directive_works_in_native_units() {
     let script =
         "cmp $CREDENTIALS_DIRECTORY/key /etc/passwd && ! touch /srv/a && echo ready; exec sleep infinity";
     let tree = format!(
-        "[[child]]\nid = 'a'\ncommand = ['sh', '-c', '{script}']\nready.log = 'ready'\n{}",
+        "order = 'dependencies'\n[[child]]\nid = 'a'\ncommand = ['sh', '-c', '{script}']\nready.log = 'ready'\n{}",
         keys.join("\n")
     );
     // systemd mounts the credentials from another mount namespace, which relies on shared propagation.
@@ -224,6 +225,8 @@ fn a_key_that_becomes_one_directive_works_in_native_units() {
     for (keys, property) in DIRECTIVES {
         assert!(shown.lines().any(|line| line == *property), "{keys}: {shown}");
     }
+    let relations = bed.sh("systemctl show -p After,Wants,Requires,BindsTo,PartOf t-b | grep t-a.service");
+    assert!(relations.starts_with("After=") && relations.lines().count() == 1, "{relations}");
 
     let kernel =
         bed.sh("pid=$(systemctl show -P MainPID t-a); cat /proc/$pid/limits; chrt -p $pid; ionice -p $pid");

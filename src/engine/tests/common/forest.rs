@@ -69,6 +69,7 @@ fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) ->
         order,
         manual: false,
         restart_with: Vec::new(),
+        optional_after: Vec::new(),
         stops_in_turn: false,
         contains_failures: beyond && random.chance(60),
         initial_start: if beyond && random.chance(50) { InitialStart::Retry } else { InitialStart::Fail },
@@ -146,6 +147,7 @@ pub fn random_child(
                 manual: false,
                 pool: u32::from(beyond),
                 restart_with: Vec::new(),
+                optional_after: Vec::new(),
             })
         },
     }

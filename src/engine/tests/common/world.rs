@@ -9,6 +9,8 @@ mod followers;
 mod inputs;
 #[path = "world/liveness.rs"]
 mod liveness;
+#[path = "world/optional.rs"]
+pub mod optional;
 
 use crate::forest::{TreeOptions, random_child, random_tree};
 use crate::mutate::mutate;
@@ -40,6 +42,8 @@ pub struct WorldOptions {
     pub applies: u64,
     /// The percentage of dependencies that a child names in `restart_with`.
     pub followed: u64,
+    /// The percentage of the possible siblings that a child names in `optional_after`.
+    pub optional: u64,
 }
 
 impl WorldOptions {
@@ -121,6 +125,7 @@ impl World {
         let mut random = Random::new(seed);
         let mut tree = random_tree(&mut random, mix.tree_options());
         followers::add_followers(&mut random, mix.followed, &mut tree.root);
+        optional::set_optional_after(&mut random, mix.optional, &mut tree.root);
         let mut world = World {
             random,
             mix,
@@ -393,6 +398,7 @@ impl World {
         let mut tree = self.tree.clone();
         mutate(&mut self.random, self.mix.tree_options(), &mut tree);
         followers::add_followers(&mut self.random, self.mix.followed / 4, &mut tree.root);
+        optional::set_optional_after(&mut self.random, self.mix.optional, &mut tree.root);
         let apply = Apply { tree: tree.clone(), instances: Vec::new() };
         let prospects = self.engine.foresee("t", &apply);
         assert!(prospects.is_ok_and(|prospects| !prospects.is_empty()), "a sound plan");

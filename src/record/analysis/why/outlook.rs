@@ -48,11 +48,26 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
         let whole = if at == known.path { String::new() } else { format!("{at} is ") };
         text.push_str(&format!("; {whole}held{}", describe_hold(held, known.zone)));
     }
+    if is_held_back_by_inference(known, row) {
+        text.push_str("; a service that works without that dependency can name it in `optional_after` instead of `after`");
+    }
     if row.dropped_lines > 0 {
         text.push_str(&format!("; {} lines of its output dropped", row.dropped_lines));
     }
 
     Some(text)
+}
+
+/// Returns whether a restart waits only because `after` suggests that a dependency has caused the failure.
+fn is_held_back_by_inference(known: &Present<'_>, row: &ChildState) -> bool {
+    // Only the wait for an inferred dependency has a time limit.
+    let is_delayed = row.state == State::Waiting && row.waits_for.is_some() && row.next.is_some();
+    let health = row.health.as_ref().map(|health| health.now());
+    let is_left_hung =
+        health.is_some_and(|health| health.waits_for.is_some() && health.last_failure.is_some());
+
+    let mut upwards = std::iter::successors(Some(row), |below| known.row(parent(&below.path)?));
+    is_delayed || is_left_hung && upwards.any(|at| !at.after.is_empty())
 }
 
 #[cfg(feature = "full")]

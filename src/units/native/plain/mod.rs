@@ -247,6 +247,9 @@ fn add_relations(
                 earlier.extend(services);
             }
         }
+        for other in layout.optional_predecessors(step) {
+            earlier.extend(layout.nodes[other].subtree.clone().filter(|&below| is_service(layout, below)));
+        }
     }
 
     let mut after = layout.unit_names(earlier.iter().copied());

@@ -1,0 +1,160 @@
+//! An apply keeps the order of the tree across groups.
+
+use crate::play::ScriptRunner;
+
+/// Returns the tree with these children, in which `KEY` stands for a key that the apply changes.
+fn tree(root: &str, children: &str, key: &str) -> String {
+    format!("supervisor t contains_failures {root}\n{}", children.replace("; ", "\n").replace("KEY", key))
+}
+
+/// Boots a tree with these inputs, and then checks that the inputs of each step produce its output.
+#[track_caller]
+fn check(root: &str, children: &str, boot: &str, steps: &[(&str, &str)]) -> ScriptRunner {
+    let mut stage = ScriptRunner::new(&tree(root, children, ""));
+    stage.add_plan("new", &tree(root, children, "key=1"));
+    boot.split(", ").for_each(|input| stage.input(input));
+    stage.take_output();
+
+    play(&mut stage, steps);
+    stage
+}
+
+#[track_caller]
+fn play(stage: &mut ScriptRunner, steps: &[(&str, &str)]) {
+    for (inputs, expected) in steps {
+        inputs.split(", ").for_each(|input| stage.input(input));
+        assert_eq!(stage.take_output(), *expected, "after {inputs}");
+    }
+}
+
+const GRAPH: &str = "order=dependencies";
+const GROUP: &str = "supervisor t/g contains_failures; worker t/g/a KEY";
+const POOL: &str = "worker t/a KEY pool=1; worker t/b KEY pool=1";
+const STEP: &str = "worker t/step KEY oneshot restart=transient";
+
+#[test]
+fn a_one_shot_runs_when_the_group_before_it_is_ready() {
+    for (root, after) in [(GRAPH, "after=g"), ("", "")] {
+        let mut stage = check(
+            root,
+            &format!("{GROUP}; {STEP} {after}"),
+            "boot, step exit 0",
+            &[("apply of new", "ask g/a 5000"), ("g/a exit 0", "start g/a")],
+        );
+        let row = stage.engine.row(stage.engine.find("t/step").expect("a path")).expect("a row");
+        assert_eq!(row.waits_for, stage.engine.find("t/g/a"));
+
+        play(&mut stage, &[("g/a started, step started", "start step, reply ok")]);
+    }
+}
+
+#[test]
+fn the_members_of_a_later_group_stop_first_and_start_last() {
+    let children = format!("{GROUP}; supervisor t/h contains_failures after=g; worker t/h/x KEY");
+    let steps = [
+        ("apply of new, at 4000", "ask h/x 5000"),
+        ("h/x exit 0", "ask g/a 5000"),
+        ("g/a exit 0", "start g/a"),
+        ("g/a started, h/x started", "start h/x, reply ok"),
+    ];
+    check(GRAPH, &children, "boot", &steps);
+}
+
+#[test]
+fn a_service_does_not_wait_for_an_unrelated_group_that_is_listed_before_it() {
+    let steps = [("apply of new", "ask web 5000"), ("web exit 0", "start web, ask g/a 5000")];
+    check("", &format!("{GROUP}; worker t/web KEY"), "boot", &steps);
+}
+
+#[test]
+fn a_proxy_starts_although_a_member_fails_and_another_waits_for_that_one() {
+    let children = "supervisor t/g contains_failures order=dependencies; worker t/g/a KEY; \
+                    worker t/g/b KEY after=a; worker t/proxy KEY after=g";
+    let steps = [
+        ("apply of new, proxy exit 0, g/b exit 0", "ask proxy 5000, ask g/b 5000, ask g/a 5000"),
+        ("g/a exit 0", "start g/a"),
+        ("g/a failed", "parked g/a, start proxy, reply ok"),
+    ];
+    check(GRAPH, children, "boot", &steps);
+}
+
+#[test]
+fn a_service_does_not_wait_for_a_rolling_restart() {
+    let children =
+        "supervisor t/g; worker t/g/a KEY pool=1; worker t/g/b KEY pool=1; worker t/proxy KEY after=g";
+    check(
+        GRAPH,
+        children,
+        "boot",
+        &[("apply of new, proxy exit 0", "ask proxy 5000, start proxy, ask g/a 5000")],
+    );
+}
+
+#[test]
+fn a_one_shot_waits_for_a_rolling_restart_while_the_service_behind_it_keeps_running() {
+    for (root, pool, step) in [(GRAPH, "after=a,b", "after=step"), ("", "", "")] {
+        let steps = [
+            ("apply of new, a exit 0", "ask a 5000, start a"),
+            ("a started, b exit 0", "ask b 5000, start b"),
+            ("b started", "ask proxy 5000"),
+        ];
+        let children = format!("{POOL}; {STEP} {pool}; worker t/proxy KEY {step}");
+        let mut stage = check(root, &children, "boot, step exit 0", &steps);
+
+        ["proxy exit 0", "step exit 0", "proxy started"].into_iter().for_each(|input| stage.input(input));
+        assert_eq!(stage.take_output().replace(", reply ok", ""), "start step, start proxy");
+        assert!(!stage.engine.is_applying());
+    }
+}
+
+#[test]
+fn a_one_shot_runs_when_the_rolling_restart_has_failed() {
+    let steps = [
+        ("apply of new, a exit 0", "ask a 5000, start a"),
+        ("a failed, step started", "parked a, start step, reply ok"),
+    ];
+    check("", &format!("{POOL}; {STEP}"), "boot, step exit 0", &steps);
+}
+
+#[test]
+fn a_one_shot_waits_for_the_second_try_of_a_member() {
+    let children = format!("{GROUP}; {STEP} after=g; supervisor t/s contains_failures; worker t/s/slow KEY");
+    let steps = [
+        ("apply of new, g/a exit 0, g/a failed", "ask g/a 5000, ask s/slow 5000, start g/a"),
+        ("s/slow exit 0, s/slow started", "start s/slow, start g/a"),
+        ("g/a started", "start step, reply ok"),
+    ];
+    check(GRAPH, &children, "boot, step exit 0", &steps);
+}
+
+#[test]
+fn an_unrelated_slow_stop_delays_neither_a_group_nor_the_service_after_it() {
+    let children = format!("{GROUP}; worker t/web KEY after=g; worker t/slow KEY shutdown=60000");
+    let steps = [
+        ("apply of new, web exit 0", "ask slow 60000, ask web 5000"),
+        ("at 1000, g/a exit 0", "ask g/a 5000, start g/a"),
+        ("g/a started", "start web"),
+        ("web started, slow exit 0", "start slow, reply ok"),
+    ];
+    check(GRAPH, &children, "boot", &steps);
+}
+
+#[test]
+fn an_operator_can_start_a_child_that_waits_for_a_group() {
+    let steps = [
+        ("apply of new, web exit 0, g/a exit 0", "ask web 5000, ask g/a 5000, start g/a"),
+        ("web: start, web started", "start web, reply ok"),
+    ];
+    check(GRAPH, &format!("{GROUP}; worker t/web KEY after=g"), "boot", &steps);
+}
+
+#[test]
+fn a_new_daemon_keeps_the_order() {
+    let children = format!("{GROUP} probe; {STEP} after=g");
+    let steps = [("apply of new, g/a exit 0, g/a started", "ask g/a 5000, start g/a")];
+    let stage = check(GRAPH, &children, "boot, g/a ready, step exit 0", &steps);
+
+    let mut stage = stage.succeed(&tree(GRAPH, &children, "key=1"));
+    assert_eq!(stage.take_output(), "open t, open g, adopted g/a");
+    play(&mut stage, &[("g/a ready", "start step")]);
+}

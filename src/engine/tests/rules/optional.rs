@@ -1,0 +1,104 @@
+//! `optional_after` orders starts and stops that happen together, and means nothing else.
+
+use crate::play::{check, check_apply};
+
+const SITE: &str = "supervisor t contains_failures order=dependencies intensity=9
+     supervisor t/iocs contains_failures initial_start=retry intensity=9
+     worker t/iocs/a probe backoff=0,5000,2,5000,0,9000
+     worker t/iocs/b probe
+     worker t/archiver optional_after=iocs";
+
+const BOOT: &str = "boot => open t, open iocs, start iocs/a
+     iocs/a ready => start iocs/b
+     iocs/b ready => ready iocs, start archiver, ready t, reply ok";
+
+#[test]
+fn a_service_starts_after_a_group_and_stops_before_it() {
+    check(SITE, &format!("{BOOT}\n t: stop_tree => ask archiver 5000\n archiver exit 0 => ask iocs/b 5000"));
+}
+
+#[test]
+fn a_service_waits_for_first_attempts_but_not_for_retries() {
+    check(
+        SITE,
+        "boot => open t, open iocs, start iocs/a
+         iocs/a exit 1 => start iocs/b, restart iocs/a 1, backoff iocs/a 5000
+         at 5000 => start iocs/a
+         iocs/b ready => start archiver",
+    );
+}
+
+#[test]
+fn an_attempt_without_a_time_limit_counts_for_a_minute() {
+    check(SITE, "boot => open t, open iocs, start iocs/a\n at 59999 =>\n at 60000 => start archiver");
+    check(
+        &SITE.replace("t/iocs/a probe", "t/iocs/a probe within=90000"),
+        "boot => open t, open iocs, start iocs/a
+         at 80000 =>
+         iocs/a ready => start iocs/b
+         iocs/b ready => ready iocs, start archiver, ready t, reply ok",
+    );
+}
+
+#[test]
+fn a_sibling_that_waits_for_a_stopped_dependency_is_not_waited_for() {
+    check(
+        "supervisor t order=dependencies
+         worker t/db manual
+         worker t/api after=db
+         worker t/archiver optional_after=api",
+        "boot => open t, start archiver, ready t, reply ok",
+    );
+}
+
+#[test]
+fn an_outage_of_the_sibling_neither_delays_nor_excuses_a_restart() {
+    check(
+        SITE,
+        &format!(
+            "{BOOT}
+             iocs/a: restart => restart iocs/a 0, ask iocs/a 5000
+             iocs/a exit 0 => start iocs/a
+             archiver exit 1 => restart archiver 1, start archiver
+             archiver: restart => restart archiver 0, ask archiver 5000
+             archiver exit 0 => start archiver, reply ok"
+        ),
+    );
+}
+
+#[test]
+fn one_command_starts_the_stopped_members_of_a_group_first() {
+    check(
+        "supervisor t order=dependencies
+         worker t/archiver optional_after=iocs
+         supervisor t/iocs
+         worker t/iocs/a probe",
+        "boot => open t, open iocs, start iocs/a
+         iocs/a ready => ready iocs, start archiver, ready t, reply ok
+         iocs/a: stop => ask iocs/a 5000
+         iocs/a exit 0 => reply ok
+         archiver: stop => ask archiver 5000
+         archiver exit 0 => reply ok
+         t: start => start iocs/a
+         iocs/a ready => start archiver, reply ok",
+    );
+}
+
+#[test]
+fn a_change_of_the_key_restarts_nothing() {
+    check_apply(
+        SITE,
+        &[("without", &SITE.replace("optional_after=iocs", "")), ("with", SITE)],
+        &format!("{BOOT}\n apply of without => reply ok\n apply of with => reply ok"),
+    );
+}
+
+#[test]
+fn a_cycle_through_both_keys_is_refused() {
+    let tree = "supervisor t order=dependencies\n worker t/a\n worker t/b after=a";
+    check_apply(
+        tree,
+        &[("cycle", &tree.replace("t/a", "t/a optional_after=b"))],
+        "boot => open t, start a, start b, ready t, reply ok\n apply of cycle => reply BadSpec",
+    );
+}
