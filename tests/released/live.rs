@@ -62,7 +62,7 @@ ready = { exec = "test ! -e ${release}.unready", within = "1h" }
 "#;
 
 /// Returns the program of a release, and builds it unless `target/released/COMMIT/woodward` exists.
-fn released(commit: &str) -> PathBuf {
+pub fn released(commit: &str) -> PathBuf {
     static BUILDING: Mutex<()> = Mutex::new(());
 
     let directory = repository("target/released").join(commit);

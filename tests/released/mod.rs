@@ -6,7 +6,7 @@
 
 mod changes;
 mod failsafe;
-mod live;
+pub mod live;
 mod offered;
 mod plans;
 mod python;
