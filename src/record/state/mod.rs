@@ -50,6 +50,8 @@ pub(crate) struct ChildState {
     pub proof: Option<Proof>,
     /// Whether the dependency that it waits for does not explain its exit. Only its own daemon knows this.
     pub has_failed_by_itself: bool,
+    /// Whether a dependency excuses its last failure, whatever its `cause` says. Only its own daemon knows this.
+    pub is_excused: bool,
     /// The last change of a child whose `cause` is the dependency that it waits for. Only its own daemon knows
     /// this.
     pub earlier_cause: Option<Box<Cause>>,
@@ -185,6 +187,7 @@ impl ChildState {
             failing_since: None,
             proof: None,
             has_failed_by_itself: false,
+            is_excused: false,
             earlier_cause: None,
             stopped_for: None,
             job: None,
@@ -238,6 +241,11 @@ impl ChildState {
     /// Returns whether the child is a supervisor that gave up and has not been started since.
     pub(crate) fn has_given_up(&self) -> bool {
         matches!(self.cause(), Some(Cause::GaveUp { .. }))
+    }
+
+    /// Returns its cause, if that is a failure which no dependency excuses.
+    pub(crate) fn unexcused_failure(&self) -> Option<&Cause> {
+        self.cause().filter(|cause| cause.is_failure() && !self.is_excused)
     }
 
     /// Returns the dependency without which a service that has failed by itself is not started again. A service

@@ -212,7 +212,7 @@ impl Judge {
         // Where readiness is enough, a crash that follows the engine's reply does not undo the start.
         let has_crashed_since = matches!(&self.phase, Phase::Started(path) if *path == child.path)
             && child.kind != Kind::Supervisor
-            && child.cause().is_some_and(|cause| cause.is_failure())
+            && child.unexcused_failure().is_some()
             && self.goal.uptimes.required(child).is_zero();
 
         match child.state {

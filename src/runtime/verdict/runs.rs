@@ -92,14 +92,14 @@ impl History {
         };
 
         // A worker may exit successfully in order to be restarted.
-        let is_crash = |cause: &Cause| cause.is_failure() && *cause.innermost() != Cause::Exited { code: 0 };
-        if (self.has_long_run || !is_short) && child.cause().is_some_and(is_crash) {
+        let is_crash = |cause: &Cause| *cause.innermost() != Cause::Exited { code: 0 };
+        if (self.has_long_run || !is_short) && child.unexcused_failure().is_some_and(is_crash) {
             self.crashed = Some(generation);
         }
 
         if !is_short {
             self.has_long_run = true;
-        } else if !self.has_long_run && child.cause().is_some_and(Cause::is_failure) {
+        } else if !self.has_long_run && child.unexcused_failure().is_some() {
             self.short_runs += 1;
             self.last_short_generation = generation;
         }

@@ -137,3 +137,16 @@ fn a_crash_after_a_long_run_fails_a_request_that_is_still_waiting() {
         assert_eq!(look(&mut judge, 9000, &[&restarted, &child("t/b", State::Up, 3, 7000)]), expected);
     }
 }
+
+#[test]
+fn a_failure_that_a_dependency_excuses_fails_no_request() {
+    for restarted_at in [500, 6000] {
+        let mut judge = judge("t", Retries::None, Phase::CarriedOut);
+        look(&mut judge, 0, &[&child("t/a", State::Up, 2, 0), &child("t/b", State::Starting, 3, 0)]);
+
+        let mut restarted =
+            after(Cause::Unhealthy { detail: None }, child("t/a", State::Up, 4, restarted_at));
+        restarted.is_excused = true;
+        assert_eq!(look(&mut judge, 9000, &[&restarted, &child("t/b", State::Up, 3, 7000)]), "met");
+    }
+}
