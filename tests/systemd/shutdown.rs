@@ -103,6 +103,20 @@ fn an_unmount_leaves_the_tree_running_and_its_stop_leaves_no_unit() {
 }
 
 #[test]
+fn a_child_unit_that_a_mount_requires_stops_with_its_tree() {
+    let bed = Systemd::up(&format!("{TREE}[[child]]\nid = \"vpn\"\nunit = \"vpn.service\"\n"), unchanged);
+    service(&bed, "vpn", "ExecStart=sleep 1000");
+    let remote = disk(&bed, "remote", "Requires=vpn.service\nAfter=vpn.service");
+    let local = disk(&bed, "local", "");
+    ["remote", "local"].iter().for_each(|name| add_to_fstab(&bed, name));
+    bed.sh("systemctl daemon-reload; systemctl start woodward@t");
+
+    bed.sh(&format!("systemctl start {remote} && systemctl start {local}"));
+    bed.wait(&format!("[ \"$({ORDER} | grep mnt-)\" = mnt-local.mount ]"));
+    assert_eq!(bed.sh("systemctl stop woodward@t; systemctl show -P ActiveState vpn"), "inactive");
+}
+
+#[test]
 fn a_tree_with_containers_stops_before_a_docker_that_has_started_after_it() {
     let container =
         "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";

@@ -11,6 +11,8 @@
 //! * Only active units are named. A restart of the tree may restart the transient unit too, and would then wait
 //!   for a unit that is still starting.
 //! * No unit is named that is itself ordered after the tree. systemd would break the cycle by dropping the order.
+//! * No unit is named that is ordered after a child's unit. The tree would wait for that child, and the child for
+//!   the tree.
 //! * The dependencies of a transient unit cannot be changed. A new one is started before the old one is stopped.
 
 mod needs;
@@ -109,7 +111,7 @@ impl StopOrder {
             let mounts = mounts::read().unwrap_or_default();
             let units = needs.units(&mounts, &fstab::mount_points(), system_service_of);
             if updated_for.as_ref() != Some(&units) {
-                progress = self.update(&units).await.unwrap_or_else(|why| {
+                progress = self.update(&units, &needs).await.unwrap_or_else(|why| {
                     if retries == MAX_RETRIES {
                         print_stderr(format_args!(
                             "warning: cannot make systemd stop {} before its file systems and Docker: {why}",
@@ -164,7 +166,7 @@ impl StopOrder {
     }
 
     /// Orders the tree after those of `units` that are active.
-    async fn update(&mut self, units: &BTreeSet<String>) -> Result<Progress, String> {
+    async fn update(&mut self, units: &BTreeSet<String>, needs: &Needs) -> Result<Progress, String> {
         let names: Vec<&str> = [&self.unit].into_iter().chain(units).map(String::as_str).collect();
         let shown = queries::show(&self.os, "ActiveState,Job,MainPID,Before,After", &names).await?;
         let Some((own, others)) = shown.split_first() else { return Ok(Progress::Incomplete) };
@@ -193,7 +195,7 @@ impl StopOrder {
             }
         }
         if !active.is_empty() {
-            let later = self.later_units(own).await?;
+            let later = self.later_units(own, needs).await?;
             active.retain(|name| !later.contains(name));
         }
 
@@ -218,10 +220,11 @@ impl StopOrder {
         number.is_some_and(|number| number.parse::<u64>().is_ok())
     }
 
-    /// Returns woodward's unit and all units that are ordered after it, directly or through others.
-    async fn later_units(&self, own: &UnitProperties) -> Result<BTreeSet<String>, String> {
+    /// Returns woodward's unit, those of its children, and all that are ordered after them, directly or not.
+    async fn later_units(&self, own: &UnitProperties, needs: &Needs) -> Result<BTreeSet<String>, String> {
         let mut later = BTreeSet::from([self.unit.clone()]);
         let mut next = own.units("Before");
+        next.extend(needs.own_units.iter().cloned());
         loop {
             next.retain(|name| later.insert(name.clone()));
             if next.is_empty() {

@@ -24,7 +24,7 @@ pub(super) struct Needs {
     /// The mount points of the `mount` children.
     own_mounts: BTreeSet<PathBuf>,
     /// The units that are children of a tree. The tree could not stop one that waits for it.
-    own_units: BTreeSet<String>,
+    pub(super) own_units: BTreeSet<String>,
     has_stop_hooks: bool,
     pub(super) uses_docker: bool,
 }
