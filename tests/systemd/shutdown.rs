@@ -117,6 +117,25 @@ fn a_child_unit_that_a_mount_requires_stops_with_its_tree() {
 }
 
 #[test]
+fn a_stop_hook_can_stop_a_mount_when_only_the_tree_is_stopped() {
+    let hook = "after_stop = \"systemctl stop mnt-data.mount\"\n";
+    let bed = Systemd::up(&format!("{TREE}{hook}"), unchanged);
+    let data = disk(&bed, "data", "");
+    add_to_fstab(&bed, "data");
+    bed.sh("systemctl daemon-reload");
+
+    for _ in 0..2 {
+        bed.sh(&format!("systemctl start {data} && systemctl start woodward@t"));
+        bed.wait(&format!("[ \"$({ORDER} | grep mnt-)\" = mnt-data.mount ]"));
+        bed.sh("systemctl stop woodward@t");
+
+        let journal = bed.journal_of("woodward@t");
+        assert!(!journal.contains("timed out"), "{journal}");
+        assert_eq!(bed.sh(&format!("systemctl show -P ActiveState {data}")), "inactive");
+    }
+}
+
+#[test]
 fn a_tree_with_containers_stops_before_a_docker_that_has_started_after_it() {
     let container =
         "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";

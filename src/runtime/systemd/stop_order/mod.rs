@@ -13,6 +13,8 @@
 //! * No unit is named that is itself ordered after the tree. systemd would break the cycle by dropping the order.
 //! * No unit is named that is ordered after a child's unit. The tree would wait for that child, and the child for
 //!   the tree.
+//! * If the tree has stop hooks, the transient unit stops only at a shutdown. Its stop job would make a hook's
+//!   `systemctl stop` of a named unit wait for the tree.
 //! * The dependencies of a transient unit cannot be changed. A new one is started before the old one is stopped.
 
 mod needs;
@@ -74,6 +76,8 @@ pub(crate) struct StopOrder {
     history: Option<PathBuf>,
     /// The current transient unit, and the units that it names.
     current: Option<(String, BTreeSet<String>)>,
+    /// Whether the trees had stop hooks at the last update.
+    has_stop_hooks: bool,
 }
 
 impl StopOrder {
@@ -93,7 +97,7 @@ impl StopOrder {
             tokio::time::sleep(READINESS_TIMEOUT).await;
             deferring.release_readiness();
         });
-        Some(StopOrder { os: os.clone(), unit, prefix, history, current: None })
+        Some(StopOrder { os: os.clone(), unit, prefix, history, current: None, has_stop_hooks: false })
     }
 
     /// Keeps the order up to date after each mount, each apply and each start or stop of Docker.
@@ -201,7 +205,9 @@ impl StopOrder {
 
         let mut existing = own.units("After");
         existing.retain(|name| self.is_own_transient_unit(name));
-        self.current.take_if(|(name, named)| *named != active || !existing.contains(name));
+        let hooks_differ = self.has_stop_hooks != needs.has_stop_hooks;
+        self.has_stop_hooks = needs.has_stop_hooks;
+        self.current.take_if(|(name, named)| hooks_differ || *named != active || !existing.contains(name));
         if self.current.is_none() && !active.is_empty() {
             self.current = Some((self.start(&active).await?, active));
         }
@@ -263,8 +269,12 @@ impl StopOrder {
         command.extend(properties.map(|property| format!("--property={property}")));
 
         let program = "true".to_owned();
-        let with_tree = [format!("--property=StopPropagatedFrom={own}"), program.clone()];
-        if let Err(why) = queries::run(&self.os, &[&command[..], &with_tree[..]].concat()).await {
+        let mut preferred = command.clone();
+        if !self.has_stop_hooks {
+            preferred.push(format!("--property=StopPropagatedFrom={own}"));
+        }
+        preferred.push(program.clone());
+        if let Err(why) = queries::run(&self.os, &preferred).await {
             // Before release 249, the unit can stop only at a shutdown. The next daemon removes it otherwise.
             command.push(program);
             queries::run(&self.os, &command).await.map_err(|_| why)?;

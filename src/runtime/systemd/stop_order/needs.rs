@@ -25,7 +25,7 @@ pub(super) struct Needs {
     own_mounts: BTreeSet<PathBuf>,
     /// The units that are children of a tree. The tree could not stop one that waits for it.
     pub(super) own_units: BTreeSet<String>,
-    has_stop_hooks: bool,
+    pub(super) has_stop_hooks: bool,
     pub(super) uses_docker: bool,
 }
 
