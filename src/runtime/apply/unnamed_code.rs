@@ -52,8 +52,7 @@ impl Proposal {
         let mut unnamed = workers().filter(|worker| has_unnamed_code(worker));
 
         if self.purpose == Purpose::Undo {
-            let text =
-                "going back changes no files: services without `files` run the code that is on disk now";
+            let text = "going back changes no files of services without `files`, so they run the code that is on disk now";
             return unnamed.any(|worker| !stays(worker)).then(|| text.to_owned());
         }
 
