@@ -74,6 +74,8 @@ fn a_hook_or_an_earlier_child_may_provide_the_program() {
 
     for tree in [
         format!("{WEB}before_start = {INSTALL}"),
+        format!("{WEB}after_stop = 'cp bin/one bin/two'"),
+        format!("order = 'dependencies'\n{WEB}optional_after = ['install']\n[[child]]\n{step}"),
         format!("before_apply = 'cp bin/one bin/two'\n{WEB}"),
         format!("{WEB}[[child]]\n{step}apply_first = true"),
         format!("[[child]]\n{step}{WEB}"),

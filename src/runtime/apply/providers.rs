@@ -59,6 +59,7 @@ impl Providers {
     /// Returns whether something may provide the program or the image of a service before it starts.
     pub(super) fn may_provide(&self, worker: &WorkerPlan) -> bool {
         !worker.before_start.is_empty()
+            || outline::has_after_stop(worker)
             || self.after_setup.contains(&worker.path)
             || worker.container.is_none() && self.after_change.contains(&worker.path)
     }
@@ -75,7 +76,7 @@ fn started_after(plan: &Plan, earlier: &[&str]) -> HashSet<String> {
         let paths: Vec<String> = children.iter().map(|child| format!("{above}/{}", child.id)).collect();
         let predecessors = match supervisor.order {
             Order::Listed => (0..children.len()).map(|at| Vec::from_iter(at.checked_sub(1))).collect(),
-            Order::Dependencies => spec::after(children),
+            Order::Dependencies => spec::predecessors(children),
         };
         let waves = outline::waves(supervisor);
         let mut in_start_order: Vec<usize> = (0..children.len()).collect();
