@@ -30,6 +30,7 @@ struct Search<'a> {
     engine: &'a Engine,
     keys: &'a ApplyToken,
     order: ApplyOrder,
+    previous_round: Option<&'a ApplyOrder>,
     /// What the current child and the supervisors above it follow.
     followed: Vec<Span>,
     /// The instances in a rolling restart that no one-shot waits for so far.
@@ -40,10 +41,15 @@ impl Engine {
     /// Orders the work that brings a running tree to its new plan. It replaces the order of an earlier apply.
     pub(crate) fn order_apply(&mut self, root: ChildIndex, keys: &ApplyToken) {
         self.take_apply_order(self.child[root].path);
-        self.order_round(root, keys, HashSet::new());
+        self.order_round(root, keys, None);
     }
 
-    pub(super) fn order_round(&mut self, root: ChildIndex, keys: &ApplyToken, past_rolls: HashSet<PathId>) {
+    pub(super) fn order_round(
+        &mut self,
+        root: ChildIndex,
+        keys: &ApplyToken,
+        previous_round: Option<&ApplyOrder>,
+    ) {
         let order = ApplyOrder {
             root: self.child[root].path,
             incident: self.current_incident,
@@ -56,18 +62,26 @@ impl Engine {
             starts: Pending::default(),
             second_tries: BTreeSet::new(),
             awaited_rolls: BTreeSet::new(),
-            past_rolls,
+            past_rolls: previous_round.map(|it| it.past_rolls.clone()).unwrap_or_default(),
             has_next_round: false,
             waiting: BTreeMap::new(),
             delayed: BTreeSet::new(),
             held_parts: BTreeSet::new(),
         };
-        let mut search = Search { engine: self, keys, order, followed: Vec::new(), rolls: BTreeSet::new() };
+        let mut search = Search {
+            engine: self,
+            keys,
+            order,
+            previous_round,
+            followed: Vec::new(),
+            rolls: BTreeSet::new(),
+        };
         search.add_below(root, &self.child[root].item, false);
         let order = search.order;
 
         // A single supervisor orders its children by itself, unless a rolling restart or an earlier order delays them.
-        if order.parts.len() > 1 || order.is_delaying() {
+        let has_left_over = previous_round.is_some_and(|it| !it.starts.all.is_empty());
+        if order.parts.len() > 1 || order.is_delaying() || has_left_over {
             self.apply_orders.push(order);
         }
     }
@@ -92,11 +106,18 @@ impl Search<'_> {
         }
 
         let mut has_any_behind = false;
-        for child_index in difference.changed {
+        let is_left_over =
+            |it: &ChildIndex| !work.contains_key(it) && self.is_left_over(engine.child[*it].path);
+        let left_over: Vec<ChildIndex> = engine.children(node_index).filter(is_left_over).collect();
+        for child_index in left_over.into_iter().chain(difference.changed) {
+            let reason = work.get(&child_index).copied();
+            let Some(reason) = reason.or_else(|| self.other_work_of(child_index, &new.items[0])) else {
+                continue;
+            };
             let old = &engine.nodes[node_index].sup.items[0];
             let key = engine.wanted_instance_key(child_index, old, &new.items[0], self.keys);
             let path = engine.child[child_index].path;
-            has_any_behind |= self.add(path, &new.items[0], key, work[&child_index], is_behind);
+            has_any_behind |= self.add(path, &new.items[0], key, reason, is_behind);
         }
         has_any_behind
     }
@@ -213,10 +234,17 @@ impl Search<'_> {
         has_any_behind
     }
 
+    /// Returns whether the previous round has ended before its start at this path was ready or had failed. The
+    /// trials do not show all such starts: a supervisor that restarts as a whole has none.
+    fn is_left_over(&self, path: PathId) -> bool {
+        self.previous_round
+            .is_some_and(|round| round.positions.get(&path).is_some_and(|it| round.starts.all.contains(it)))
+    }
+
     /// Returns why a child that the comparison does not restart is a member.
     fn other_work_of(&self, child_index: ChildIndex, item: &ChildSpec) -> Option<Work> {
         let child = &self.engine.child[child_index];
-        let is_unfinished = self.engine.is_unfinished(child.path);
+        let is_unfinished = self.engine.is_unfinished(child.path) || self.is_left_over(child.path);
         match child.state {
             ChildStatus::Waiting if is_unfinished || !child.was_ready || child.wanted_key != item.key => {
                 Some(Work::Due)

@@ -12,7 +12,8 @@
 //! | A one-shot | Also the rolling restarts and the [second tries](super::second_tries) that it follows |
 //!
 //! A rolling restart can take long, and nothing should be down meanwhile. So a one-shot that waits for it, and
-//! everything behind that one-shot, is left to the *next round*, which applies the same plan again.
+//! everything behind that one-shot, is left to the *next round*, which applies the same plan again. It takes
+//! over the starts that are still under way.
 //!
 //! A start waits only while [something makes progress](crate::ordering::progress) for it, so these waits cannot
 //! deadlock. Nothing is saved, because a new engine [finds](members) the remaining work from the keys and trials.
@@ -485,7 +486,7 @@ impl Engine {
         let Some(order) = self.take_apply_order(root) else { return };
 
         self.current_incident = order.incident;
-        self.order_round(child_index, &token, order.past_rolls);
+        self.order_round(child_index, &token, Some(&order));
         self.post_apply_part(child_index, &token);
     }
 }

@@ -108,6 +108,23 @@ fn a_one_shot_waits_for_a_rolling_restart_while_the_service_behind_it_keeps_runn
 }
 
 #[test]
+fn after_a_rolling_restart_a_one_shot_still_waits_for_a_group_that_restarts_as_a_whole() {
+    let children = format!(
+        "{POOL}; supervisor t/g strategy=one_for_all {GRAPH}; worker t/g/x KEY; supervisor t/g/s; \
+         worker t/g/s/y probe; {STEP} after=a,b,g"
+    );
+    let mut stage = check(GRAPH, &children, "boot, g/s/y ready, step exit 0", &[]);
+
+    let roll = ["apply of new", "a exit 0", "a started", "b exit 0", "b started"];
+    for input in roll.into_iter().chain(["g/x exit 0", "g/s/y exit 0", "g/x started"]) {
+        stage.input(input);
+        assert!(!stage.take_output().contains("start step"), "after {input}");
+    }
+    stage.input("g/s/y ready");
+    assert!(stage.take_output().contains("start step"));
+}
+
+#[test]
 fn a_one_shot_runs_when_the_rolling_restart_has_failed() {
     let steps = [
         ("apply of new, a exit 0", "ask a 5000, start a"),
