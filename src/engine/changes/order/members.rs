@@ -291,7 +291,8 @@ impl Search<'_> {
         let is_under_way = work == Work::UnderWay;
         let is_behind = !is_under_way && (is_oneshot && self.await_rolls() || is_behind);
 
-        let is_postponed = is_behind && state.is_ready_or_done() && self.can_stay(path, key, work);
+        let is_postponed =
+            is_behind && state.is_ready_or_done() && self.can_stay(path, key, work, is_oneshot);
 
         let order = &mut self.order;
         if state.is_live() && !is_under_way && !is_postponed && work != Work::Rolling {
@@ -339,14 +340,17 @@ impl Search<'_> {
     }
 
     /// Returns whether the current child can be left as it is until the next round.
-    fn can_stay(&self, path: PathId, key: Key, work: Work) -> bool {
+    fn can_stay(&self, path: PathId, key: Key, work: Work, is_oneshot: bool) -> bool {
         let engine = self.engine;
         let Some(child_index) = engine.paths[path].child else { return false };
         // The next round recognizes a change only by the key.
         let has_old_key = engine.child[child_index].key != key;
-        // It must stop before whatever it follows stops or starts in this round, such as a migration.
-        let follows =
-            |pending: &Pending| self.followed.iter().any(|span| pending.within(span, true).next().is_some());
+        // It must stop before whatever it follows stops or starts in this round, such as a migration. A one-shot
+        // that has finished has nothing to stop, and stays with the services behind it.
+        let is_strict = is_oneshot && engine.child[child_index].state.is_live();
+        let follows = |pending: &Pending| {
+            self.followed.iter().any(|span| pending.within(span, is_strict).next().is_some())
+        };
         let must_stop = follows(&self.order.stops) || follows(&self.order.starts);
 
         match work {

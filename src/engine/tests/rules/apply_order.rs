@@ -125,6 +125,18 @@ fn after_a_rolling_restart_a_one_shot_still_waits_for_a_group_that_restarts_as_a
 }
 
 #[test]
+fn an_unrelated_change_does_not_keep_a_service_down_for_a_rolling_restart() {
+    let children = format!("worker t/cache KEY; {POOL}; {STEP}; worker t/web KEY");
+    let mut stage = check("", &children, "boot, step exit 0", &[("apply of new", "ask cache 5000")]);
+
+    for input in ["cache exit 0", "cache started", "a exit 0", "a started", "b exit 0"] {
+        stage.input(input);
+        assert!(!stage.take_output().contains("web"), "after {input}");
+    }
+    play(&mut stage, &[("b started", "ask web 5000")]);
+}
+
+#[test]
 fn a_one_shot_runs_when_the_rolling_restart_has_failed() {
     let steps = [
         ("apply of new, a exit 0", "ask a 5000, start a"),
