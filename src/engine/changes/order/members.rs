@@ -35,6 +35,8 @@ struct Search<'a> {
     followed: Vec<Span>,
     /// The instances in a rolling restart that no one-shot waits for so far.
     rolls: BTreeSet<usize>,
+    /// Whether a one-shot is left to the next round for the services of other supervisors that are only listed before it.
+    awaits_unrelated: bool,
 }
 
 impl Engine {
@@ -50,6 +52,26 @@ impl Engine {
         keys: &ApplyToken,
         previous_round: Option<&ApplyOrder>,
     ) {
+        let mut order = self.find_members(root, keys, previous_round, true);
+        // Waiting for unrelated services is worth another round only if that keeps a service running.
+        if order.has_next_round && !order.members.iter().any(|it| it.is_postponed && !it.is_oneshot) {
+            order = self.find_members(root, keys, previous_round, false);
+        }
+
+        // A single supervisor orders its children by itself, unless a rolling restart or an earlier order delays them.
+        let has_left_over = previous_round.is_some_and(|it| !it.starts.all.is_empty());
+        if order.parts.len() > 1 || order.is_delaying() || has_left_over {
+            self.apply_orders.push(order);
+        }
+    }
+
+    fn find_members(
+        &self,
+        root: ChildIndex,
+        keys: &ApplyToken,
+        previous_round: Option<&ApplyOrder>,
+        awaits_unrelated: bool,
+    ) -> ApplyOrder {
         let order = ApplyOrder {
             root: self.child[root].path,
             incident: self.current_incident,
@@ -61,8 +83,8 @@ impl Engine {
             stops: Pending::default(),
             starts: Pending::default(),
             second_tries: BTreeSet::new(),
-            awaited_rolls: BTreeSet::new(),
-            past_rolls: previous_round.map(|it| it.past_rolls.clone()).unwrap_or_default(),
+            awaited: BTreeSet::new(),
+            ever_awaited: previous_round.map(|it| it.ever_awaited.clone()).unwrap_or_default(),
             has_next_round: false,
             waiting: BTreeMap::new(),
             delayed: BTreeSet::new(),
@@ -75,15 +97,10 @@ impl Engine {
             previous_round,
             followed: Vec::new(),
             rolls: BTreeSet::new(),
+            awaits_unrelated,
         };
         search.add_below(root, &self.child[root].item, false);
-        let order = search.order;
-
-        // A single supervisor orders its children by itself, unless a rolling restart or an earlier order delays them.
-        let has_left_over = previous_round.is_some_and(|it| !it.starts.all.is_empty());
-        if order.parts.len() > 1 || order.is_delaying() || has_left_over {
-            self.apply_orders.push(order);
-        }
+        search.order
     }
 }
 
@@ -289,6 +306,9 @@ impl Search<'_> {
         let state = child.map_or(ChildStatus::Down, |child| child.state);
         let is_oneshot = item.worker().map_or_else(|| item.starts_a_oneshot(), |worker| worker.oneshot);
         let is_under_way = work == Work::UnderWay;
+        if self.awaits_unrelated && is_oneshot && !is_under_way && !is_behind {
+            self.await_unrelated_starts(engine.paths[path].parent);
+        }
         let is_behind = !is_under_way && (is_oneshot && self.await_rolls() || is_behind);
 
         let is_postponed =
@@ -302,7 +322,7 @@ impl Search<'_> {
             order.has_next_round = true;
         } else if work != Work::Rolling {
             order.starts.insert(position, is_oneshot);
-        } else if !order.past_rolls.contains(&path) {
+        } else if !order.ever_awaited.contains(&path) {
             self.rolls.insert(position);
         }
         if !is_postponed {
@@ -325,18 +345,37 @@ impl Search<'_> {
         is_behind
     }
 
+    /// Makes the round last until the services that are only listed before the current one-shot are ready or have
+    /// failed. Its own `supervisor` orders its siblings.
+    fn await_unrelated_starts(&mut self, supervisor: PathId) {
+        let order = &mut self.order;
+        if order.parts.keys().all(|&it| it == supervisor) {
+            return;
+        }
+
+        for span in self.followed.iter().filter(|span| span.is_loose) {
+            for &position in order.starts.all.range(span.positions.clone()) {
+                let member = &order.members[position];
+                let is_unrelated = !member.is_oneshot && self.engine.paths[member.path].parent != supervisor;
+                if is_unrelated && order.ever_awaited.insert(member.path) {
+                    order.awaited.insert(position);
+                }
+            }
+        }
+    }
+
     /// Makes the round last until the rolling restarts that the current child follows are over. Returns whether
-    /// there are any.
+    /// the round waits for any member that the child follows.
     fn await_rolls(&mut self) -> bool {
         let order = &mut self.order;
         for span in &self.followed {
             while let Some(&position) = self.rolls.range(span.positions.clone()).next() {
                 self.rolls.remove(&position);
-                order.awaited_rolls.insert(position);
-                order.past_rolls.insert(order.members[position].path);
+                order.awaited.insert(position);
+                order.ever_awaited.insert(order.members[position].path);
             }
         }
-        self.followed.iter().any(|span| order.awaited_rolls.range(span.positions.clone()).next().is_some())
+        self.followed.iter().any(|span| order.awaited.range(span.positions.clone()).next().is_some())
     }
 
     /// Returns whether the current child can be left as it is until the next round.

@@ -13,7 +13,8 @@
 //!
 //! A rolling restart can take long, and nothing should be down meanwhile. So a one-shot that waits for it, and
 //! everything behind that one-shot, is left to the *next round*, which applies the same plan again. It takes
-//! over the starts that are still under way.
+//! over the starts that are still under way. A one-shot is also left to the next round if it waits for a service of
+//! another supervisor only because that service is listed earlier.
 //!
 //! A start waits only while [something makes progress](crate::ordering::progress) for it, so these waits cannot
 //! deadlock. Nothing is saved, because a new engine [finds](members) the remaining work from the keys and trials.
@@ -50,10 +51,10 @@ pub(crate) struct ApplyOrder {
     /// The members of this round that are not ready yet and have not failed, apart from rolling restarts.
     starts: Pending,
     second_tries: BTreeSet<usize>,
-    /// The instances whose rolling restart ends this round.
-    awaited_rolls: BTreeSet<usize>,
-    /// The instances that this round or an earlier one has waited for. No later round waits for them again.
-    past_rolls: HashSet<PathId>,
+    /// The members whose rolling restart, or whose start ahead of an unrelated one-shot, ends this round.
+    awaited: BTreeSet<usize>,
+    /// The members that this round or an earlier one has waited for. No later round waits for them again.
+    ever_awaited: HashSet<PathId>,
     has_next_round: bool,
     waiting: BTreeMap<Obstacle, BTreeSet<usize>>,
     /// The members that have had to wait, and have not started yet.
@@ -128,7 +129,7 @@ impl ApplyOrder {
     fn close(&mut self, position: usize) {
         self.starts.remove(position);
         self.second_tries.remove(&position);
-        self.awaited_rolls.remove(&position);
+        self.awaited.remove(&position);
         self.delayed.remove(&position);
     }
 
@@ -267,7 +268,7 @@ impl Engine {
         let order = &self.apply_orders[at];
         let awaited = match order.members[position].obstacle? {
             Obstacle::Member(other) => other,
-            Obstacle::NextRound => *order.awaited_rolls.last()?,
+            Obstacle::NextRound => *order.awaited.last()?,
             Obstacle::Swap(_) => return None,
         };
         Some(order.members[awaited].path).filter(|&it| self.paths.contains(it))
@@ -306,8 +307,8 @@ impl Engine {
 
         order.members[position].replaces = self.child[child_index].generation;
         order.second_tries.insert(position);
-        if order.past_rolls.contains(&order.members[position].path) {
-            order.awaited_rolls.insert(position);
+        if order.ever_awaited.contains(&order.members[position].path) {
+            order.awaited.insert(position);
         }
     }
 
@@ -400,7 +401,7 @@ impl Engine {
             let order = &self.apply_orders[at];
             let is_pending = !order.starts.all.is_empty() || !order.second_tries.is_empty();
             // A new part would cancel the stops that have not begun.
-            if order.has_next_round && order.awaited_rolls.is_empty() && !self.has_stops_left(order) {
+            if order.has_next_round && order.awaited.is_empty() && !self.has_stops_left(order) {
                 self.begin_next_round(root);
             } else if !is_pending && !order.is_delaying() && !self.has_stops_left(order) {
                 self.take_apply_order(root);
@@ -436,7 +437,7 @@ impl Engine {
     /// Closes the stuck members at the front of each set, so that the sets become empty in the end.
     fn close_stuck_members(&mut self, at: usize) {
         let sets: [fn(&ApplyOrder) -> &BTreeSet<usize>; 4] =
-            [|it| &it.starts.all, |it| &it.second_tries, |it| &it.awaited_rolls, |it| &it.delayed];
+            [|it| &it.starts.all, |it| &it.second_tries, |it| &it.awaited, |it| &it.delayed];
         for set in sets {
             while let Some(&first) = set(&self.apply_orders[at]).first()
                 && self.close_if_stuck(at, first)

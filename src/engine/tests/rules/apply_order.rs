@@ -67,6 +67,27 @@ fn a_service_does_not_wait_for_an_unrelated_group_that_is_listed_before_it() {
 }
 
 #[test]
+fn a_service_keeps_running_while_its_migration_waits_for_an_unrelated_group() {
+    let steps =
+        [("apply of new", "ask g/a 5000"), ("g/a exit 0", "start g/a"), ("g/a started", "ask web 5000")];
+    let mut stage = check("", &format!("{GROUP}; {STEP}; worker t/web KEY"), "boot, step exit 0", &steps);
+
+    ["web exit 0", "step exit 0", "web started"].into_iter().for_each(|input| stage.input(input));
+    assert_eq!(stage.take_output().replace(", reply ok", ""), "start step, start web");
+    assert!(!stage.engine.is_applying());
+}
+
+#[test]
+fn a_migration_runs_when_an_unrelated_group_has_failed() {
+    let steps = [
+        ("apply of new, g/a exit 0", "ask g/a 5000, start g/a"),
+        ("g/a failed", "parked g/a, ask web 5000"),
+        ("web exit 0", "start step"),
+    ];
+    check("", &format!("{GROUP}; {STEP}; worker t/web KEY"), "boot, step exit 0", &steps);
+}
+
+#[test]
 fn a_proxy_starts_although_a_member_fails_and_another_waits_for_that_one() {
     let children = "supervisor t/g contains_failures order=dependencies; worker t/g/a KEY; \
                     worker t/g/b KEY after=a; worker t/proxy KEY after=g";
