@@ -282,7 +282,7 @@ class Hosts(unittest.TestCase):
             "systemctl start control && until grep -qs tracking /srv/site/log; do systemctl is-active -q control || exit; sleep 0.1; done"
             " && systemctl stop control && systemctl show -P Result control"
         )
-        bed = [HERE / "../beds/systemd/systemd-bed", "run", "-n", f"woodward-capi-{os.getpid()}", "-u", units]
+        bed = [str(HERE / "../beds/systemd/systemd-bed"), "run", "-n", f"woodward-capi-{os.getpid()}", "-u", str(units)]
         command = [*bed, *(word for bind in binds for word in ("-b", bind)), "--", "sh", "-c", script]
         done = subprocess.run(command, capture_output=True, text=True, timeout=2 * TIMEOUT, check=False)
 
