@@ -344,7 +344,7 @@ pub(in crate::tree) enum Hint {
 /// command has no shell unless it names one.
 fn environment_hint(for_shell: &str, for_woodward: &str) -> String {
     format!(
-        "for a variable of the service, as from `environment_file`, write $${{{for_shell}}} in [\"sh\", \"-c\", \"exec ...\"]; for one of woodward itself, write ${{env.{for_woodward}}}"
+        "write ${{env.{for_woodward}}}, or $${{{for_shell}}} in [\"sh\", \"-c\", \"exec ...\"] if it is a variable of the service, as from `environment_file`"
     )
 }
 
