@@ -179,6 +179,12 @@ fn apply_reports_a_change_of_every_key() {
     );
     let mut wrong = Vec::new();
     for group in changes.chunk_by(|one, other| one.0 == other.0) {
+        // An apply would refuse to stop the running service for an image that does not exist.
+        if group[0].0.contains("container") {
+            bed.write("tree.toml", &tree("root", ""));
+            bed.client_ok(&["apply", "--now"]);
+        }
+
         bed.write("tree.toml", &group[0].0);
         // A sample of a busy probe may give no answer, which counts as busy.
         bed.client_ok(&["apply", "--no-wait", "--now"]);
