@@ -136,7 +136,7 @@ fn a_stop_waits_for_a_reader_and_names_it() {
 fn another_file_system_is_neither_adopted_nor_unmounted_but_another_name_is_fine() {
     let share = Share::new("noauto");
     share.sh("truncate -s 8M new old && mkfs.ext4 -q new && mkfs.ext4 -q old && cp new copy && mount -o loop old share");
-    let bed = start("", &share.fill(&format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n")));
+    let bed = start("", &share.fill("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n"));
     let tree = format!("id = 't'\n{DISK}{HOOKS}autostart = false\nlimit.intensity = 0\n");
     bed.write("tree.toml", &share.fill(&tree));
     bed.wait_until_up();
