@@ -195,7 +195,7 @@ async fn supervise(
     let mut environment_warnings = Vec::new();
     let valid_settings = read.as_ref().ok().map(|loaded| &loaded.settings);
     let InitialTrees { plans, warnings, applied, is_successor, saved } =
-        load_initial_trees(&args, valid_settings, running, &mut environment_warnings).await?;
+        load_initial_trees(&args, valid_settings, &os.found(), &mut environment_warnings).await?;
     if !running {
         warnings.iter().for_each(print_stderr);
         capacity::warning(&plans).inspect(|warning| print_stderr(warning));

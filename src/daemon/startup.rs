@@ -10,6 +10,7 @@ use nix::unistd::Gid;
 use super::Args;
 use super::trees::{self, cannot_run_with_settings};
 use crate::import::supervisord::direct::LOG_SUFFIX_VARIABLE;
+use crate::os::Found;
 use crate::plan::{Plan, accounts, external};
 use crate::record::Record;
 use crate::record::events::typed::Notice;
@@ -68,14 +69,15 @@ fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>),
 pub(super) async fn load_initial_trees(
     args: &Args,
     settings: Option<&Settings>,
-    running: bool,
+    found: &[Found],
     environment_warnings: &mut Vec<String>,
 ) -> Result<InitialTrees, Failure> {
     named_files::leave_out_own(&args.run, args.history.as_deref());
 
+    let running = !found.is_empty();
     let mut earlier = Applied::kept(&args.run);
     if let Some(earlier) = earlier.as_mut().filter(|earlier| running || earlier.is_ours()) {
-        *environment_warnings = resume_environment(earlier, args);
+        *environment_warnings = resume_environment(earlier, args, found);
     }
     if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
         let (plans, _) = load_applied_trees(applied)?;
@@ -185,8 +187,8 @@ pub(super) async fn load_initial_trees(
 
 /// Gives a run that this daemon continues its environment. Prints and returns the warnings about lost or
 /// changed variables.
-fn resume_environment(applied: &mut Applied, args: &Args) -> Vec<String> {
-    let unrecovered = applied.resume_environment(&trees::options(&args.trees).environment);
+fn resume_environment(applied: &mut Applied, args: &Args, found: &[Found]) -> Vec<String> {
+    let unrecovered = applied.resume_environment(&trees::options(&args.trees).environment, found);
     let problems = [
         ("lack these variables of the previous woodward", unrecovered.lost),
         ("inherit other values than the running services have", unrecovered.changed),
@@ -423,6 +425,7 @@ pub(super) fn groups_from_external_token(plans: &[Plan], run: &Path) -> Groups {
 mod tests {
     use super::trees::Trees;
     use super::*;
+    use crate::os::Role;
 
     #[test]
     fn a_successor_daemon_survives_invalid_settings_even_without_running_services() {
@@ -438,10 +441,11 @@ mod tests {
             notified: false,
         };
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let load =
-            |args: &Args, running| runtime.block_on(load_initial_trees(args, None, running, &mut Vec::new()));
+        let load = |args: &Args, found: &[Found]| {
+            runtime.block_on(load_initial_trees(args, None, found, &mut Vec::new()))
+        };
         let start = |set: &str| {
-            let begun = load(&args(set), false).unwrap_or_else(|failure| panic!("{failure}"));
+            let begun = load(&args(set), &[]).unwrap_or_else(|failure| panic!("{failure}"));
             choose_settings(&args(set), settings::load(&args(set).set), begun.is_successor)
                 .map(|(_, why)| why.is_some())
                 .map_err(|failure| failure.code)
@@ -451,7 +455,8 @@ mod tests {
         assert_eq!(start("chaos=on"), Ok(false));
         assert_eq!(start("chaos=perhaps"), Ok(true));
         let full = Args { run: dir.path().join("nowhere"), ..args("chaos=on") };
-        assert!(load(&full, false).is_err());
-        assert!(load(&full, true).is_ok(), "services that were found are looked after");
+        assert!(load(&full, &[]).is_err());
+        let service = Found { path: "t/a".into(), generation: 1, role: Role::Main, pid: 0, ended: None };
+        assert!(load(&full, &[service]).is_ok(), "services that were found are looked after");
     }
 }

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::boot::InvalidTree;
 use super::environment::{RunEnvironment, Unrecovered};
 use crate::import::supervisord::direct::Programs;
-use crate::os::{clock, environment_of};
+use crate::os::{Found, clock, environment_of};
 use crate::plan::{ChildPath, Passes, Plan, WorkerPlan, diff};
 use crate::runtime::changes::machine::Undo;
 use crate::runtime::changes::store::{self, Snapshot};
@@ -220,9 +220,13 @@ impl Applied {
         Some(Applied { run: Some(run.to_path_buf()), is_continued: true, ..kept })
     }
 
-    /// Completes the environment of a run that this daemon continues, from its `own` and from the running
-    /// services.
-    pub(crate) fn resume_environment(&mut self, own: &BTreeMap<String, String>) -> Unrecovered {
+    /// Completes the environment of a run that this daemon continues, from its `own` and from the services that
+    /// it has `found` running.
+    pub(crate) fn resume_environment(
+        &mut self,
+        own: &BTreeMap<String, String>,
+        found: &[Found],
+    ) -> Unrecovered {
         if self.environment.is_stored_whole() {
             self.narrow_environment();
             return Unrecovered::default();
@@ -236,9 +240,9 @@ impl Applied {
         self.environment.inherit(BTreeMap::new());
         let plans = self.workers();
         let mut services = Vec::new();
-        for process in self.run.as_deref().map(woodward_keeper::noted).unwrap_or_default() {
-            if let Some(plan) = plans.get(ChildPath::new(&process.name).planned())
-                && !self.outdated.contains(&(process.name, process.generation))
+        for process in found.iter().filter(|process| process.ended.is_none()) {
+            if let Some(plan) = plans.get(ChildPath::new(&process.path).planned())
+                && !self.outdated.contains(&(process.path.to_string(), process.generation))
             {
                 services.push((process.pid, plan));
             }

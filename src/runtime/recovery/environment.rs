@@ -5,6 +5,7 @@
 //! its keeper. A new keeper may have been started from another shell, so its variables are then compared with
 //! those of the running services.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -107,24 +108,9 @@ impl RunEnvironment {
         self.inherit(keeper.clone());
 
         for (pid, plan) in services.iter().filter(|(_, plan)| inherits_everything(plan)) {
-            let mut variables = environment_of(*pid);
-            let is_trusted = runs_as_this_user(*pid);
-            variables.retain(|name, _| is_trusted || !is_login_variable(name) && !is_session_variable(name));
-            for (overridden, _) in plan.environment.iter() {
-                variables.remove(overridden);
-            }
-
-            let is_original = is_trusted && has_original_environment(*pid, plan);
-            for (name, observed) in &mut candidates {
-                let Some(value) = variables.remove(name.as_str()) else { continue };
-                if is_original {
-                    observed.original.insert(value.clone());
-                }
-                if is_trusted {
-                    observed.trusted.insert(value.clone());
-                }
-                observed.all.insert(value);
-            }
+            observe(*pid, plan, &mut candidates);
+            // Once an original value is the keeper's, no other service can change the result for that variable.
+            candidates.retain(|(name, it)| !keeper.get(name).is_some_and(|own| it.original.contains(own)));
         }
 
         let mut unrecovered = Unrecovered::default();
@@ -144,6 +130,33 @@ impl RunEnvironment {
 
         self.compare_with(keeper);
         unrecovered
+    }
+}
+
+/// Adds the values that a service has inherited for the `candidates`. Its process is read only if it may have one.
+fn observe(pid: i32, plan: &WorkerPlan, candidates: &mut [(String, Observed)]) {
+    let is_inherited = |name: &str| plan.environment.iter().all(|(overridden, _)| overridden != name);
+    let open: Vec<_> = candidates.iter_mut().filter(|(name, _)| is_inherited(name)).collect();
+    if open.is_empty() {
+        return;
+    }
+
+    let variables = environment_of(pid);
+    let is_trusted = LazyCell::new(|| runs_as_this_user(pid));
+    let is_original = LazyCell::new(|| has_original_environment(pid, plan) && *is_trusted);
+    for (name, observed) in open {
+        let Some(value) = variables.get(name).filter(|it| !observed.original.contains(*it)) else { continue };
+        if (is_login_variable(name) || is_session_variable(name)) && !*is_trusted {
+            continue;
+        }
+
+        if *is_original {
+            observed.original.insert(value.clone());
+        }
+        if *is_trusted {
+            observed.trusted.insert(value.clone());
+        }
+        observed.all.insert(value.clone());
     }
 }
 
