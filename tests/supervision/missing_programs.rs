@@ -91,6 +91,19 @@ fn a_hook_or_an_earlier_child_may_provide_the_program() {
 }
 
 #[test]
+fn an_unchanged_builder_that_restarts_with_the_service_may_provide_the_program() {
+    let builder = "[[child]]\nid = 'builder'\nready.log = 'built'
+        command = ['sh', '-c', 'cp source bin/two; echo built; exec sleep 1000']\n";
+    let bed = start(&format!("strategy = 'one_for_all'\n{builder}{WEB}"));
+    let pid = bed.pid("t/web");
+
+    write_program(&bed.path().join("source"), SERVER);
+    apply(&bed, &["--var", "program=bin/two"], 0);
+    assert_ne!(bed.pid("t/web"), pid);
+    bed.stop();
+}
+
+#[test]
 fn the_check_follows_the_first_steps_and_ignores_later_children() {
     let step = "kind = 'oneshot'\ncommand = ['sh', '-c', 'echo ${program} | tee -a ran']\n";
     let bed = start(&format!(

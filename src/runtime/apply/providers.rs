@@ -6,7 +6,6 @@ use std::collections::{HashMap, HashSet};
 use woodward_engine::spec::{self, Kind, Order, Supervisor};
 
 use super::{Forecast, PathForecast, Proposal, What};
-use crate::plan::diff::Effect;
 use crate::plan::{ChildPath, Plan, WorkerPlan, outline};
 use crate::record::view::State;
 use crate::runtime::CompactView;
@@ -16,9 +15,9 @@ use crate::util::sort::StableSort;
 pub(super) struct Providers {
     /// The children after a one-shot, a mount, a hook, or a service that is not running yet.
     after_setup: HashSet<String>,
-    /// The children that wait for a running service to become ready with its new configuration. Such a service
+    /// The children that wait for a running service to become ready after its restart. Such a service
     /// may build or mount programs, whereas a registry that runs can already serve its images.
-    after_change: HashSet<String>,
+    after_restart: HashSet<String>,
 }
 
 impl Providers {
@@ -33,7 +32,7 @@ impl Providers {
         };
 
         let mut setup = Vec::new();
-        let mut changed = Vec::new();
+        let mut restarted = Vec::new();
         for path in forecast.paths.iter().filter(|it| !proposal.already_run.contains(&it.path)) {
             let Some(worker) = workers.get(&*path.path).filter(|it| it.schedule.is_none()) else { continue };
             let has_hooks = !worker.before_start.is_empty() || !worker.after_ready.is_empty();
@@ -44,16 +43,14 @@ impl Providers {
                 What::Stop => false,
             };
 
-            let is_changed = path.what == What::Restart
-                && path.changed.iter().any(|it| it.change.effect == Effect::Restart);
             if is_setup {
                 setup.push(&*path.path);
-            } else if is_changed && worker.ready.is_some() && worker.container.is_none() {
-                changed.push(&*path.path);
+            } else if path.what == What::Restart && worker.ready.is_some() && worker.container.is_none() {
+                restarted.push(&*path.path);
             }
         }
 
-        Providers { after_setup: started_after(plan, &setup), after_change: started_after(plan, &changed) }
+        Providers { after_setup: started_after(plan, &setup), after_restart: started_after(plan, &restarted) }
     }
 
     /// Returns whether something may provide the program or the image of a service before it starts.
@@ -61,7 +58,7 @@ impl Providers {
         !worker.before_start.is_empty()
             || outline::has_after_stop(worker)
             || self.after_setup.contains(&worker.path)
-            || worker.container.is_none() && self.after_change.contains(&worker.path)
+            || worker.container.is_none() && self.after_restart.contains(&worker.path)
     }
 }
 
