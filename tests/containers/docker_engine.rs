@@ -176,6 +176,26 @@ fn a_restart_of_the_engine_is_named_and_stops_a_container_only_without_live_rest
 }
 
 #[test]
+fn only_the_container_waits_for_an_engine_that_is_absent_at_boot() {
+    let mut host = Host::docker().with_networks();
+    host.bed.write("may-exit", "");
+    host.stop_engine();
+    host.start(TREE);
+
+    host.wait_for_output("the Docker Engine is not available");
+    let output = host.bed.output();
+    let (first_attempt, _) = output.split_once("the Docker Engine is not available").expect("it is there");
+    assert!(!first_attempt.contains("waits for the Docker Engine"), "{output}");
+    host.bed.wait("the next service", |bed| bed.state("t/other") == "up");
+
+    wait_for_answer(&host, &["status", "t/db"], "the container waits for the Docker Engine");
+    host.start_engine("");
+    host.bed.wait_until_up();
+    host.shut_down();
+    host.expect_log("start TERM clean");
+}
+
+#[test]
 fn a_stop_ends_although_the_engine_hangs_and_the_next_start_stops_the_survivor() {
     let tree = TREE.replace("\"5m\"", "\"1s\"");
     let mut host = Host::docker().with_networks().with_database(&tree);

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use super::{Helper, Outcome, Step, WorkerState};
 use crate::os::clock;
-use crate::plan::container::{STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING, WAITING};
+use crate::plan::container::{
+    FIRST_START_VARIABLE, STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING, WAITING,
+};
 use crate::plan::outline::after_stop_timeout;
 use crate::runtime::worker::commands::ExtraVariables;
 
@@ -29,8 +31,14 @@ fn stop_time_variable(time: Option<Duration>) -> (&'static str, String) {
 
 impl WorkerState {
     /// Returns the variables for the wrapper of a Docker container.
-    pub(super) fn wrapper_variables(&self) -> Option<(&'static str, String)> {
-        self.child.plan.is_docker_container().then(|| stop_time_variable(self.shutdown()))
+    pub(super) fn wrapper_variables(&self) -> ExtraVariables {
+        if !self.child.plan.is_docker_container() {
+            return Vec::new();
+        }
+
+        let mut variables = vec![stop_time_variable(self.shutdown())];
+        variables.extend(self.first.then(|| (FIRST_START_VARIABLE, "1".to_owned())));
+        variables
     }
 
     /// Returns the variables for the `after_stop` hook `n`, if that cleans up a Docker container.

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::os::process::container::{announce, find_by_id};
 use crate::os::sidecar::{Manager, Process, Running};
-use crate::plan::container::{WAITING, own_words};
+use crate::plan::container::{FIRST_START_VARIABLE, WAITING, own_words};
 use crate::tools::systemd::attend::UnitExit;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::quantities;
@@ -177,6 +177,8 @@ impl Container {
     async fn wait_for_engine(&self) -> Result<Option<State>, String> {
         let mut last_error = match timeout(super::RUNTIME_TIMEOUT, self.state()).await {
             Ok(Ok(old)) => return Ok(old),
+            // At boot, the next child starts only when this attempt is over, and it may not need Docker.
+            Ok(Err(why)) if std::env::var_os(FIRST_START_VARIABLE).is_some() => return Err(why),
             Ok(Err(why)) => why,
             Err(_) => state::NO_ANSWER.to_owned(),
         };
