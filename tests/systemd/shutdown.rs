@@ -135,6 +135,60 @@ fn a_stop_hook_can_stop_a_mount_when_only_the_tree_is_stopped() {
     }
 }
 
+/// Returns a service whose stop hook stops `units`, and then creates `/run/ID.done`.
+fn service_that_stops(id: &str, units: &str) -> String {
+    format!(
+        "[[child]]\nid = \"{id}\"\ncommand = \"sleep 1000\"\nshutdown = \"30s\"\n\
+         after_stop = [[\"sh\", \"-c\", \"systemctl stop {units} && touch /run/{id}.done\"]]\n"
+    )
+}
+
+#[test]
+fn at_a_shutdown_a_hook_can_stop_a_mount_and_docker_and_the_other_mounts_keep_their_order() {
+    let container =
+        "[[child]]\nid = \"db\"\nautostart = false\ncontainer = { image = \"db\", engine = \"docker\" }\n";
+    let hook = service_that_stops("hook", "/mnt/my-data docker vpn");
+    let bed = Systemd::up(&format!("{TREE}{container}{hook}"), unchanged);
+    let mounts = [("my-data", ""), ("remote", "After=vpn.service"), ("kept", "")].map(|(name, keys)| {
+        add_to_fstab(&bed, name);
+        disk(&bed, name, keys)
+    });
+    let mounts = mounts.join(" ");
+    service(&bed, "docker", "ExecStart=sleep 1000");
+    service(&bed, "vpn", "ExecStart=sleep 1000");
+    // This unit is not part of the tree, and still has to stop before the mount.
+    let last_write = "ExecStop=sh -c \"sleep 3; echo outsider >/mnt/my-data/outsider\"";
+    service(
+        &bed,
+        "outsider",
+        &format!("ExecStart=sleep 1000\n{last_write}\n[Unit]\nRequiresMountsFor=/mnt/my-data"),
+    );
+    bed.sh(&format!(
+        "echo docker >/run/watched; systemctl daemon-reload
+        systemctl start {mounts} docker vpn outsider && systemctl start woodward@t"
+    ));
+    bed.wait(&format!("[ $({ORDER} | grep -c -e mnt- -e docker) = 4 ] && [ -e /run/up ]"));
+
+    let show = "ls /run/hook.done; cat /run/seen /disks/kept/last /disks/my-data/outsider";
+    assert_eq!(shut_down(&bed, &mounts, show), "/run/hook.done\ninactive\nlast\noutsider");
+}
+
+#[test]
+fn at_a_shutdown_the_hooks_of_two_trees_do_not_wait_for_each_other() {
+    let tree = |id: &str| format!("id = \"{id}\"\n{}", service_that_stops(id, &format!("mnt-{id}.mount")));
+    let bed = Systemd::up(&tree("t"), unchanged);
+    let mounts = ["t", "u"].map(|name| {
+        add_to_fstab(&bed, name);
+        disk(&bed, name, "")
+    });
+    let mounts = mounts.join(" ");
+    bed.sh(&format!("echo '{}' >/etc/woodward/trees/u.toml; systemctl daemon-reload", tree("u")));
+    bed.sh(&format!("systemctl start {mounts} && systemctl start woodward@t woodward@u"));
+    bed.wait(&format!("[ $({ORDER} | grep -c mnt-) = 4 ]"));
+
+    assert_eq!(shut_down(&bed, &mounts, "ls /run/*.done"), "/run/t.done\n/run/u.done");
+}
+
 #[test]
 fn a_tree_with_containers_stops_before_a_docker_that_has_started_after_it() {
     let container =

@@ -1,5 +1,6 @@
 //! Calls the system's service manager for the tasks that prepare the trees for a shutdown of the host.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -24,15 +25,35 @@ pub(super) async fn run(os: &Os, command: &[String]) -> Result<String, String> {
 
 /// Returns the comma-separated `properties` of each of the system's `units`.
 pub(super) async fn show(os: &Os, properties: &str, units: &[&str]) -> Result<Vec<UnitProperties>, String> {
-    let selection = format!("--property=Id,{properties}");
-    let words = ["systemctl", "--system", "--no-ask-password", "show", &selection, "--"];
-    let command: Vec<String> = words.iter().chain(units).map(|word| (*word).to_owned()).collect();
-
-    let shown = UnitProperties::parse_each(&run(os, &command).await?);
+    let shown = show_matching(os, properties, units).await?;
     if shown.len() != units.len() {
         return Err(format!("systemctl has shown {} of {} units", shown.len(), units.len()));
     }
     Ok(shown)
+}
+
+/// Returns properties like [`show`] does, for `units` that may be patterns.
+pub(super) async fn show_matching(
+    os: &Os,
+    properties: &str,
+    units: &[&str],
+) -> Result<Vec<UnitProperties>, String> {
+    let selection = format!("--property=Id,{properties}");
+    let words = ["systemctl", "--system", "--no-ask-password", "show", &selection, "--"];
+    let command: Vec<String> = words.iter().chain(units).map(|word| (*word).to_owned()).collect();
+    Ok(UnitProperties::parse_each(&run(os, &command).await?))
+}
+
+/// Returns the system's units whose stop systemd has queued or begun.
+pub(super) async fn units_with_stop_job(os: &Os) -> Result<BTreeSet<String>, String> {
+    let command = ["systemctl", "--system", "list-jobs", "--no-legend", "--full"].map(str::to_owned);
+    let stopped_unit = |line: &str| {
+        // The columns are the job's number, unit, type and state.
+        let mut columns = line.split_whitespace().skip(1);
+        let unit = columns.next()?;
+        (columns.next()? == "stop").then(|| unit.to_owned())
+    };
+    Ok(run(os, &command).await?.lines().filter_map(stopped_unit).collect())
 }
 
 /// Identifies the running plans, without keeping them in memory.

@@ -14,10 +14,11 @@
 //! * No unit is named that is ordered after a child's unit. The tree would wait for that child, and the child for
 //!   the tree.
 //! * If the tree has stop hooks, the transient unit stops only at a shutdown. Its stop job would make a hook's
-//!   `systemctl stop` of a named unit wait for the tree.
+//!   `systemctl stop` of a named unit wait for the tree. At a shutdown, [`stop_requests`] ends that wait.
 //! * The dependencies of a transient unit cannot be changed. A new one is started before the old one is stopped.
 
 mod needs;
+mod stop_requests;
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -42,6 +43,8 @@ use crate::util::task::{spawn, spawn_blocking};
 use crate::util::{fstab, mounts};
 use needs::{DOCKER, Needs};
 
+/// The beginning of the names of all daemons' transient units.
+const UNIT_PREFIX: &str = "woodward-stop-order-";
 /// The longest time for which woodward's unit is kept from becoming ready until the order is set.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that systemd is given to notice a change. It doubles for each further look, up to [`MAX_DELAY`].
@@ -89,7 +92,7 @@ impl StopOrder {
         }
         let unit = system_service_of(os.keeper())?;
         let name = socket.file_stem()?.as_bytes();
-        let prefix = format!("woodward-stop-order-{}-", needs::escape(&name[..name.len().min(MAX_NAME)]));
+        let prefix = format!("{UNIT_PREFIX}{}-", needs::escape(&name[..name.len().min(MAX_NAME)]));
 
         os.defer_readiness();
         let deferring = os.clone();
@@ -100,7 +103,8 @@ impl StopOrder {
         Some(StopOrder { os: os.clone(), unit, prefix, history, current: None, has_stop_hooks: false })
     }
 
-    /// Keeps the order up to date after each mount, each apply and each start or stop of Docker.
+    /// Keeps the order up to date after each mount, each apply and each start or stop of Docker. While the
+    /// trees stop, it keeps the order from blocking their hooks.
     pub(crate) async fn follow(mut self, handle: Handle) {
         let mount_table = watch_mount_table().ok();
         let mut version = PlanVersion::current(&handle);
@@ -147,6 +151,7 @@ impl StopOrder {
                     docker = needs.uses_docker.then(watch_units);
                     updated_for = None;
                 }
+                () = wait_for_shutdown(&handle) => {}
                 () = docker_change(docker.as_ref()) => updated_for = None,
                 () = tokio::time::sleep(delay), if looks_again => {
                     retries = MAX_RETRIES.min(retries + 1);
@@ -155,6 +160,7 @@ impl StopOrder {
             }
         }
         self.os.release_readiness();
+        stop_requests::follow(&self.os, &self.unit).await;
     }
 
     async fn read_needs(&self, handle: &Handle) -> Needs {
@@ -291,6 +297,19 @@ impl StopOrder {
 
 fn system_service_of(pid: i32) -> Option<String> {
     Unit::containing(pid).filter(|unit| !unit.is_user_unit()).map(|unit| unit.to_string())
+}
+
+/// Waits until the trees have begun to stop for the daemon's exit. It is safe to cancel.
+async fn wait_for_shutdown(handle: &Handle) {
+    loop {
+        let view = handle.view.load().version;
+        // The view can change thousands of times a second.
+        tokio::time::sleep(FIRST_DELAY).await;
+        if handle.is_shutting_down() {
+            return;
+        }
+        handle.wait_for_new_view(view).await;
+    }
 }
 
 /// Waits until any mount has changed. It is safe to cancel.
