@@ -1,5 +1,5 @@
 //! Tests the generated Pacemaker configuration and the resource agent. Tests with a real Pacemaker cluster
-//! are in `cluster::engines`.
+//! are in `cluster::engines`, and the script `formats` loads the configuration with the real `pcs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
