@@ -47,8 +47,8 @@ pub(crate) const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
 /// The variable that gives the wrapper of a Docker container the time for a stop, in milliseconds or as `infinity`.
 /// It is not an argument, because a change of `shutdown` must not restart the service.
 pub(crate) const STOP_TIME_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_TIME";
-/// The variable that is set for the wrapper of a Docker container at the first start of its service.
-pub(crate) const FIRST_START_VARIABLE: &str = "WOODWARD_CONTAINER_FIRST_START";
+/// The variable that is set for the wrapper of a Docker container until the daemon has seen such a container run.
+pub(crate) const ENGINE_UNSEEN_VARIABLE: &str = "WOODWARD_CONTAINER_ENGINE_UNSEEN";
 /// The variable that gives the cleanup of a Docker container the number of a stop signal other than SIGTERM.
 pub(crate) const STOP_SIGNAL_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_SIGNAL";
 /// The beginning of the runtime's option for `stop.signal`, which is the first of a container's `options`.

@@ -176,23 +176,29 @@ fn a_restart_of_the_engine_is_named_and_stops_a_container_only_without_live_rest
 }
 
 #[test]
-fn only_the_container_waits_for_an_engine_that_is_absent_at_boot() {
+fn a_start_waits_long_for_the_engine_only_after_a_container_has_run() {
     let mut host = Host::docker().with_networks();
+    let waits_briefly = |host: &Host| {
+        let environment = woodward_keeper::environment(host.bed.pid("t/db"));
+        String::from_utf8_lossy(&environment).contains("WOODWARD_CONTAINER_ENGINE_UNSEEN=")
+    };
     host.bed.write("may-exit", "");
     host.stop_engine();
     host.start(TREE);
 
+    host.wait_for_output("waits for the Docker Engine");
     host.wait_for_output("the Docker Engine is not available");
-    let output = host.bed.output();
-    let (first_attempt, _) = output.split_once("the Docker Engine is not available").expect("it is there");
-    assert!(!first_attempt.contains("waits for the Docker Engine"), "{output}");
     host.bed.wait("the next service", |bed| bed.state("t/other") == "up");
-
-    wait_for_answer(&host, &["status", "t/db"], "the container waits for the Docker Engine");
     host.start_engine("");
     host.bed.wait_until_up();
+    assert!(waits_briefly(&host));
+
+    // A new daemon learns it from the running container.
+    host.bed.client_ok(&["upgrade"]);
+    host.bed.client_ok(&["restart", "t/db"]);
+    assert!(!waits_briefly(&host));
     host.shut_down();
-    host.expect_log("start TERM clean");
+    host.expect_log("start TERM clean start TERM clean");
 }
 
 #[test]

@@ -337,6 +337,7 @@ impl Dispatcher {
                 tasks: tasks.clone(),
                 consoles: Default::default(),
                 queue_moved: Default::default(),
+                has_seen_docker: false.into(),
             }),
             tasks,
             record,

@@ -112,6 +112,10 @@ impl WorkerState {
             }
         }
 
+        if is_ready {
+            worker.note_running_container();
+        }
+
         // Probes and hooks need the variables too. A file that is gone by now does not affect the service.
         let _ = worker.read_step_files();
         adoption.hook.iter().for_each(|hook| worker.adopt_hook(hook));

@@ -5,12 +5,13 @@
 //! hook is run again without any time to wait.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Helper, Outcome, Step, WorkerState};
 use crate::os::clock;
 use crate::plan::container::{
-    FIRST_START_VARIABLE, STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING, WAITING,
+    ENGINE_UNSEEN_VARIABLE, STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING, WAITING,
 };
 use crate::plan::outline::after_stop_timeout;
 use crate::runtime::worker::commands::ExtraVariables;
@@ -37,8 +38,17 @@ impl WorkerState {
         }
 
         let mut variables = vec![stop_time_variable(self.shutdown())];
-        variables.extend(self.first.then(|| (FIRST_START_VARIABLE, "1".to_owned())));
+        if !self.context.has_seen_docker.load(Ordering::Relaxed) {
+            variables.push((ENGINE_UNSEEN_VARIABLE, "1".to_owned()));
+        }
         variables
+    }
+
+    /// Notes that the service is running. For a Docker container, that shows that the engine has been available.
+    pub(super) fn note_running_container(&self) {
+        if self.child.plan.is_docker_container() {
+            self.context.has_seen_docker.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns the variables for the `after_stop` hook `n`, if that cleans up a Docker container.

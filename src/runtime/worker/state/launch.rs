@@ -354,6 +354,7 @@ impl WorkerState {
         let mut is_delayed = false;
         server.listen(&self.child.path, self.generation.0, move |notice| match notice {
             Notice::Ready => {
+                worker.note_running_container();
                 if worker.uses_notify_readiness() {
                     worker.mark_ready();
                 }

@@ -35,7 +35,7 @@ mod terminal;
 mod throttle;
 mod timeouts;
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -91,6 +91,8 @@ pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) shared_memory_limit: Option<os::SharedMemoryLimit>,
     /// The [`Time`] at which a generation that had to wait last left the start queue.
     pub(in crate::runtime) queue_moved: AtomicU64,
+    /// Whether a Docker container has run under this daemon.
+    pub(in crate::runtime) has_seen_docker: AtomicBool,
 }
 
 /// The data that all generations of one child share.

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::os::process::container::{announce, find_by_id};
 use crate::os::sidecar::{Manager, Process, Running};
-use crate::plan::container::{FIRST_START_VARIABLE, WAITING, own_words};
+use crate::plan::container::{ENGINE_UNSEEN_VARIABLE, WAITING, own_words};
 use crate::tools::systemd::attend::UnitExit;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::quantities;
@@ -177,8 +177,6 @@ impl Container {
     async fn wait_for_engine(&self) -> Result<Option<State>, String> {
         let mut last_error = match timeout(super::RUNTIME_TIMEOUT, self.state()).await {
             Ok(Ok(old)) => return Ok(old),
-            // At boot, the next child starts only when this attempt is over, and it may not need Docker.
-            Ok(Err(why)) if std::env::var_os(FIRST_START_VARIABLE).is_some() => return Err(why),
             Ok(Err(why)) => why,
             Err(_) => state::NO_ANSWER.to_owned(),
         };
@@ -186,16 +184,20 @@ impl Container {
         print_stderr(format_args!("{status}: {last_error}"));
 
         let retries = async {
+            // At boot, the next child in listed order waits for these attempts, although it may not need Docker.
+            if std::env::var_os(ENGINE_UNSEEN_VARIABLE).is_some() {
+                return super::with_retries(|| self.state()).await;
+            }
             loop {
                 sleep(RETRY_INTERVAL).await;
                 match self.state().await {
-                    Ok(old) => return old,
+                    Ok(old) => return Ok(old),
                     Err(why) => last_error = why,
                 }
             }
         };
         let answer = announcing(&status, timeout(ENGINE_TIMEOUT, retries)).await;
-        answer.map_err(|_| last_error)
+        answer.unwrap_or(Err(last_error))
     }
 
     /// Stops the container that has this name, and removes it unless its files are kept. Returns it if it remains.
