@@ -33,7 +33,7 @@ pub(super) async fn follow(os: &Os, own_unit: &str) {
     }
 }
 
-/// Returns the units that the `systemctl` processes in `own_unit` are stopping.
+/// Returns the units that root's `systemctl` processes in `own_unit` are stopping.
 fn requested_in(own_unit: &str) -> BTreeSet<String> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let read = |pid: i32, file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
@@ -41,6 +41,8 @@ fn requested_in(own_unit: &str) -> BTreeSet<String> {
     entries
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .filter(|&pid| read(pid, "comm") == "systemctl\n")
+        // Any service can give a process that name, but only root may change the order.
+        .filter(|&pid| read(pid, "status").contains("\nUid:\t0\t"))
         .filter(|&pid| system_service_of(pid).as_deref() == Some(own_unit))
         .flat_map(|pid| stopped_by(&read(pid, "cmdline")))
         .collect()
