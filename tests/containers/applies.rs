@@ -72,3 +72,29 @@ fn a_podman_container_is_replaced_only_when_its_image_is_there() {
 fn a_docker_container_is_replaced_only_when_its_image_is_there() {
     a_container_is_replaced_only_when_its_image_is_there(Host::docker().with_networks());
 }
+
+#[test]
+fn a_container_may_provide_the_program_of_a_later_service() {
+    let mut host = Host::podman().with_networks();
+    host.bed.write("source", "#!/bin/sh\nexec sleep 1000\n");
+    host.start(
+        r#"
+id           = "t"
+vars.program = "one"
+[[child]]
+id        = "builder"
+command   = ["sh", "-c", "trap exit TERM; busybox cp /test/source /test/${program}; busybox chmod +x /test/${program}; echo built; sleep 1000 & wait"]
+ready.log = "built"
+container = { engine = "ENGINE", image = "localhost/small", network = "none", mounts = ["${dir}:/test"] }
+[[child]]
+id      = "web"
+command = "./${program}"
+"#,
+    );
+    host.bed.wait_until_up();
+    let pid = host.bed.pid("t/web");
+
+    apply(&host, &["--var", "program=two"], 0);
+    assert_ne!(host.bed.pid("t/web"), pid);
+    host.shut_down();
+}

@@ -80,6 +80,7 @@ fn a_hook_or_an_earlier_child_may_provide_the_program() {
         format!("{WEB}[[child]]\n{step}apply_first = true"),
         format!("[[child]]\n{step}{WEB}"),
         format!("{builder}{WEB}"),
+        format!("{}{WEB}", builder.replace("ready.log = 'built'", "ready.settle = '3s'")),
         format!("order = 'dependencies'\n{WEB}after = ['between']\n{between}[[child]]\n{step}"),
     ] {
         let bed = start(&tree);

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use woodward_engine::spec::{self, Kind, Order, Supervisor};
+use woodward_engine::spec::{self, Child, Kind, Order, Supervisor};
 
 use super::{Forecast, PathForecast, Proposal, What};
 use crate::plan::{ChildPath, Plan, WorkerPlan, outline};
@@ -25,6 +25,7 @@ impl Providers {
     pub(super) fn find(proposal: &Proposal, forecast: &Forecast, view: &CompactView) -> Providers {
         let plan = &proposal.plan;
         let workers: HashMap<&str, &WorkerPlan> = plan.workers.iter().map(|it| (&*it.path, it)).collect();
+        let children = outline::children_by_path(&plan.tree);
         let is_down = |path: &PathForecast| view.row(&path.path).is_none_or(|row| row.state != State::Up);
         let is_on_its_way = |path: &PathForecast| {
             let row = view.row(&path.path);
@@ -45,7 +46,7 @@ impl Providers {
 
             if is_setup {
                 setup.push(&*path.path);
-            } else if path.what == What::Restart && worker.ready.is_some() && worker.container.is_none() {
+            } else if path.what == What::Restart && may_build(worker, children.get(&path.path).copied()) {
                 restarted.push(&*path.path);
             }
         }
@@ -60,6 +61,16 @@ impl Providers {
             || self.after_setup.contains(&worker.path)
             || worker.container.is_none() && self.after_restart.contains(&worker.path)
     }
+}
+
+/// Returns whether a service can write a program to the host before the children after it start.
+fn may_build(worker: &WorkerPlan, child: Option<&Child>) -> bool {
+    let settles =
+        child.is_some_and(|it| matches!(&it.kind, Kind::Worker(spec) if !spec.ready.settle.is_zero()));
+    let reaches_host =
+        worker.container.as_ref().is_none_or(|it| it.mounts.iter().any(|mount| mount.starts_with('/')));
+
+    (worker.ready.is_some() || settles) && reaches_host
 }
 
 /// Returns the children that start after one of `earlier`, directly or through other children and supervisors.
