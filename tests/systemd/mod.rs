@@ -354,6 +354,17 @@ fn an_existing_unit_stopped_manually_stays_down() {
 }
 
 #[test]
+fn a_manual_restart_of_a_unit_that_starts_slowly_is_noticed() {
+    let bed = with_a_unit("ExecStartPost=sleep 1");
+    bed.sh("systemctl start woodward");
+    bed.wait("woodward is-up");
+
+    let proxy = bed.pid("t/u");
+    bed.sh("systemctl restart own");
+    bed.wait_for_successor("t/u", proxy);
+}
+
+#[test]
 fn a_unit_that_does_not_stop_is_killed() {
     let bed = with_a_unit("ExecStop=sleep 1000\nTimeoutStopSec=infinity");
     bed.sh("systemctl start woodward");

@@ -233,8 +233,13 @@ async fn wait_for_exit(unit: &str, begun: &str) -> Result<UnitExit, Failure> {
                 exit_of(&state)
             });
         }
-        if state.active_state() == ActiveState::Active && state.get("InvocationID") != begun {
-            return Ok(UnitExit::Restarted);
+        if state.get("InvocationID") != begun {
+            if state.active_state() == ActiveState::Active {
+                return Ok(UnitExit::Restarted);
+            }
+            // The next run is still starting. Waiting for its main process to exit would hide the restart.
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
         }
         let main = state
             .get("MainPID")
