@@ -364,8 +364,9 @@ impl Writer<'_> {
         self.set("ExecStartPre", line, "stdin", "A pipe that stays open and receives no data.");
     }
 
+    /// systemd 257 cannot execute any command of a unit that has a backslash in its `RuntimeDirectory=`.
     fn pipe_directory(&self) -> String {
-        format!("woodward-units/{}.stdin", self.stem())
+        format!("woodward-units/{}.stdin", self.stem().replace('\\', "+"))
     }
 
     /// Returns the path of the standard input pipe, quoted for a script.
