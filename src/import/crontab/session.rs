@@ -79,6 +79,11 @@ impl Session {
                 }
                 _ if uses("pam_env.so") => self.add_pam_env(&words),
                 _ if uses("pam_limits.so") => self.note_limits(),
+                _ if uses("pam_umask.so") => self.note(
+                    &Path::new("/etc/pam.d").join(name),
+                    "pam_umask sets the umask of cron's jobs, often to 0002 for users other than root, and the tree \
+                     uses 0022; set `umask` on the jobs that need another one",
+                ),
                 _ => {}
             }
         }

@@ -55,11 +55,17 @@ def wait(condition: Callable[[], bool], what: str) -> None:
         time.sleep(0.05)
 
 
+def without_aliases(line: str) -> str:
+    """With a merged /usr, the last two directories of systemd's PATH are links to earlier ones. Newer releases omit them."""
+    is_redundant = line.startswith("env.PATH=") and line.endswith(":/usr/sbin:/usr/bin:/sbin:/bin") and Path("/bin").is_symlink()
+    return line.removesuffix(":/sbin:/bin") if is_redundant else line
+
+
 def collect(names: Iterable[str]) -> Probes:
     probes = {}
     for name in names:
         wait((OUT / name).exists, f"the probe {name}")
-        probes[name] = set((OUT / name).read_text().splitlines())
+        probes[name] = set(map(without_aliases, (OUT / name).read_text().splitlines()))
         (OUT / name).unlink()
     return probes
 
@@ -128,10 +134,12 @@ def cron() -> None:
         expected = collect(users)
         run("systemctl", "stop", "real-cron")
 
-        run("woodward", "import", "crontab", "/etc/crontab", "--force", "-o", TREE)
+        command = ["woodward", "import", "crontab", "/etc/crontab", "--force", "-o", TREE]
+        report = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT)
+        reported = ["Umask="] if "pam_umask" in report else []
         # cron may pass on the C library's two internal signals as ignored, depending on what has started the test.
         expected = {name: {line.replace("SigIgn=000000018", "SigIgn=000000000") for line in lines} for name, lines in expected.items()}
-        compare_with_tree(expected, ("env.USER=", "limit."))
+        compare_with_tree(expected, ("env.USER=", "limit.", *reported))
 
 
 if __name__ == "__main__":
