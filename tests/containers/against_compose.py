@@ -358,7 +358,9 @@ def inspect() -> Table:
         settings["Labels"] = {name: value for name, value in config["Labels"].items() if not re.match("com.docker.compose|woodward", name)}
         settings["Mounts"] = sorted([mount["Destination"], mount["Source"], mount["RW"]] for mount in container["Mounts"])
         own = {container["Id"][:12], container["Name"][1:]}
-        settings["Networks"] = {name: sorted(set(one["Aliases"]) - own) for name, one in container["NetworkSettings"]["Networks"].items()}
+        # From Docker 25 on, the host name is in DNSNames instead of Aliases.
+        networks = container["NetworkSettings"]["Networks"]
+        settings["Networks"] = {name: sorted(set(one.get("DNSNames") or one["Aliases"]) - own) for name, one in networks.items()}
         # Where the file sets no limit, a container gets woodward's own instead of the engine's default.
         settings |= {f"Ulimit {limit['Name']}": limit for limit in host["Ulimits"] or [] if limit["Hard"] != ENGINE_NOFILE}
         found[container["Name"]] = {key: value or None for key, value in settings.items()}

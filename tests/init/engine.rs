@@ -158,7 +158,6 @@ fn install_libraries(file: &Path, root: &Path) {
 #[test]
 fn under_podman_the_image_runs_stops_and_starts_again() {
     let engine = Podman::with_the_image();
-    let read_only = ["--read-only", "--read-only-tmpfs=false"];
 
     // Registries and clusters that forbid root expect a numeric user, a stop signal and a health check.
     let says = "{{.Config.User}} {{.Config.StopSignal}} {{.HealthCheck.Test}}";
@@ -196,7 +195,13 @@ fn under_podman_the_image_runs_stops_and_starts_again() {
     let output = engine.output("again");
     assert!(!output.contains("previous keeper") && output.matches("web ready").count() == 2, "{output}");
 
-    // Two containers in one pod share /dev/shm, which is their only writable directory.
+    // Two containers in one pod share /dev/shm, which is their only writable directory. It is a volume,
+    // because podman 5 makes its own /dev/shm read-only with these options.
+    let shared = tempfile::tempdir_in("/dev/shm").expect("a directory can be made");
+    let for_all = std::os::unix::fs::PermissionsExt::from_mode(0o1777);
+    fs::set_permissions(shared.path(), for_all).expect("its mode can be set");
+    let volume = format!("--volume={}:/dev/shm", shared.path().display());
+    let read_only = ["--read-only", "--read-only-tmpfs=false", &volume];
     engine.run("one", &[read_only.as_slice(), &["--ipc", "shareable", "--user", "1000"]].concat());
     engine.run("two", &[read_only.as_slice(), &["--ipc", "container:one", "--user", "1000"]].concat());
     engine.podman_ok(&["stop", "--time", "60", "one"]);

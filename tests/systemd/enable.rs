@@ -1,6 +1,6 @@
 //! Tests `woodward enable` and `woodward disable`, for root and for an ordinary user.
 
-use super::sessions::{CRON, with_a_user};
+use super::sessions::{BOOT, CRON, with_a_user};
 use super::{Systemd, two_service_tree, unchanged};
 
 /// Writes a project that needs a variable, an environment variable, its directory and a program on its own
@@ -95,11 +95,7 @@ fn a_user_enables_a_tree_without_installed_units_or_a_session() {
     assert!(bed.sh(&enable).contains("the journal of this host is volatile"));
     assert_eq!(bed.sh("pgrep -x sleep"), services);
 
-    // When logind starts, as at boot, it starts the service manager of each user who lingers.
-    let boot = format!(
-        "{CRON} woodward shutdown; systemctl stop systemd-logind user@4711 user-runtime-dir@4711
-        rm -rf /run/systemd/users/4711 /srv/shop/served; systemctl start systemd-logind"
-    );
+    let boot = format!("{CRON} woodward shutdown; rm -f /srv/shop/served; {BOOT}");
     bed.sh(&boot);
     bed.wait(&format!("{CRON} woodward is-up && grep -x 'v2 north' /srv/shop/served"));
 

@@ -9,6 +9,10 @@ const SESSION: &str = "/run/user/4711";
 const TREE: &str = "/etc/woodward/trees/t.toml";
 /// Runs a command as cron does: without a session and without `XDG_RUNTIME_DIR`.
 pub(super) const CRON: &str = "cd /; runuser -u ana --";
+/// Restarts logind as at boot, when it starts the service manager of each user who lingers. The manager stops
+/// first, because closing its session would activate logind again.
+pub(super) const BOOT: &str = "systemctl stop user@4711 user-runtime-dir@4711 && systemctl stop systemd-logind \
+    && rm -rf /run/systemd/users/4711 && systemctl start systemd-logind";
 
 /// Boots with logind and the user `ana`.
 pub(super) fn with_a_user() -> Systemd {
@@ -98,11 +102,7 @@ fn the_user_units_start_a_tree_at_boot_without_a_login() {
     bed.sh("loginctl enable-linger ana");
     for unit in ["woodward", "woodward@t"] {
         bed.sh(&format!("su - ana -c 'systemctl --user enable {unit}'"));
-        // When logind starts, as at boot, it starts the service manager of each user who lingers.
-        bed.sh(
-            "systemctl stop systemd-logind user@4711 user-runtime-dir@4711 && rm -rf /run/systemd/users/4711",
-        );
-        bed.sh("systemctl start systemd-logind");
+        bed.sh(BOOT);
         bed.wait(&format!("{CRON} woodward is-up"));
         assert_refused(&bed, &format!("{CRON} woodward run -d {TREE}"));
 

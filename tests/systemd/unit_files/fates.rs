@@ -12,6 +12,7 @@ use woodward::units::read::{SearchPath, UnitGraph, load::Entry};
 
 use crate::support::wait;
 use crate::systemd::units::bed::Bed;
+use crate::systemd::units::release;
 
 /// A set of units with a pitfall, an event that triggers it, and the predicted outcome.
 struct Case {
@@ -38,6 +39,11 @@ const CRASH: &str = "systemctl kill --kill-whom=main -s KILL p";
 
 fn cases() -> Vec<Case> {
     let case = |pitfall, units, event, outcome| Case { pitfall, units, event, outcome };
+    let (on_failure, handler) = if release() < Release(254) {
+        ("on-failure-never", "is h inactive")
+    } else {
+        ("on-failure-each-crash", "is h active")
+    };
     vec![
         case(
             "binds-to-loses",
@@ -116,7 +122,7 @@ fn cases() -> Vec<Case> {
             "is d failed && sleep 0.5 && is d failed",
         ),
         case(
-            "on-failure-never",
+            on_failure,
             unit("h.service", "", "")
                 + &unit(
                     "d.service",
@@ -125,7 +131,7 @@ fn cases() -> Vec<Case> {
                 )
                 .replace("/bin/sleep 1000", "/bin/false"),
             "until [ $(systemctl show -P NRestarts d) -gt 8 ]; do sleep 0.1; done",
-            "is h inactive",
+            handler,
         ),
         case(
             "remains-instead-of-restart",
@@ -222,7 +228,7 @@ fn graph(units: &[(String, String)]) -> UnitGraph {
         search_path.put(directory, name.clone(), Entry::Text(text.as_bytes().into()));
     }
     let names: Vec<String> = units.iter().map(|(name, _)| name.clone()).collect();
-    UnitGraph::new(&search_path, &names, Release(252))
+    UnitGraph::new(&search_path, &names, release())
 }
 
 fn split(text: &str) -> Vec<(String, String)> {

@@ -14,6 +14,8 @@ use woodward::units::read::import;
 use woodward::units::read::lint::{self, lint};
 use woodward::units::read::{Loaded, SearchPath, UnitGraph, keys, load::Entry};
 
+use super::units::release;
+
 /// The directory of this machine's stock units.
 const STOCK: &str = "/usr/lib/systemd/system";
 
@@ -53,7 +55,7 @@ fn every_unit_of_this_machine_is_read_without_an_error() {
     for unit in &units {
         output.extend(unit.diagnostics.iter().chain(&unit.problems()).map(ToString::to_string));
         assert!(!unit.refused, "{output:?}");
-        let unknown = unit.assignments.iter().filter_map(|a| keys::check(&unit.name.kind, a, Release(252)));
+        let unknown = unit.assignments.iter().filter_map(|a| keys::check(&unit.name.kind, a, release()));
         output.extend(unknown.filter(|d| d.severity != Severity::Host).map(|d| d.to_string()));
     }
     output.sort();
@@ -65,7 +67,7 @@ fn every_unit_of_this_machine_is_read_without_an_error() {
 fn lint_has_no_false_findings_in_the_units_of_this_machine() {
     let search_path = search_path(Path::new(STOCK));
     let names: Vec<String> = search_path.units(0).map(str::to_owned).collect();
-    let found = lint(&UnitGraph::new(&search_path, &names, Release(252)));
+    let found = lint(&UnitGraph::new(&search_path, &names, release()));
     // Each of these was confirmed: the units have no stop timeout, leave processes behind, give up after five
     // quick failures, start without a network (rc-local), have their start limit where systemd before 229 read
     // it (docker), stay down after the first failure of a required unit (rescue-ssh), or do not wait for one (cockpit).

@@ -75,11 +75,15 @@ fn load(file: &Path) -> Plan {
     }
 }
 
+/// Returns the release of the systemd under test.
+pub(super) fn release() -> Release {
+    std::env::var("UNITS_RELEASE").map_or_else(|_| Release::default(), |r| r.parse().expect("a release"))
+}
+
 fn options() -> Options {
     Options {
         mode: Mode::Native,
-        release: std::env::var("UNITS_RELEASE")
-            .map_or_else(|_| Release::default(), |r| r.parse().expect("a release")),
+        release: release(),
         scope: Scope::System,
         prefix: String::new(),
         source: PathBuf::from("/proof/tree.toml"),
