@@ -35,6 +35,7 @@ use nix::unistd::{ForkResult, fork, pipe2, setsid};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+pub(crate) use super::cgroups::cgroup::delegation::is_controller_blocked;
 pub use super::cgroups::cgroup::delegation::{child_of, clear_v1, has_guests, kill_with, lend, lent};
 pub(crate) use command::run_probe;
 pub use command::{Running, asked, output, run};

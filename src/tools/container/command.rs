@@ -6,6 +6,7 @@ use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 use super::volumes::RunArguments;
 use super::{Container, OWNER_LABEL, START_ID, START_LABEL, bundle, networks, owner_id};
+use crate::os::sidecar;
 use crate::plan::container::{Engine, LIMIT, MAX_PIDS, SPEAKS, own_words};
 use crate::plan::resources::{Controller, Home};
 
@@ -14,8 +15,16 @@ impl Container {
     pub(super) fn start_command(&self, words: &[String], group: Option<&str>) -> Result<Vec<String>, String> {
         let notifies = notifies_readiness(words);
         let (own, words) = words.split_at(own_words(words));
+        // The runtime would refuse to start the container. The daemon reports a limit that is not enforced.
+        let is_blocked = |controller| {
+            self.engine != Engine::Docker
+                && group.is_some_and(|group| sidecar::is_controller_blocked(group, controller))
+        };
         let limits = own.iter().filter_map(|word| word.strip_prefix(LIMIT));
-        let limits = limits.filter(|limit| self.engine.enforces(controller_of(limit)));
+        let limits = limits.filter(|limit| {
+            let controller = controller_of(limit);
+            self.engine.enforces(controller) && !is_blocked(controller)
+        });
         let mut own: Vec<String> = limits.map(|limit| format!("--{limit}")).collect();
 
         if notifies || std::env::var_os("WATCHDOG_USEC").is_some() {
@@ -53,8 +62,9 @@ impl Container {
             if !own.iter().any(|word| word.starts_with("--pids-limit=")) {
                 // podman's default is 2048. Where it cannot use the pids controller, asking for any limit
                 // would fail.
-                let can_limit =
-                    nix::unistd::geteuid().is_root() || !matches!(Controller::Pids.home(), Home::Nowhere);
+                let can_limit = !is_blocked(Controller::Pids)
+                    && (nix::unistd::geteuid().is_root()
+                        || !matches!(Controller::Pids.home(), Home::Nowhere));
                 own.push(format!("--pids-limit={}", if can_limit { MAX_PIDS } else { 0 }));
             }
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use super::{AFTER_KILL, GENERATION_MARK, Group, LEAF, directory_of, group_of};
+use crate::plan::resources::{Controller, Home};
 use crate::util::mounts;
 
 /// The cgroup in which systemd runs the control commands of a unit with delegation.
@@ -33,6 +34,19 @@ pub fn lent() -> Option<String> {
     let ours = |(_, last): &(&str, &str)| [LEAF, AFTER_KILL, SYSTEMD_CONTROL].contains(last);
     let above = own.rsplit_once('/').filter(ours).map(|(above, _)| above);
     Some(above.map_or(own.clone(), str::to_owned))
+}
+
+/// Returns whether a container runtime would fail to enable a controller of cgroup v2 for the delegated cgroup
+/// `name`, because a cgroup above it contains processes. woodward leaves its own cgroup only to enforce a limit.
+pub(crate) fn is_controller_blocked(name: &str, controller: Controller) -> bool {
+    let Some(dir) = directory_of(name).filter(|_| *controller.home() == Home::V2) else { return false };
+    let lacking = dir.ancestors().take_while(|dir| !controller.is_in(dir));
+
+    // The root of the hierarchy has no type, and may contain processes.
+    lacking.filter_map(Path::parent).any(|above| {
+        above.join("cgroup.type").exists()
+            && fs::read(above.join("cgroup.procs")).is_ok_and(|processes| !processes.is_empty())
+    })
 }
 
 /// Strips the generation from a path that [`lent`] returned. The result is the same for all generations of a
