@@ -62,8 +62,34 @@ fn a_missing_directory_parks_its_service_or_makes_the_tree_give_up() {
     bed.wait("systemctl -q is-failed t-b && grep -qx 'parked t/b' /run/alerts");
     assert_eq!(bed.sh("systemctl is-active t"), "active");
 
+    // systemd 257 keeps the start limit across a reload.
+    bed.sh("systemctl reset-failed t-b");
     bed.sh_unchecked("sed -i /autostart/d /proof/t.toml; systemctl stop t; woodward units install /proof/t.toml; systemctl start t");
     bed.wait("systemctl -q is-failed t && grep -qx 'tree_ended t' /run/alerts");
+}
+
+#[test]
+fn under_one_for_all_each_crash_counts_once_and_a_manual_restart_does_not() {
+    let crashes = ["kill -s KILL t-a", "kill -s KILL t-b"];
+    // After a manual restart, the last crash only parks the service.
+    for (order, restart, failed) in [("", Some("restart t-a"), "t-a"), ("order = 'dependencies'", None, "t")]
+    {
+        let children = ["a", "b"].map(|id| service(id, "backoff = false")).concat();
+        let tree = format!("strategy = 'one_for_all'\n{order}\nintensity = 2\nperiod = '1h'\n{children}");
+        let mut bed = Bed::with_tree(CHANNEL, &tree, "--mode native");
+        bed.sh("systemctl start t.target");
+
+        for command in crashes.into_iter().chain(restart) {
+            let before = bed.sh(&format!("systemctl show -P InvocationID t-a; systemctl {command}"));
+            bed.wait(&format!(
+                "[ $(systemctl show -P InvocationID t-a) != {before} ] && systemctl -q is-active t-a \
+                 && systemctl -q is-active t-b && [ -z \"$(systemctl list-jobs --no-legend)\" ]"
+            ));
+        }
+
+        bed.sh("systemctl kill -s KILL t-a");
+        bed.wait(&format!("systemctl -q is-failed {failed}"));
+    }
 }
 
 #[test]

@@ -352,6 +352,7 @@ impl Supervisor {
     fn count_failed_launch(&self, unit: &str) -> Answer {
         let Some(mut book) = self.lock_budget() else { return Answer::Skip };
         let now = clock::now();
+        self.forget_invocation(unit);
 
         // The budget takes a start without a restart count for an operator's, which it would not count.
         let mut states = self.query_states([unit].into_iter());

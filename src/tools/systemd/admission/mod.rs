@@ -32,6 +32,7 @@ pub(crate) mod following;
 mod job;
 pub(crate) mod kept_down;
 pub(crate) mod launch;
+mod lost_restarts;
 pub(crate) mod parking;
 pub(crate) mod root;
 pub(crate) mod runs;

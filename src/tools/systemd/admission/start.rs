@@ -45,6 +45,7 @@ pub fn admit(args: &Args) -> ExitCode {
     let was_waiting = supervisor.is_waiting(unit);
     let mut start = Start { supervisor, unit, settings, stop, was_waiting, is_manual: false };
     let outcome = start.decide();
+    supervisor.note_invocation(unit);
     if outcome != Outcome::Refuse {
         supervisor.avoid_start_limit(unit);
     }
@@ -155,6 +156,9 @@ impl Start<'_> {
         account.agree(unit, self.settings.terms.clone());
 
         let mut looks = supervisor.query_states(account.names());
+        supervisor.add_lost_restarts(unit, account, &mut looks);
+        // This happens under the lock, so that no sibling finds the same crash again.
+        supervisor.note_invocation(unit);
         self.count_unserved_client(account, &mut looks);
         supervisor.review_trials(account, &looks, clock::now());
         let excused = supervisor.excused(account, (unit, &self.settings.waits), &looks);
