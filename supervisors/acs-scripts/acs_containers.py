@@ -31,6 +31,7 @@ from acs_calls import (
     resolve,
     running_components,
 )
+from acs_components import startup_components
 
 # The argument of a container's `shutdown` that makes it exit with 0.
 EXIT = 2 << 8
@@ -268,6 +269,11 @@ class Container:
             except Raised as error:
                 print(f"the cleanup of {component.name} has failed: {error}", file=sys.stderr)
 
+    def lacks_startup_component(self) -> bool:
+        """ACS does not show whether the activation of such a component has failed or is still running."""
+        wanted = startup_components(lambda container: container == self.name)
+        return bool(wanted.keys() - {component.name for component in known_components()})
+
     def ask_to_stop(self, pid: int | None = None) -> None:
         """Makes the container clean up and exit. `pid` is a process through which signals reach it."""
         self.stopping.touch()
@@ -277,6 +283,12 @@ class Container:
 
         # Each call to a host without power takes a whole timeout, so only this one is made.
         is_logged_in = bool(self.is_logged_in())
+
+        # The shutdown of a C++ container waits for every activation before the first cleanup. The manager does not
+        # release the components either, because it cannot update their shutdown order during an activation.
+        with suppress(CallFailed):
+            if self.language == "cpp" and is_logged_in and self.lacks_startup_component():
+                self.deactivate_components(is_logged_in)
 
         # A Python container cleans up the components that a client still holds only at SIGINT.
         if self.language == "py":

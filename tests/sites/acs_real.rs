@@ -359,21 +359,42 @@ fn a_container_with_an_active_component_outlasts_a_stuck_one_and_one_without_any
     let layer = "[vars]\nactivation_wait = 3\n[[child]]\nid = 'containers'\n\
                  [[child.child]]\nid = 'frodoContainer'\nautostart = false\nready.within = '10s'";
     let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(layer);
-    for name in components_of(&["frodoContainer"]).iter().map(String::as_str).chain(["aragornContainer"]) {
+    // The manager activates one component after the other, and the consumer is the second of three.
+    for name in ["frodoContainer", "aragornContainer_consumer"] {
         acs.choose(&format!("block-{name}"), "");
     }
     let acs = acs.boot();
     let generations = [&stuck, &working].map(|path| acs.bed.generation(path));
-    acs.wait_for_reason("acs/components", "aragornContainer is not active");
+    acs.wait_for_reason("acs/components", "aragornContainer_consumer is not active");
+    acs.bed.wait("the component behind the stuck one", |_| {
+        acs.lines("lifecycle").contains(&"aragornContainer_supplier initialize".to_owned())
+    });
 
     let start = acs.bed.client(&["start", &empty]);
     assert!(!start.status.success(), "a container without an active component has become ready");
     acs.bed.client_ok(&["stop", &empty]);
 
-    fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/block-aragornContainer")).expect("a file");
+    fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/block-aragornContainer_consumer")).expect("a file");
     acs.bed.wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
     assert_eq!([&stuck, &working].map(|path| acs.bed.generation(path)), generations);
     assert_eq!(acs.lines("cleanups"), [""; 0]);
+    acs.bed.stop();
+}
+
+#[test]
+fn a_cpp_container_with_a_stuck_component_cleans_up_the_others_at_its_stop() {
+    enter_private_network();
+    let layer = "[vars]\nactivation_wait = 3\n[[child]]\nid = 'containers'\n\
+                 [[child.child]]\nid = 'bilboContainer'\nstop.wait = '9s'\nshutdown = '10s'";
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(layer);
+    acs.choose("block-bilboContainer_supplier", "");
+    let acs = acs.boot();
+    acs.bed.wait("the second component", |_| {
+        acs.lines("lifecycle").contains(&"bilboContainer_consumer initialize".to_owned())
+    });
+
+    acs.bed.client(&["stop", "bilboContainer"]);
+    assert_eq!(acs.lines("cleanups"), ["bilboContainer", "bilboContainer_consumer"]);
     acs.bed.stop();
 }
 
