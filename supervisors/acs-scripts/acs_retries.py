@@ -24,6 +24,7 @@ from acs_calls import (
     logins,
     release_component,
     request_component,
+    running_components,
 )
 from acs_components import startup_components
 
@@ -88,9 +89,31 @@ class Schedule:
         return True
 
 
+def request_or_replace(name: str, container: str) -> None:
+    """Requests a component, and replaces a running instance that the manager refuses.
+
+    The manager gives up an activation after ten minutes, but keeps its handle allocated. If `initialize` returns later,
+    the container answers each request with that handle, and no client can get the component.
+    """
+    abandoned = []
+    with suppress(CallFailed, KeyError):
+        server = logins(container)[container].object
+        abandoned = [it.handle for it in running_components(server) if it.name == name]
+
+    try:
+        request_component(name, timeout=ACTIVATION_TIMEOUT)
+    except Raised:
+        if not abandoned or known_components(name):
+            raise
+        print(f"deactivating {name}, which runs in {container} but is refused by the manager\n", end="", flush=True)
+        with suppress(Raised):
+            server.call("deactivate_component", abandoned[0], timeout=ACTIVATION_TIMEOUT)
+        request_component(name, timeout=ACTIVATION_TIMEOUT)
+
+
 def activate(name: str, container: str) -> None:
     with suppress(CallFailed):
-        request_component(name, timeout=ACTIVATION_TIMEOUT)
+        request_or_replace(name, container)
         if known_components(name):
             print(f"activated {name}\n", end="", flush=True)
             return

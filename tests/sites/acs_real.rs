@@ -399,6 +399,21 @@ fn a_cpp_container_with_a_stuck_component_cleans_up_the_others_at_its_stop() {
 }
 
 #[test]
+fn a_component_that_comes_up_after_the_manager_has_given_up_is_replaced_alone() {
+    enter_private_network();
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1");
+    acs.choose("late-frodoContainer", "");
+    let acs = acs.boot();
+
+    acs.bed.wait("the second initialization", |_| {
+        acs.lines("lifecycle").iter().filter(|line| *line == "frodoContainer initialize").count() == 2
+    });
+    acs.bed.wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
+    assert_eq!(acs.lines("cleanups"), ["frodoContainer"]);
+    acs.bed.stop();
+}
+
+#[test]
 fn a_component_that_its_container_drops_after_the_activation_is_activated_again() {
     enter_private_network();
     let acs = Acs::install(&shipped_tree(), "127.0.0.1");
