@@ -304,8 +304,13 @@ fn ends_with(name: &str, ending: &str) -> bool {
 }
 
 fn quote_arguments(arguments: &[impl AsRef<str>]) -> String {
-    let quoted = |argument: &str| format!("{ARGUMENT_QUOTE}{argument}{ARGUMENT_QUOTE} ");
-    arguments.iter().map(|argument| quoted(argument.as_ref())).collect()
+    let mut text = String::with_capacity(arguments.iter().map(|argument| argument.as_ref().len() + 3).sum());
+    for argument in arguments {
+        text.push(ARGUMENT_QUOTE);
+        text.push_str(argument.as_ref());
+        text.extend([ARGUMENT_QUOTE, ' ']);
+    }
+    text
 }
 
 /// Returns the lines of a secret. Output is masked line by line, so a private key never occurs as a whole.

@@ -20,14 +20,18 @@ pub(crate) fn utc(since_epoch: Duration) -> DateTime {
 /// Formats a time with this many decimals, such as `2026-11-21T03:12:40.118Z`.
 pub(crate) fn format(since_epoch: Duration, decimals: usize) -> String {
     thread_local! {
-        /// The last whole second that was formatted. The rows of a status mostly share it.
-        static LAST: RefCell<Option<(u64, String)>> = const { RefCell::new(None) };
+        /// The last two whole seconds that were formatted. The rows of a status mostly share the second of their
+        /// last change, and that of their deadline.
+        static RECENT: RefCell<[Option<(u64, String)>; 2]> = const { RefCell::new([None, None]) };
     }
 
     let since_epoch = since_epoch.min(LATEST);
     let seconds = since_epoch.as_secs();
     let mut text = String::with_capacity(21 + decimals);
-    LAST.with_borrow_mut(|last| {
+    RECENT.with_borrow_mut(|[last, earlier]| {
+        if last.as_ref().is_some_and(|(formatted, _)| *formatted != seconds) {
+            std::mem::swap(last, earlier);
+        }
         last.take_if(|(formatted, _)| *formatted != seconds);
         text.push_str(&last.get_or_insert_with(|| (seconds, format_seconds(utc(since_epoch)))).1);
     });
@@ -100,6 +104,13 @@ mod tests {
         assert_eq!(format(time, 3), "2026-11-21T03:13:20.999Z");
         assert_eq!(format(Duration::ZERO, 9), "1970-01-01T00:00:00.000000000Z");
         assert_eq!(format(Duration::MAX, 3), "9999-12-31T23:59:59.999Z");
+    }
+
+    #[test]
+    fn a_timestamp_does_not_depend_on_those_before_it() {
+        for second in [1, 2, 1, 1, 3, 2, 3, 1] {
+            assert_eq!(format(Duration::from_secs(second), 0), format!("1970-01-01T00:00:0{second}Z"));
+        }
     }
 
     #[test]
