@@ -45,6 +45,8 @@ pub struct LastKnown {
     pub last_seen: u64,
     /// Whether its keeper is alive, so that its daemon is being replaced, hangs, or has another socket.
     has_keeper: bool,
+    /// Whether its run state was found. Without that, its keeper may be alive in another runtime directory.
+    pub(crate) has_run_state: bool,
     /// Whether Pacemaker started its last run. Only Pacemaker knows whether it should still be on this node.
     is_placed_by_pacemaker: bool,
 }
@@ -366,6 +368,7 @@ impl LastKnown {
             last_run_start,
             last_seen,
             has_keeper: run.is_some_and(super::container::has_keeper),
+            has_run_state: run.is_some(),
             is_placed_by_pacemaker: false,
         };
         last.reconcile_with_processes(&run.map(woodward_keeper::noted).unwrap_or_default());

@@ -90,6 +90,24 @@ fn projects_run_side_by_side_and_none_starts_twice() {
 }
 
 #[test]
+fn is_up_does_not_take_a_tree_in_another_runtime_directory_for_dead() {
+    let mut bed = with_two_projects();
+    bed.settings(&format!("state_directory = {:?}\n", bed.path().join("history")));
+    let woodward = |runtime: &str, args: &[&str]| {
+        let mut command = bed.command();
+        command.env_remove("WOODWARD_SOCKET").env("WOODWARD_RUNTIME_DIRECTORY", bed.path().join(runtime));
+        let out = command.args(args).output().expect("the program starts");
+        assert!(out.status.success(), "{args:?}: {out:?}");
+    };
+
+    woodward("one", &["run", "-d", "shop.toml"]);
+    woodward("two", &["run", "-d", "wiki.toml"]);
+    woodward("one", &["is-up"]);
+    woodward("one", &["shutdown", "shop"]);
+    woodward("two", &["shutdown", "wiki"]);
+}
+
+#[test]
 fn the_hints_lead_to_sweep_after_woodward_was_killed() {
     let mut bed = with_two_projects();
     bed.settings(&format!("trees = {:?}\n", bed.path().join("none")));
