@@ -1,7 +1,7 @@
 //! An apply gets the new image before it stops the running container.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use super::host::Host;
 use crate::support::bed::{free_port, repository};
@@ -12,6 +12,23 @@ fn apply(host: &Host, args: &[&str], code: i32) -> String {
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert_eq!(output.status.code(), Some(code), "{text}");
     text
+}
+
+/// Serves `layer.tar` as an image, which takes `seconds`. Returns the process and the lines that it prints.
+fn start_registry(host: &Host, port: u16, seconds: u32) -> (Child, impl Iterator<Item = String> + use<>) {
+    let mut registry = Command::new("python3")
+        .arg(repository("tests/containers/registry.py"))
+        .args([&port.to_string(), "layer.tar", &seconds.to_string()])
+        .current_dir(host.bed.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("Python runs");
+    let mut lines =
+        BufReader::new(registry.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+    assert_eq!(lines.next().as_deref(), Some("listening"));
+    (registry, lines)
 }
 
 fn a_container_is_replaced_only_when_its_image_is_there(mut host: Host) {
@@ -39,18 +56,7 @@ container = {{ engine = "ENGINE", image = "${{image}}", options = ['--pull=${{pu
     assert_eq!(host.bed.pid("t/s"), pid);
     assert!(!apply(&host, &["--var", "image=localhost/other"], 0).contains("pulling"));
 
-    let mut registry = Command::new("python3")
-        .arg(repository("tests/containers/registry.py"))
-        .args([&port.to_string(), "layer.tar", "0"])
-        .current_dir(host.bed.path())
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("Python runs");
-    let mut lines =
-        BufReader::new(registry.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
-    assert_eq!(lines.next().as_deref(), Some("listening"));
+    let (mut registry, _lines) = start_registry(&host, port, 0);
     apply(&host, &["--var", &remote, "--dry-run"], 0);
     assert!(!host.sh("$RUNTIME images").contains("/new"));
     assert!(apply(&host, &["--var", &remote], 0).contains("note: pulling the image"));
@@ -71,6 +77,40 @@ fn a_podman_container_is_replaced_only_when_its_image_is_there() {
 #[test]
 fn a_docker_container_is_replaced_only_when_its_image_is_there() {
     a_container_is_replaced_only_when_its_image_is_there(Host::docker().with_networks());
+}
+
+#[test]
+fn a_slow_pull_does_not_hold_up_a_later_apply() {
+    let mut host = Host::podman().with_networks();
+    host.sh("tar -C root -cf layer.tar ./bin/sh ./bin/busybox");
+    host.start(
+        r#"
+id         = "t"
+vars.image = "localhost/small"
+[[child]]
+id        = "s"
+command   = ["/bin/sh", "-c", "trap exit TERM; /bin/busybox sleep 1000 & wait"]
+container = { engine = "ENGINE", image = "${image}", options = ['--tls-verify=false'] }
+"#,
+    );
+    host.bed.wait_until_up();
+    let pid = host.bed.pid("t/s");
+    let port = free_port();
+    let (mut registry, mut lines) = start_registry(&host, port, 36_000);
+
+    let mut slow = host.bed.command();
+    slow.args(["apply", "--var", &format!("image=127.0.0.1:{port}/new")]);
+    let slow = slow.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts");
+    assert_eq!(lines.next().as_deref(), Some("transfer"));
+    assert_eq!(host.bed.pid("t/s"), pid);
+
+    apply(&host, &["--var", "image=localhost/small", "--timeout", "2m"], 0);
+    assert_eq!(host.bed.state("t/s"), "up");
+    let output = slow.wait_with_output().expect("the first apply exits");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(!output.status.success() && text.contains("another change is waiting"), "{text}");
+    registry.wait().expect("it exits when its input is closed");
+    host.shut_down();
 }
 
 #[test]

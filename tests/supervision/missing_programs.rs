@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::deploy::apply;
-use crate::support::bed::{Bed, write_program};
+use crate::support::bed::{Bed, free_port, write_program};
 
 const SERVER: &str = "#!/bin/sh\nexec sleep 1000\n";
 const HEAD: &str = "id = 't'\nvars.program = 'bin/one'\n";
@@ -129,5 +129,18 @@ fn a_new_service_and_a_rollback_are_not_refused() {
     bed.write("tree.toml", &format!("{HEAD}{WEB}[[child]]\nid = 'new'\ncommand = 'bin/new'"));
     apply(&bed, &["--var", "program=sleep"], 1);
     assert_eq!([bed.state("t/web"), bed.state("t/new")], ["up", "parked"]);
+    bed.stop();
+}
+
+#[test]
+fn an_idle_lazy_service_is_checked_only_if_its_command_changes() {
+    let bed = start(&format!(
+        "vars.mode = 'a'\n{WEB}environment.MODE = '${{mode}}'\nlisten = [{{ stream = '127.0.0.1:{}', lazy = true }}]\n",
+        free_port()
+    ));
+
+    assert!(apply(&bed, &["--var", "program=bin/two"], 1).contains("no service was stopped"));
+    fs::remove_file(bed.path().join("bin/one")).expect("it is there");
+    apply(&bed, &["--var", "mode=b"], 0);
     bed.stop();
 }

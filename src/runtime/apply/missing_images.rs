@@ -15,7 +15,7 @@ use crate::util::task::spawn;
 
 /// How long the runtime may take to say whether it has an image.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a pull may hold up this change and all later ones.
+/// How long a pull may hold up a change.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The image of a service.

@@ -7,15 +7,17 @@ use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::missing_images::{Availability, Image};
 use super::providers::Providers;
-use super::{Applier, Forecast, Proposal, Purpose, Refused, What};
+use super::{Applier, Forecast, PathForecast, Proposal, Purpose, Refused, What};
 use crate::os::process::preflight;
 use crate::os::{Program, SpawnError};
 use crate::plan::step_environment::File;
 use crate::plan::{ChildPath, Plan, WorkerPlan, instantiate};
 use crate::record::events::fact::FactLine;
+use crate::record::state::{ChildState, Wanted};
 use crate::record::view::State;
 use crate::runtime::changes::{Refusal, Update, notice};
 use crate::runtime::{Who, worker};
@@ -26,6 +28,11 @@ use crate::util::report::{Code, Failure};
 use crate::util::secrets::hide;
 use crate::util::task::spawn_blocking;
 
+/// How long the search for an image goes on although a later change is waiting. A registry reports a missing image
+/// within this time, whereas a download can take many minutes.
+const IMAGE_GRACE: Duration = Duration::from_secs(5);
+const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
 /// A running service that the apply would restart.
 struct Replacement {
     /// Its index among the workers of the new plan.
@@ -35,6 +42,13 @@ struct Replacement {
     /// Why its program would not start now.
     error: Option<SpawnError>,
     image: Option<Image>,
+}
+
+/// Returns whether a restart could end something that works. A lazy service without a process may never have had its
+/// program, so it counts only if it gets another one.
+fn is_at_risk(child: &ChildState, restart: &PathForecast) -> bool {
+    let has_new_command = || restart.changed.iter().any(|it| it.change.key == "command");
+    matches!(child.state, State::Up | State::Starting) && (child.wanted != Wanted::Idle || has_new_command())
 }
 
 /// Returns the program that a restart of the service runs, with the variables that one-shots have written.
@@ -139,9 +153,7 @@ impl Applier<'_> {
         let view = self.runtime.states();
         let plan = proposal.plan.clone();
         let restarted = forecast.paths.iter().filter(|it| it.what == What::Restart && !it.supervisor);
-        let running = restarted.filter(|it| {
-            view.row(&it.path).is_some_and(|row| matches!(row.state, State::Up | State::Starting))
-        });
+        let running = restarted.filter(|it| view.row(&it.path).is_some_and(|row| is_at_risk(&row, it)));
         // The value is whether the service is an instance of a template.
         let running: HashMap<&str, bool> = running
             .map(|it| (ChildPath::new(&it.path).planned(), ChildPath::new(&it.path).planned() != it.path))
@@ -171,7 +183,7 @@ impl Applier<'_> {
     }
 
     /// Fails if the change `id` would replace a running service with one that cannot start. It pulls the images
-    /// that the starts would pull.
+    /// that the starts would pull, unless that holds up a later change, such as a rollback.
     pub(super) async fn check_programs(
         &self,
         id: u64,
@@ -213,12 +225,25 @@ impl Applier<'_> {
                 _ = abort.wait_for(|is_aborted| *is_aborted) => {
                     Availability::Unavailable("the timeout of the apply has expired".to_owned())
                 }
+                () = self.wait_for_later_change() => {
+                    let text = format!("another change is waiting, so the apply goes on without {shown}");
+                    self.progress.notify(id, Update::Event(notice(&plan.tree.id, text)));
+                    return Ok(());
+                }
             };
             if let Availability::Unavailable(why) = availability {
                 return Err(refusal_of_image(plan, worker, image, &why));
             }
         }
         Ok(())
+    }
+
+    /// Waits for [`IMAGE_GRACE`], and then until another change is waiting for its turn.
+    async fn wait_for_later_change(&self) {
+        tokio::time::sleep(IMAGE_GRACE).await;
+        while !self.runtime.revisions().stored().has_queued_change() {
+            tokio::time::sleep(QUEUE_POLL_INTERVAL).await;
+        }
     }
 
     /// Like [`Applier::check_programs`], for a dry run. It pulls nothing, and returns a warning instead of failing

@@ -268,6 +268,11 @@ impl Machine {
         self.ledgers.get(tree)?.get(number)
     }
 
+    /// Returns whether a change is waiting for its turn.
+    pub(crate) fn has_queued_change(&self) -> bool {
+        self.changes.iter().any(|change| change.phase == Phase::Queued)
+    }
+
     /// Returns whether `subject` still needs a verdict.
     pub(crate) fn awaits(&self, tree: &str, subject: Subject) -> bool {
         match subject {
