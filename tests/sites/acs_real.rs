@@ -399,6 +399,24 @@ fn a_cpp_container_with_a_stuck_component_cleans_up_the_others_at_its_stop() {
 }
 
 #[test]
+fn the_launcher_of_a_cpp_container_leaves_no_watcher_behind() {
+    enter_private_network();
+    let acs = Acs::up(&shipped_tree(), "127.0.0.1");
+    let path = "acs/containers/bilboContainer";
+
+    // A suspended watcher stands for one that is slow to exit.
+    let launcher = acs.bed.pid(path).to_string();
+    let watcher = run(Command::new("pgrep").args(["-P", launcher.as_str(), "-f", "acs-container watch"]));
+    kill(watcher.trim().parse().expect("a PID"), libc::SIGSTOP);
+
+    run(acs.command("sw/bin/acsStopContainer").arg("bilboContainer"));
+    acs.bed.wait("the container to exit", |bed| bed.row(path)["exit"] == "exit 0");
+    let events = acs.bed.client_ok(&["events", "acs"]);
+    assert!(!events.contains("background processes"), "{events}");
+    acs.bed.stop();
+}
+
+#[test]
 fn a_component_that_comes_up_after_the_manager_has_given_up_is_replaced_alone() {
     enter_private_network();
     let acs = Acs::install(&shipped_tree(), "127.0.0.1");
