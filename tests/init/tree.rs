@@ -234,7 +234,7 @@ fn is_hook_answered(start: &str) -> bool {
     assert!(client(&init, &["is-up", "--wait", "60s"]).status.success(), "{}", init.output());
 
     // The small build has only the command of supervisorctl.
-    let script = "if \"$0\" --version | grep -q small; then $D/supervisorctl shutdown; else \"$0\" shutdown; fi && echo answered";
+    let script = "if \"$0\" --version | grep -q small; then $D/supervisorctl -c $D/site.conf shutdown; else \"$0\" shutdown; fi && echo answered";
     let mut hook = Command::new("nsenter");
     hook.args(["-t", &init.pid().to_string(), "-m", "-p", "sh", "-c", script]).arg(bed::program());
     hook.env("D", init.path()).env("WOODWARD_SOCKET", init.path().join("sock"));
