@@ -399,7 +399,7 @@ fn a_cpp_container_with_a_stuck_component_cleans_up_the_others_at_its_stop() {
 }
 
 #[test]
-fn the_launcher_of_a_cpp_container_leaves_no_watcher_behind() {
+fn the_launcher_of_a_container_leaves_no_process_behind() {
     enter_private_network();
     let acs = Acs::up(&shipped_tree(), "127.0.0.1");
     let path = "acs/containers/bilboContainer";
@@ -411,6 +411,13 @@ fn the_launcher_of_a_cpp_container_leaves_no_watcher_behind() {
 
     run(acs.command("sw/bin/acsStopContainer").arg("bilboContainer"));
     acs.bed.wait("the container to exit", |bed| bed.row(path)["exit"] == "exit 0");
+
+    for name in CONTAINERS {
+        acs.choose(&format!("fatal-{name}"), "");
+        acs.bed.client_ok(&["stop", name]);
+        assert!(!acs.bed.client(&["start", name]).status.success(), "{name} has become ready");
+        acs.bed.client_ok(&["stop", name]);
+    }
     let events = acs.bed.client_ok(&["events", "acs"]);
     assert!(!events.contains("background processes"), "{events}");
     acs.bed.stop();
