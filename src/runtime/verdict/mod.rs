@@ -296,7 +296,11 @@ impl Judge {
             (*shortfall == Shortfall::NotReplaced, child.path != cause.path)
         });
         let Some((child, cause, shortfall)) = clearest else {
-            return awaited.map(|cause| pending(Awaited::Change(Box::new(cause.clone()))));
+            let reason = |cause: Box<ChildState>| match cause.delayed {
+                Some(_) => Awaited::Idle(cause),
+                None => Awaited::Change(cause),
+            };
+            return awaited.map(|cause| pending(reason(Box::new(cause.clone()))));
         };
 
         let held = roots.nearest_held(cause).map(|row| row.path.clone());

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::record::format::rfc3339;
-use crate::record::state::Cause;
+use crate::record::state::{Cause, Delayed};
 use crate::record::view::{Row, blank};
 
 const CRASH: Cause = Cause::Exited { code: 1 };
@@ -105,6 +105,18 @@ fn a_parked_dependency_is_awaited_only_if_its_retry_comes_in_time() {
     let until = |end| look(&mut judge("t/web", Retries::Until(end), Phase::Requested), 0, &[&db, &web]);
     assert_eq!(until(4999), "failed: t/web cannot start because t/db is parked");
     assert_eq!(until(5000), "t/db to become ready");
+}
+
+#[test]
+fn a_child_that_waits_for_a_busy_instance_names_that_as_the_reason() {
+    let mut worker = child("t/worker", State::Up, 1, 0);
+    worker.is_busy = true;
+    worker.delayed = Some(Box::new(Delayed { operation: "an apply".to_owned(), until: "04:00".to_owned() }));
+    let mut web = child("t/web", State::Waiting, 0, 0);
+    web.waits_for = Some("t/worker".to_owned());
+
+    let verdict = look(&mut judge("t/web", Retries::None, Phase::Switching), 0, &[&worker, &web]);
+    assert_eq!(verdict, "t/worker, which is busy, delaying an apply until 04:00 at the latest");
 }
 
 #[test]
