@@ -26,6 +26,15 @@ enum Work {
     UnderWay,
 }
 
+/// What a one-shot waits for, although it is only listed before that one-shot.
+#[derive(Clone, Copy)]
+struct LooseWaits {
+    /// The starts of the services of other supervisors.
+    starts: bool,
+    /// The rolling restarts of instances that can be busy.
+    guarded_rolls: bool,
+}
+
 struct Search<'a> {
     engine: &'a Engine,
     keys: &'a ApplyToken,
@@ -35,8 +44,11 @@ struct Search<'a> {
     followed: Vec<Span>,
     /// The instances in a rolling restart that no one-shot waits for so far.
     rolls: BTreeSet<usize>,
-    /// Whether a one-shot is left to the next round for the services of other supervisors that are only listed before it.
-    awaits_unrelated: bool,
+    /// Like `rolls`, for the instances that only a declared order waits for.
+    guarded_rolls: BTreeSet<usize>,
+    loose_waits: LooseWaits,
+    /// Whether a service is down until the next round.
+    leaves_service_down: bool,
 }
 
 impl Engine {
@@ -52,11 +64,17 @@ impl Engine {
         keys: &ApplyToken,
         previous_round: Option<&ApplyOrder>,
     ) {
-        let mut order = self.find_members(root, keys, previous_round, true);
-        // Waiting for unrelated services is worth another round only if that keeps a service running.
-        if order.has_next_round && !order.members.iter().any(|it| it.is_postponed && !it.is_oneshot) {
-            order = self.find_members(root, keys, previous_round, false);
-        }
+        let search = |guarded_rolls: bool| {
+            let find =
+                |starts| self.find_members(root, keys, previous_round, LooseWaits { starts, guarded_rolls });
+            let found = find(true);
+            // Waiting for unrelated services is worth another round only if that keeps a service running.
+            let keeps_service = found.order.members.iter().any(|it| it.is_postponed && !it.is_oneshot);
+            if found.order.has_next_round && !keeps_service { find(false) } else { found }
+        };
+        // A busy instance can hold up its rolling restart for hours, which no service should spend down.
+        let found = search(true);
+        let order = if found.leaves_service_down { search(false).order } else { found.order };
 
         // A single supervisor orders its children by itself, unless a rolling restart or an earlier order delays them.
         let has_left_over = previous_round.is_some_and(|it| !it.starts.all.is_empty());
@@ -65,13 +83,13 @@ impl Engine {
         }
     }
 
-    fn find_members(
-        &self,
+    fn find_members<'a>(
+        &'a self,
         root: ChildIndex,
-        keys: &ApplyToken,
-        previous_round: Option<&ApplyOrder>,
-        awaits_unrelated: bool,
-    ) -> ApplyOrder {
+        keys: &'a ApplyToken,
+        previous_round: Option<&'a ApplyOrder>,
+        loose_waits: LooseWaits,
+    ) -> Search<'a> {
         let order = ApplyOrder {
             root: self.child[root].path,
             incident: self.current_incident,
@@ -97,10 +115,12 @@ impl Engine {
             previous_round,
             followed: Vec::new(),
             rolls: BTreeSet::new(),
-            awaits_unrelated,
+            guarded_rolls: BTreeSet::new(),
+            loose_waits,
+            leaves_service_down: false,
         };
         search.add_below(root, &self.child[root].item, false);
-        search.order
+        search
     }
 }
 
@@ -306,16 +326,19 @@ impl Search<'_> {
         let state = child.map_or(ChildStatus::Down, |child| child.state);
         let is_oneshot = item.worker().map_or_else(|| item.starts_a_oneshot(), |worker| worker.oneshot);
         let is_under_way = work == Work::UnderWay;
-        if self.awaits_unrelated && is_oneshot && !is_under_way && !is_behind {
+        if self.loose_waits.starts && is_oneshot && !is_under_way && !is_behind {
             self.await_unrelated_starts(engine.paths[path].parent);
         }
         let is_behind = !is_under_way && (is_oneshot && self.await_rolls() || is_behind);
 
         let is_postponed =
             is_behind && state.is_ready_or_done() && self.can_stay(path, key, work, is_oneshot);
+        let stops = state.is_live() && !is_under_way && !is_postponed && work != Work::Rolling;
+        let is_service = item.worker().is_none_or(|worker| !worker.oneshot);
+        self.leaves_service_down |= is_behind && is_service && (stops || state == ChildStatus::Waiting);
 
         let order = &mut self.order;
-        if state.is_live() && !is_under_way && !is_postponed && work != Work::Rolling {
+        if stops {
             order.stops.insert(position, is_oneshot);
         }
         if is_behind {
@@ -323,7 +346,10 @@ impl Search<'_> {
         } else if work != Work::Rolling {
             order.starts.insert(position, is_oneshot);
         } else if !order.ever_awaited.contains(&path) {
-            self.rolls.insert(position);
+            let is_guarded = child.is_some_and(|it| engine.roll_guards.contains(&it.generation));
+            let is_spared = is_guarded && !self.loose_waits.guarded_rolls;
+            let rolls = if is_spared { &mut self.guarded_rolls } else { &mut self.rolls };
+            rolls.insert(position);
         }
         if !is_postponed {
             *order.parts.entry(engine.paths[path].parent).or_default() |= is_oneshot && !is_behind;
@@ -369,10 +395,13 @@ impl Search<'_> {
     fn await_rolls(&mut self) -> bool {
         let order = &mut self.order;
         for span in &self.followed {
-            while let Some(&position) = self.rolls.range(span.positions.clone()).next() {
-                self.rolls.remove(&position);
-                order.awaited.insert(position);
-                order.ever_awaited.insert(order.members[position].path);
+            let guarded = (!span.is_loose).then_some(&mut self.guarded_rolls);
+            for rolls in guarded.into_iter().chain([&mut self.rolls]) {
+                while let Some(&position) = rolls.range(span.positions.clone()).next() {
+                    rolls.remove(&position);
+                    order.awaited.insert(position);
+                    order.ever_awaited.insert(order.members[position].path);
+                }
             }
         }
         self.followed.iter().any(|span| order.awaited.range(span.positions.clone()).next().is_some())

@@ -161,6 +161,10 @@ impl ScriptRunner {
             ["at", ms] => return self.advance_to(Time(ms.parse().expect("milliseconds"))),
             [who, "due"] => return self.feed_engine(Input::RunJob(full_path(who).into())),
             [who, "stays", "down"] => return self.feed_engine(Input::StopFollowers(generation(who))),
+            [who, "guarded"] => {
+                return self.feed_engine(Input::GuardRoll { generation: generation(who), is_guarded: true });
+            }
+            [who, "idle"] => return self.feed_engine(Input::ContinueRoll(generation(who))),
             [who, "queued"] => {
                 return self.feed_engine(Input::EnterQueue { generation: generation(who), since: self.now });
             }

@@ -158,6 +158,37 @@ fn an_unrelated_change_does_not_keep_a_service_down_for_a_rolling_restart() {
 }
 
 #[test]
+fn a_busy_instance_that_is_only_listed_earlier_keeps_no_service_down() {
+    let migration = "worker t/migrate KEY oneshot restart=transient";
+    let group = "supervisor t/g; worker t/g/a KEY pool=1; worker t/g/b KEY pool=1";
+    for (pool, a, b) in [(POOL, "a", "b"), (group, "g/a", "g/b")] {
+        let children = format!("{migration}; {pool}; {STEP}; worker t/web KEY");
+        let boot = format!("boot, migrate exit 0, step exit 0, {a} guarded, {b} guarded");
+        let mut stage = check("", &children, &boot, &[("apply of new", "ask web 5000")]);
+
+        ["web exit 0", "migrate exit 0", "step exit 0"].into_iter().for_each(|input| stage.input(input));
+        assert_eq!(stage.take_output(), "start migrate, start step, start web");
+        play(&mut stage, &[(&format!("web started, {a} idle"), &format!("ask {a} 5000"))]);
+    }
+}
+
+#[test]
+fn a_one_shot_waits_for_a_busy_instance_if_it_declares_that_or_no_service_is_down() {
+    let boot = "boot, step exit 0, a guarded, b guarded";
+    let roll = [("apply of new", ""), ("a idle, a exit 0", "ask a 5000, start a")];
+    check("", &format!("{POOL}; {STEP}; worker t/web KEY"), boot, &roll);
+
+    let children = format!("worker t/db KEY; {POOL}; {STEP} after=a,b; worker t/web KEY after=db,step");
+    let steps = [
+        ("apply of new, web exit 0, db exit 0", "ask web 5000, ask db 5000, start db"),
+        ("db started", ""),
+        ("a idle, a exit 0, a started", "ask a 5000, start a"),
+        ("b idle, b exit 0, b started", "ask b 5000, start b, start step"),
+    ];
+    check(GRAPH, &children, boot, &steps);
+}
+
+#[test]
 fn a_one_shot_runs_when_the_rolling_restart_has_failed() {
     let steps = [
         ("apply of new, a exit 0", "ask a 5000, start a"),
