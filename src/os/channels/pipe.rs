@@ -131,14 +131,18 @@ impl LogPipe {
     /// `os` is given. Output that an earlier daemon did not consume is still there.
     pub fn open(dir: &Path, path: &str, os: Option<&Os>) -> io::Result<LogPipe> {
         let (fifo, segment) = files(dir, path);
-        fs::create_dir_all(fifo.parent().unwrap_or(dir))?;
+        let is_new = !fifo.exists();
+        if is_new {
+            fs::create_dir_all(fifo.parent().unwrap_or(dir))?;
+        }
         // The directory is private, so the FIFO itself can be open to all users. That is needed because a
         // service that opens /dev/stdout reopens the FIFO, possibly as another user.
         fs::set_permissions(dir.join("log"), Permissions::from_mode(0o700))?;
 
-        let removed = os.filter(|_| !fifo.exists()).and_then(|os| find_deleted_fifo(os, &fifo, path));
+        let removed = os.filter(|_| is_new).and_then(|os| find_deleted_fifo(os, &fifo, path));
         let fifo = match &removed {
             Some((file, _)) => proc_fd_path(file),
+            None if !is_new => fifo,
             None => match mkfifo(&fifo, Mode::S_IRUSR | Mode::S_IWUSR) {
                 Ok(()) | Err(Errno::EEXIST) => fifo,
                 Err(error) => return Err(error.into()),

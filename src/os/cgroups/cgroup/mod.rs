@@ -250,8 +250,11 @@ impl Cgroups {
         let mut found = Vec::new();
         let mut todo = vec![self.root.clone()];
         while let Some(dir) = todo.pop() {
-            let below = fs::read_dir(&dir).into_iter().flatten().flatten();
-            todo.extend(below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
+            // A directory with two links has no subdirectory, and listing its many files would be slow.
+            if !fs::metadata(&dir).is_ok_and(|it| it.nlink() == 2) {
+                let below = fs::read_dir(&dir).into_iter().flatten().flatten();
+                todo.extend(below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).map(|e| e.path()));
+            }
             found.push(Group::new(dir));
         }
         found
