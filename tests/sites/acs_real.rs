@@ -424,6 +424,27 @@ fn the_launcher_of_a_container_leaves_no_process_behind() {
 }
 
 #[test]
+fn the_launcher_passes_the_stop_signal_on_even_to_a_suspended_container() {
+    let launcher = repository("supervisors/acs-scripts/acs-launch");
+    let mut bed = Bed::up(&format!(
+        "id = 't'\n[[child]]\nid = 'c'\nshutdown = '20s'\nready.log = 'running'\n\
+         command = ['{}', 'c', 'manager', '--', 'sh', '-c', 'sleep 0.2; echo running; exec sleep 1000']",
+        launcher.display()
+    ));
+
+    for is_suspended in [false, false, true] {
+        if is_suspended {
+            let container = run(Command::new("pgrep").args(["-P", &bed.pid("t/c").to_string()]));
+            kill(container.trim().parse().expect("a PID"), libc::SIGSTOP);
+        }
+        bed.client_ok(&["stop", "c"]);
+        assert_eq!(bed.row("t/c")["exit"], "SIGTERM");
+        bed.client_ok(&["start", "c"]);
+    }
+    bed.stop();
+}
+
+#[test]
 fn a_component_that_comes_up_after_the_manager_has_given_up_is_replaced_alone() {
     enter_private_network();
     let acs = Acs::install(&shipped_tree(), "127.0.0.1");
