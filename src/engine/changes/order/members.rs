@@ -47,8 +47,8 @@ struct Search<'a> {
     /// Like `rolls`, for the instances that only a declared order waits for.
     guarded_rolls: BTreeSet<usize>,
     loose_waits: LooseWaits,
-    /// Whether a service is down until the next round.
-    leaves_service_down: bool,
+    /// Whether a service is left to the next round.
+    has_service_behind: bool,
 }
 
 impl Engine {
@@ -72,9 +72,9 @@ impl Engine {
             let keeps_service = found.order.members.iter().any(|it| it.is_postponed && !it.is_oneshot);
             if found.order.has_next_round && !keeps_service { find(false) } else { found }
         };
-        // A busy instance can hold up its rolling restart for hours, which no service should spend down.
+        // A busy instance can hold up a round for hours, during which no service of the next round could start.
         let found = search(true);
-        let order = if found.leaves_service_down { search(false).order } else { found.order };
+        let order = if found.has_service_behind { search(false).order } else { found.order };
 
         // A single supervisor orders its children by itself, unless a rolling restart or an earlier order delays them.
         let has_left_over = previous_round.is_some_and(|it| !it.starts.all.is_empty());
@@ -117,7 +117,7 @@ impl Engine {
             rolls: BTreeSet::new(),
             guarded_rolls: BTreeSet::new(),
             loose_waits,
-            leaves_service_down: false,
+            has_service_behind: false,
         };
         search.add_below(root, &self.child[root].item, false);
         search
@@ -333,12 +333,10 @@ impl Search<'_> {
 
         let is_postponed =
             is_behind && state.is_ready_or_done() && self.can_stay(path, key, work, is_oneshot);
-        let stops = state.is_live() && !is_under_way && !is_postponed && work != Work::Rolling;
-        let is_service = item.worker().is_none_or(|worker| !worker.oneshot);
-        self.leaves_service_down |= is_behind && is_service && (stops || state == ChildStatus::Waiting);
+        self.has_service_behind |= is_behind && item.worker().is_none_or(|worker| !worker.oneshot);
 
         let order = &mut self.order;
-        if stops {
+        if state.is_live() && !is_under_way && !is_postponed && work != Work::Rolling {
             order.stops.insert(position, is_oneshot);
         }
         if is_behind {

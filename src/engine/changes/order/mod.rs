@@ -14,7 +14,7 @@
 //! A rolling restart can take long, and nothing should be down meanwhile. So a one-shot that waits for it, and
 //! everything behind that one-shot, is left to the *next round*, which applies the same plan again. It takes
 //! over the starts that are still under way. A one-shot is also left to the next round if it waits for a service of
-//! another supervisor only because that service is listed earlier. If a service would be down until the next round,
+//! another supervisor only because that service is listed earlier. If that would leave a service to the next round,
 //! no one-shot waits for instances that can be busy and are only listed earlier.
 //!
 //! A start waits only while [something makes progress](crate::ordering::progress) for it, so these waits cannot

@@ -173,10 +173,20 @@ fn a_busy_instance_that_is_only_listed_earlier_keeps_no_service_down() {
 }
 
 #[test]
-fn a_one_shot_waits_for_a_busy_instance_if_it_declares_that_or_no_service_is_down() {
+fn a_new_or_renamed_service_does_not_wait_for_a_busy_instance_that_is_only_listed_earlier() {
+    let mut stage = ScriptRunner::new(&tree("", &format!("{POOL}; {STEP}; worker t/web"), ""));
+    stage.add_plan("new", &tree("", &format!("{POOL}; {STEP}; worker t/site"), "key=1"));
+    ["boot", "step exit 0", "a guarded", "b guarded"].into_iter().for_each(|input| stage.input(input));
+    stage.take_output();
+
+    play(&mut stage, &[("apply of new, web exit 0, step exit 0", "ask web 5000, start step, start site")]);
+}
+
+#[test]
+fn a_one_shot_waits_for_a_busy_instance_if_it_declares_that_or_no_changed_service_follows() {
     let boot = "boot, step exit 0, a guarded, b guarded";
     let roll = [("apply of new", ""), ("a idle, a exit 0", "ask a 5000, start a")];
-    check("", &format!("{POOL}; {STEP}; worker t/web KEY"), boot, &roll);
+    check("", &format!("{POOL}; {STEP}; worker t/web"), boot, &roll);
 
     let children = format!("worker t/db KEY; {POOL}; {STEP} after=a,b; worker t/web KEY after=db,step");
     let steps = [
