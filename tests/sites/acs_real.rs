@@ -426,7 +426,7 @@ fn the_launcher_of_a_container_leaves_no_process_behind() {
 #[test]
 fn the_launcher_passes_the_stop_signal_on_even_to_a_suspended_container() {
     let launcher = repository("supervisors/acs-scripts/acs-launch");
-    let mut bed = Bed::up(&format!(
+    let bed = Bed::up(&format!(
         "id = 't'\n[[child]]\nid = 'c'\nshutdown = '20s'\nready.log = 'running'\n\
          command = ['{}', 'c', 'manager', '--', 'sh', '-c', 'sleep 0.2; echo running; exec sleep 1000']",
         launcher.display()
