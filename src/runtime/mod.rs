@@ -332,11 +332,16 @@ impl Handle {
         }
     }
 
+    /// Returns whether events have been recorded that the view does not reflect yet.
+    pub(crate) fn is_view_behind(&self) -> bool {
+        self.publication.is_behind()
+    }
+
     /// Waits until the view reflects all events recorded so far. Events are sent at once, but the view can
     /// lag by a few milliseconds.
     pub(crate) async fn wait_until_view_is_current(&self) {
         let next = self.publication.next();
-        if self.publication.is_behind() {
+        if self.is_view_behind() {
             // The timeout is needed because a dispatcher that has exited publishes nothing.
             let _ = tokio::time::timeout(Duration::from_secs(1), next).await;
         }

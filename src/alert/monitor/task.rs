@@ -169,7 +169,8 @@ impl Task {
 
     /// Surveys, sends what is due, and plans the next survey.
     fn turn(&mut self) {
-        let is_complete = self.survey(false);
+        // No further event may follow those that the view does not show yet, so another survey must.
+        let is_complete = self.survey(false) && !self.runtime.as_ref().is_some_and(Handle::is_view_behind);
         self.send(false);
 
         let now = self.now();
