@@ -31,7 +31,7 @@ enum Work {
 struct LooseWaits {
     /// The starts of the services of other supervisors.
     starts: bool,
-    /// The rolling restarts of instances that can be busy.
+    /// The rolling restarts of instances that can be busy, and those that are queued behind them.
     guarded_rolls: bool,
 }
 
@@ -46,6 +46,8 @@ struct Search<'a> {
     rolls: BTreeSet<usize>,
     /// Like `rolls`, for the instances that only a declared order waits for.
     guarded_rolls: BTreeSet<usize>,
+    /// The supervisors with an instance that can be busy, which also holds up their later rolling restarts.
+    guarded_supervisors: BTreeSet<PathId>,
     loose_waits: LooseWaits,
     /// Whether a service is left to the next round.
     has_service_behind: bool,
@@ -116,6 +118,7 @@ impl Engine {
             followed: Vec::new(),
             rolls: BTreeSet::new(),
             guarded_rolls: BTreeSet::new(),
+            guarded_supervisors: BTreeSet::new(),
             loose_waits,
             has_service_behind: false,
         };
@@ -345,7 +348,11 @@ impl Search<'_> {
             order.starts.insert(position, is_oneshot);
         } else if !order.ever_awaited.contains(&path) {
             let is_guarded = child.is_some_and(|it| engine.roll_guards.contains(&it.generation));
-            let is_spared = is_guarded && !self.loose_waits.guarded_rolls;
+            if is_guarded {
+                self.guarded_supervisors.insert(engine.paths[path].parent);
+            }
+            let is_spared = !self.loose_waits.guarded_rolls
+                && self.guarded_supervisors.contains(&engine.paths[path].parent);
             let rolls = if is_spared { &mut self.guarded_rolls } else { &mut self.rolls };
             rolls.insert(position);
         }

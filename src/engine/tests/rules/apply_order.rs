@@ -173,6 +173,19 @@ fn a_busy_instance_that_is_only_listed_earlier_keeps_no_service_down() {
 }
 
 #[test]
+fn a_pool_that_is_queued_behind_a_busy_instance_keeps_no_service_down() {
+    let migration = "worker t/migrate KEY oneshot restart=transient";
+    let queued = "worker t/c KEY pool=2; worker t/d KEY pool=2";
+    let children = format!("{migration}; {POOL}; {queued}; {STEP}; worker t/web KEY");
+    let boot = "boot, migrate exit 0, step exit 0, a guarded, b guarded";
+    let mut stage = check("", &children, boot, &[("apply of new", "ask web 5000")]);
+
+    ["web exit 0", "migrate exit 0", "step exit 0"].into_iter().for_each(|input| stage.input(input));
+    assert_eq!(stage.take_output(), "start migrate, start step, start web");
+    play(&mut stage, &[("web started, a idle", "ask a 5000")]);
+}
+
+#[test]
 fn a_new_or_renamed_service_does_not_wait_for_a_busy_instance_that_is_only_listed_earlier() {
     let mut stage = ScriptRunner::new(&tree("", &format!("{POOL}; {STEP}; worker t/web"), ""));
     stage.add_plan("new", &tree("", &format!("{POOL}; {STEP}; worker t/site"), "key=1"));
