@@ -399,7 +399,7 @@ fn a_cpp_container_with_a_stuck_component_cleans_up_the_others_at_its_stop() {
 }
 
 #[test]
-fn the_launcher_of_a_container_leaves_no_process_behind() {
+fn the_launcher_of_a_cpp_container_leaves_no_process_behind() {
     enter_private_network();
     let acs = Acs::up(&shipped_tree(), "127.0.0.1");
     let path = "acs/containers/bilboContainer";
@@ -412,12 +412,9 @@ fn the_launcher_of_a_container_leaves_no_process_behind() {
     run(acs.command("sw/bin/acsStopContainer").arg("bilboContainer"));
     acs.bed.wait("the container to exit", |bed| bed.row(path)["exit"] == "exit 0");
 
-    for name in CONTAINERS {
-        acs.choose(&format!("fatal-{name}"), "");
-        acs.bed.client_ok(&["stop", name]);
-        assert!(!acs.bed.client(&["start", name]).status.success(), "{name} has become ready");
-        acs.bed.client_ok(&["stop", name]);
-    }
+    acs.choose("fatal-bilboContainer", "");
+    assert!(!acs.bed.client(&["start", path]).status.success(), "the container has become ready");
+    acs.bed.client_ok(&["stop", path]);
     let events = acs.bed.client_ok(&["events", "acs"]);
     assert!(!events.contains("background processes"), "{events}");
     acs.bed.stop();
@@ -428,7 +425,7 @@ fn the_launcher_passes_the_stop_signal_on_even_to_a_suspended_container() {
     let launcher = repository("supervisors/acs-scripts/acs-launch");
     let bed = Bed::up(&format!(
         "id = 't'\n[[child]]\nid = 'c'\nshutdown = '20s'\nready.log = 'running'\n\
-         command = ['{}', 'c', 'manager', '--', 'sh', '-c', 'sleep 0.2; echo running; exec sleep 1000']",
+         command = ['{}', 'c', '--', 'sh', '-c', 'sleep 0.2; echo running; exec sleep 1000']",
         launcher.display()
     ));
 
@@ -438,9 +435,25 @@ fn the_launcher_passes_the_stop_signal_on_even_to_a_suspended_container() {
             kill(container.trim().parse().expect("a PID"), libc::SIGSTOP);
         }
         bed.client_ok(&["stop", "c"]);
-        assert_eq!(bed.row("t/c")["exit"], "SIGTERM");
+        assert_eq!(bed.row("t/c")["exit"], "exit 143");
         bed.client_ok(&["start", "c"]);
     }
+    bed.stop();
+}
+
+#[test]
+fn a_java_container_beside_its_manager_is_the_main_process_and_keeps_its_exit_status() {
+    let launcher = repository("supervisors/acs-scripts/acs-launch");
+    let script = r#"trap "exit 143" TERM; echo $BASHPID >${dir}/pid; echo running; sleep 1000 & wait"#;
+    let bed = Bed::up(&format!(
+        "id = 't'\n[[child]]\nid = 'c'\nready.log = 'running'\n\
+         command = ['{}', 'c', 'manager', '--', 'bash', '-c', '{script}']",
+        launcher.display()
+    ));
+
+    assert_eq!(bed.read("pid").trim(), bed.pid("t/c").to_string());
+    bed.client_ok(&["stop", "c"]);
+    assert_eq!(bed.row("t/c")["exit"], "exit 143");
     bed.stop();
 }
 
