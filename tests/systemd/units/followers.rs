@@ -217,6 +217,16 @@ fn an_apply_adds_and_removes_the_key_and_an_import_reads_it_back() {
 }
 
 #[test]
+fn an_apply_that_adds_the_key_restarts_the_follower_although_another_unit_is_marked() {
+    let mut bed = start(&service("child", "app", "after = ['manager']"));
+    bed.sh("systemd-run -u other sleep 1000; systemctl set-property --runtime other Markers=+needs-restart");
+
+    bed.sh("sed -i \"s/service manager/& 2/; /^after/a restart_with = ['manager']\" /proof/t.toml");
+    bed.sh("woodward units apply /proof/t.toml");
+    assert_eq!(trace_of(&mut bed, "", "+app"), "-app -manager +manager +app");
+}
+
+#[test]
 fn the_instances_of_a_template_follow_their_own_dependencies() {
     let mut bed = Bed::up();
     let children = service("child", "manager", "")

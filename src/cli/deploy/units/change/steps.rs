@@ -16,6 +16,7 @@ use crate::tools::operations::wait::WaitMonitor;
 use crate::tools::systemd::installed::{Node, Role, forget_units};
 use crate::tools::systemd::{environment, needrestart};
 use crate::units::forecast::What;
+use crate::units::native::followers::link_name;
 use crate::util::report::Failure;
 
 impl Change<'_> {
@@ -175,7 +176,14 @@ impl Change<'_> {
     fn restart(&self, mut units: Vec<String>) -> Result<(), Failure> {
         // A mark has no effect on a unit that was stopped, and an old systemd has no marks.
         let is_native = self.new.nodes.iter().any(|node| node.role == Role::Anchor);
-        if units.len() > 1 && is_native && self.has_foreign_marks(&units)? {
+        // A new link passes no restart on yet, and its start job can make systemd refuse a marked restart.
+        let starts = self.forecast.of(What::Start);
+        let has_new_link = |unit: &String| starts.contains(&link_name(unit).as_str());
+
+        if units.len() > 1
+            && is_native
+            && (units.iter().any(has_new_link) || self.has_foreign_marks(&units)?)
+        {
             // Each restart is then a transaction of its own. Dependents go first, so that they stop first.
             let followers =
                 |unit: &String| self.new.model.restarted(&Names::from([unit.clone()]), &self.active);
@@ -186,7 +194,7 @@ impl Change<'_> {
                         && !followers(unit).contains_key(other)
                 })
             };
-            units = units.iter().rev().filter(|unit| !follows(unit)).cloned().collect();
+            units = units.iter().rev().filter(|unit| has_new_link(unit) || !follows(unit)).cloned().collect();
         } else if units.len() > 1 && is_native {
             let stopped = self.changing_mode();
             for unit in units.iter().filter(|unit| !stopped.contains(unit)) {
