@@ -6,6 +6,7 @@ Usage, inside a test systemd: implicit.py system|user|cron
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -138,7 +139,7 @@ def cron() -> None:
         report = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT)
         reported = ["Umask="] if "pam_umask" in report else []
         # cron may pass on the C library's two internal signals as ignored, depending on what has started the test.
-        expected = {name: {line.replace("SigIgn=000000018", "SigIgn=000000000") for line in lines} for name, lines in expected.items()}
+        expected = {name: {re.sub("SigIgn=0000000[01]8", "SigIgn=000000000", line) for line in lines} for name, lines in expected.items()}
         compare_with_tree(expected, ("env.USER=", "limit.", *reported))
 
 

@@ -44,8 +44,8 @@ fn observe(bed: &mut Bed, start: &str, stop: &str) -> BTreeMap<String, String> {
     bed.sh(&format!("rm -rf /srv/seen; mkdir -m 777 /srv/seen; {start}"));
     bed.wait("[ -e /srv/seen/bare ] && [ -e /srv/seen/set ]");
     bed.sh(stop);
-    // The test's own posix_spawn leaves two signals of the C library ignored, which systemd cannot reset.
-    bed.sh("sed -i 's/^SigIgn=000000018/SigIgn=000000000/' /srv/seen/bare /srv/seen/set");
+    // The test's own posix_spawn leaves one or both signals of the C library ignored, which systemd cannot reset.
+    bed.sh("sed -i 's/^SigIgn=0000000[01]8/SigIgn=000000000/' /srv/seen/bare /srv/seen/set");
 
     let lines = bed.sh(
         "(cd /srv/seen; grep . bare set; for id in bare set; do echo $id:signals=$(sort $id.signals); done)",
