@@ -45,7 +45,7 @@ pub(crate) mod status;
 pub(crate) mod supervisord;
 pub(crate) mod systemd;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod verdict;
 mod worker;
 

@@ -18,14 +18,14 @@ use tokio::sync::oneshot;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::{Reply, Verb};
 
-struct TestRuntime {
-    handle: Handle,
+pub(crate) struct TestRuntime {
+    pub(crate) handle: Handle,
     ended: oneshot::Receiver<Ends>,
     _dir: tempfile::TempDir,
 }
 
 impl TestRuntime {
-    async fn start(text: &str) -> TestRuntime {
+    pub(crate) async fn start(text: &str) -> TestRuntime {
         TestRuntime::without_groups(text, false).await
     }
 
@@ -66,7 +66,7 @@ impl TestRuntime {
         TestRuntime { handle, ended, _dir: dir }
     }
 
-    async fn wait(&self, what: &str, condition: impl Fn(&Handle) -> bool) {
+    pub(crate) async fn wait(&self, what: &str, condition: impl Fn(&Handle) -> bool) {
         for _ in 0..6000 {
             if condition(&self.handle) {
                 return;
@@ -76,11 +76,11 @@ impl TestRuntime {
         panic!("waited in vain for {what}: {:?}", self.handle.view());
     }
 
-    fn row(&self, path: &str) -> Row {
+    pub(crate) fn row(&self, path: &str) -> Row {
         self.handle.view().row(path).unwrap().clone()
     }
 
-    async fn stop(self) -> Ends {
+    pub(crate) async fn stop(self) -> Ends {
         self.handle.shut_down(Who::default());
         self.ended.await.unwrap()
     }
@@ -96,11 +96,11 @@ id = "b"
 command = ["sleep", "1000"]
 "#;
 
-fn is_up(handle: &Handle) -> bool {
+pub(crate) fn is_up(handle: &Handle) -> bool {
     handle.view().rows().count() > 0 && handle.view().rows().all(|row| row.state == State::Up)
 }
 
-fn kill(pid: i32) {
+pub(crate) fn kill(pid: i32) {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).unwrap();
 }
 
@@ -237,47 +237,6 @@ async fn the_view_catches_up_with_a_received_event() {
         bed.handle.wait_until_view_is_current().await;
         assert_eq!((bed.row("t/a").generation, bed.row("t/a").state), (ready.generation, State::Up));
     }
-    bed.stop().await;
-}
-
-#[cfg(feature = "full")]
-#[tokio::test]
-async fn a_problem_opens_although_a_survey_came_between_its_event_and_the_view() {
-    use crate::alert::{Alerter, Settings, monitor};
-    use crate::record::events::kinds::EventKind;
-
-    let text = r#"
-id = "t"
-[[child]]
-id = "a"
-command = ["sleep", "1000"]
-[[child]]
-id = "b"
-command = ["sleep", "1000"]
-limit = { intensity = 0, period = "1m", exhausted = "park" }
-"#;
-    let bed = TestRuntime::start(text).await;
-    bed.wait("both", is_up).await;
-    let run = tempfile::tempdir().unwrap();
-    let host = Some((bed.handle.clone(), run.path().to_owned()));
-    let (monitor, task) = monitor::Monitor::prepare();
-    let post = Alerter::new(Settings::default(), None).unwrap();
-    let task = task.start(post, monitor::Options { host, ..Default::default() });
-    assert!(monitor.list().await.unwrap().problems.is_empty());
-
-    // The answer to a request publishes a view, so the next view is deferred.
-    let mut facts = bed.handle.record().follow_facts();
-    bed.handle.request("t/b", Verb::Restart { only: true }, Who::default()).await.unwrap();
-    kill(bed.row("t/b").pid.unwrap());
-    while !facts.recv().await.unwrap().is(FactKind::Parked) {}
-    monitor.list().await.unwrap();
-
-    let has_opened = |handle: &Handle| {
-        handle.record().facts("t/b").iter().any(|fact| fact.has_kind(EventKind::ProblemOpened))
-    };
-    bed.wait("the problem", has_opened).await;
-    monitor.finish();
-    task.await.unwrap();
     bed.stop().await;
 }
 

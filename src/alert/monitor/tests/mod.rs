@@ -1,5 +1,6 @@
 //! Runs the tracker and the ledger through whole nights on a virtual clock.
 
+mod task;
 mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
