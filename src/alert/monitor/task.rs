@@ -169,7 +169,7 @@ impl Task {
 
     /// Surveys, sends what is due, and plans the next survey.
     fn turn(&mut self) {
-        // No further event may follow those that the view does not show yet, so another survey must.
+        // A view that is behind can hide a fault, and there may be no later event to cause another survey.
         let is_complete = self.survey(false) && !self.runtime.as_ref().is_some_and(Handle::is_view_behind);
         self.send(false);
 
