@@ -217,6 +217,18 @@ fn an_apply_adds_and_removes_the_key_and_an_import_reads_it_back() {
 }
 
 #[test]
+fn an_apply_that_adds_the_key_to_many_services_restarts_each_once_and_in_order() {
+    // These services stop at once, so each would start too early in a transaction of its own.
+    let command = "command = 'sleep infinity'\nbefore_start = ['sh', '-c', 'echo +app >>/run/trace']";
+    let apps = (1..=8).map(|n| format!("[[child]]\nid = 'app{n}'\n{command}\nafter = ['manager']\n"));
+    let mut bed = start(&apps.collect::<String>());
+
+    bed.sh("sed -i \"s/service manager/& 2/; /^after/a restart_with = ['manager']\" /proof/t.toml");
+    bed.sh("woodward units apply /proof/t.toml");
+    assert_eq!(trace_of(&mut bed, "", "+app"), format!("-manager +manager{}", " +app".repeat(8)));
+}
+
+#[test]
 fn an_apply_that_adds_the_key_restarts_the_follower_although_another_unit_is_marked() {
     let mut bed = start(&service("child", "app", "after = ['manager']"));
     bed.sh("systemd-run -u other sleep 1000; systemctl set-property --runtime other Markers=+needs-restart");

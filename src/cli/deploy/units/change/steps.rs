@@ -168,22 +168,27 @@ impl Change<'_> {
             after.iter().any(|(earlier, ..)| restarts.contains(earlier))
         });
 
+        self.start_links(&restarts)?;
         self.systemctl(&["start", "--no-block"], &early)?;
         self.restart(among(self.forecast.roots()))?;
         self.systemctl(&["start", "--no-block"], &late)
     }
 
+    /// Starts the inactive links of these followers. Such a link passes no restart on, and its waiting start
+    /// job would make systemd 257 refuse the marked restart of a dependency.
+    fn start_links(&self, followers: &Names) -> Result<(), Failure> {
+        let starts = self.forecast.of(What::Start);
+        let links = followers.iter().map(|unit| link_name(unit));
+        let inactive: Vec<String> = links.filter(|link| starts.contains(&link.as_str())).collect();
+
+        // A link has no process, so it is active at once unless it waits for the job of a dependency.
+        self.systemctl(&["start", "--job-mode=ignore-dependencies"], &inactive)
+    }
+
     fn restart(&self, mut units: Vec<String>) -> Result<(), Failure> {
         // A mark has no effect on a unit that was stopped, and an old systemd has no marks.
         let is_native = self.new.nodes.iter().any(|node| node.role == Role::Anchor);
-        // A new link passes no restart on yet, and its start job can make systemd refuse a marked restart.
-        let starts = self.forecast.of(What::Start);
-        let has_new_link = |unit: &String| starts.contains(&link_name(unit).as_str());
-
-        if units.len() > 1
-            && is_native
-            && (units.iter().any(has_new_link) || self.has_foreign_marks(&units)?)
-        {
+        if units.len() > 1 && is_native && self.has_foreign_marks(&units)? {
             // Each restart is then a transaction of its own. Dependents go first, so that they stop first.
             let followers =
                 |unit: &String| self.new.model.restarted(&Names::from([unit.clone()]), &self.active);
@@ -194,7 +199,7 @@ impl Change<'_> {
                         && !followers(unit).contains_key(other)
                 })
             };
-            units = units.iter().rev().filter(|unit| has_new_link(unit) || !follows(unit)).cloned().collect();
+            units = units.iter().rev().filter(|unit| !follows(unit)).cloned().collect();
         } else if units.len() > 1 && is_native {
             let stopped = self.changing_mode();
             for unit in units.iter().filter(|unit| !stopped.contains(unit)) {
