@@ -261,6 +261,25 @@ fn an_apply_leaves_the_marked_units_of_others_alone() {
 }
 
 #[test]
+fn the_repair_of_a_failed_release_leaves_no_restart_pending() {
+    // The start of the one-shot restarts the services that wait for it, while the apply is marking them.
+    let release = |keys: &str| {
+        let migration = format!("[[child]]\nid = 'migrate'\nkind = 'oneshot'\ncommand = 'sleep 1'\n{keys}\n");
+        tree(&[migration, child("a", ""), child("b", ""), child("c", ""), child("d", "")])
+    };
+    let applied = ApplyFixture { bed: Systemd::with(&release(""), |_, _| {}) };
+    applied.apply("--now");
+
+    applied.write(&release("user = 'missing'"));
+    applied.bed.sh(&format!("! woodward units apply /etc/woodward/trees/t.toml {FLAGS}"));
+    applied.bed.wait("[ $(systemctl list-units --no-legend --state=activating 't-?.service' | wc -l) = 4 ]");
+
+    applied.write(&release(""));
+    applied.apply("");
+    assert_eq!(applied.apply("--dry-run"), BTreeMap::new());
+}
+
+#[test]
 fn a_new_schedule_does_not_run_a_job_for_a_time_that_has_passed() {
     for late in ["", "schedule.late = \"1d\""] {
         let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"touch /run/ran\"\nschedule.at = \"${at}\"";

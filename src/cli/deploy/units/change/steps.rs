@@ -92,6 +92,8 @@ impl Change<'_> {
         self.retry_in_daemons(wait);
         self.confirm(&rolled, &self.recovery.awaited, Proof::Trial, wait)?;
 
+        // The change has succeeded, and a mark that remains only causes another restart.
+        let _ = self.remove_own_marks();
         self.progress.discard();
         self.warn_about_the_rest();
         Ok(())
@@ -219,6 +221,18 @@ impl Change<'_> {
         Ok(all
             .iter()
             .any(|unit| !unit.get("Markers").is_empty() && !units.iter().any(|own| own == unit.get("Id"))))
+    }
+
+    /// Removes the marks that the restarts have left, for which the next change would restart these units again.
+    /// systemd removes a mark only at a stop, so it stays on a unit that was marked between a stop and a start.
+    fn remove_own_marks(&self) -> Result<(), Failure> {
+        let restarted = self.manager.properties("Markers", self.forecast.roots())?;
+
+        for unit in restarted.iter().filter(|unit| unit.get("Markers").contains("needs-restart")) {
+            self.manager
+                .systemctl(&["set-property", "--runtime"], [unit.get("Id"), "Markers=-needs-restart"])?;
+        }
+        Ok(())
     }
 
     /// Returns whether services start on trial. The start of a whole tree follows the usual restart rules.
