@@ -383,8 +383,12 @@ fn a_crash_loop_below_its_limit_is_critical_and_a_failing_channel_is_shown() {
     bed.wait("the warning", |bed| shows(bed, "status", warning));
     assert!(shows(&bed, "metrics", "woodward_alert_channel_up{tree=\"t\",channel=\"webhook\"} 0"));
     hook.is_down.store(false, Ordering::Relaxed);
-    let alert = hook.message("t/a");
-    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/a keeps crashing", "critical"]);
+    // A survey during the stop of `b` finds no fault in the row of `a`, so a warning can come first.
+    let is_critical = |alert: &Value| alert["severity"] == "critical";
+    let alert = crate::support::wait::until_some("a critical alert", || {
+        Some(hook.message("t/a")).filter(is_critical)
+    });
+    assert_eq!(alert["subject"], "[woodward h] t/a keeps crashing");
     assert!(alert["problems"][0]["failures"].as_u64() >= Some(3), "{alert}");
     bed.wait("the channel to work", |bed| shows(bed, "metrics", "channel=\"webhook\"} 1"));
     bed.stop();
