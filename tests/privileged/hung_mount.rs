@@ -5,9 +5,12 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::ptr::null;
 
+use super::mount_points;
 use crate::support::bed::{Bed, kill, write_program};
 use crate::support::daemon::daemon_pid;
 
@@ -289,6 +292,28 @@ fn check_warns_about_hung_paths_and_apply_refuses_a_hung_file() {
     assert_eq!(applied.status.code(), Some(78), "{text}");
     assert!(text.contains("/a: the file system does not respond"), "{text}");
     assert_eq!(bed.pid("t/other"), pid);
+    bed.stop();
+}
+
+#[test]
+fn a_failed_unmount_names_a_process_that_also_has_a_file_on_a_hung_mount() {
+    let disk = mount_points::Share::new("noauto");
+    disk.sh("truncate -s 8M image && mkfs.ext4 -q image && echo ROOT/image ROOT/share ext4 noauto >fstab");
+    let mut share = Share::new();
+    let bed = Bed::up(&disk.fill("id = 't'\n[[child]]\nid = 'disk'\nmount = 'ROOT/share'\n"));
+
+    share.hang();
+    let hung = File::options().read(true).custom_flags(libc::O_PATH).open(share.directory.path()).unwrap();
+    let log = File::create(disk.join("share/log")).unwrap();
+    let mut user = Command::new("sleep").arg("100").stdin(hung).stdout(log).spawn().unwrap();
+    disk.sh("umount -l share");
+
+    let events = || mount_points::run(&bed, &["events"]).1;
+    bed.wait("the failed unmount", |_| events().contains("its device is still in use"));
+    user.kill().unwrap();
+    user.wait().unwrap();
+    assert!(events().contains(&format!("sleep (pid {})", user.id())), "{}", events());
+    bed.wait_until_up();
     bed.stop();
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use crate::util::input::hang::is_on_device;
 use crate::util::{block_devices, mounts};
 
 /// A search may hang on another process's memory or file server. It then returns what it has found.
@@ -33,13 +34,18 @@ pub(crate) fn users_of_device(device: &Path) -> Vec<String> {
         block_devices::resolve(source).is_some_and(|it| it.metadata().is_ok_and(|it| it.rdev() == number))
     };
 
+    let users = search(move |pid| links_of(pid).any(|link| is_on_device(&link, number)));
+    if !users.is_empty() {
+        return users;
+    }
+
+    // Reading the mount tables of all processes takes much longer.
     search(move |pid| {
         let has_mount = || {
             let table = mounts::parse(&fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default());
             table.iter().any(|mount| is_device(&mount.source))
         };
         namespace(&pid.to_string()) != namespace("self") && has_mount()
-            || links_of(pid).any(|link| link.metadata().is_ok_and(|file| file.dev() == number))
     })
 }
 

@@ -82,9 +82,13 @@ fn last_cached(path: &Path) -> Option<(FileStat, Option<&Path>)> {
     None
 }
 
+/// Returns whether a file is on a device, without asking a file server for the file's attributes.
+pub(crate) fn is_on_device(path: &Path, device: libc::dev_t) -> bool {
+    fstatat(AT_FDCWD, path, DONT_SYNC).is_ok_and(|stat| stat.st_dev == device)
+}
+
 fn is_essential(device: libc::dev_t) -> bool {
-    let is_on_it = |path: &str| fstatat(AT_FDCWD, path, DONT_SYNC).is_ok_and(|stat| stat.st_dev == device);
-    ["/", "/run", "/dev/shm"].into_iter().any(is_on_it)
+    ["/", "/run", "/dev/shm"].into_iter().any(|path| is_on_device(Path::new(path), device))
 }
 
 /// Returns whether `path` certainly is, or would be created, on a file system that is used directly.
