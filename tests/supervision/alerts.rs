@@ -368,6 +368,20 @@ fn a_tree_that_keeps_giving_up_is_announced_once_even_after_an_outage_of_the_cha
 }
 
 #[test]
+fn a_crash_loop_is_critical_while_its_restart_waits_for_a_slow_sibling() {
+    let hook = Hook::start();
+    let tree = "id = 't'\nintensity = 1000\nstrategy = 'one_for_all'\n\
+                [[child]]\nid = 'b'\ncommand = ['sh', '-c', 'trap \"sleep 2; exit\" TERM; sleep 1000 & wait']\n\
+                [[child]]\nid = 'a'\nbackoff = false\ncommand = ['sh', '-c', 'sleep 0.3; exit 9']\n";
+    let mut bed = hook.bed("", tree);
+    bed.run(&["tree.toml"]);
+
+    let alert = hook.message("t/a");
+    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/a keeps crashing", "critical"]);
+    bed.stop();
+}
+
+#[test]
 fn a_crash_loop_below_its_limit_is_critical_and_a_failing_channel_is_shown() {
     let hook = Hook::start();
     let tree = "id = \"t\"\nintensity = 1000\nperiod = \"1s\"\nstrategy = \"one_for_all\"\n\
@@ -383,12 +397,8 @@ fn a_crash_loop_below_its_limit_is_critical_and_a_failing_channel_is_shown() {
     bed.wait("the warning", |bed| shows(bed, "status", warning));
     assert!(shows(&bed, "metrics", "woodward_alert_channel_up{tree=\"t\",channel=\"webhook\"} 0"));
     hook.is_down.store(false, Ordering::Relaxed);
-    // A survey during the stop of `b` finds no fault in the row of `a`, so a warning can come first.
-    let is_critical = |alert: &Value| alert["severity"] == "critical";
-    let alert = crate::support::wait::until_some("a critical alert", || {
-        Some(hook.message("t/a")).filter(is_critical)
-    });
-    assert_eq!(alert["subject"], "[woodward h] t/a keeps crashing");
+    let alert = hook.message("t/a");
+    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/a keeps crashing", "critical"]);
     assert!(alert["problems"][0]["failures"].as_u64() >= Some(3), "{alert}");
     bed.wait("the channel to work", |bed| shows(bed, "metrics", "channel=\"webhook\"} 1"));
     bed.stop();

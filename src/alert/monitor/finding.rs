@@ -116,6 +116,8 @@ pub(crate) struct Survey {
     pub held: Vec<String>,
     /// The root causes of open problems that have not shown yet that they work.
     pub unproven: HashSet<String>,
+    /// The services that keep failing and wait for their turn to start, so that their rows show no fault.
+    pub waiting_in_loop: HashSet<String>,
     /// Whether nothing is known about the cluster, because this node has not looked yet or is leaving.
     pub is_cluster_unknown: bool,
     /// Whether the daemon is shutting down, so that the rows do not show which services would work.

@@ -520,7 +520,8 @@ impl Tracker {
         self.signs.values_mut().for_each(|signs| signs.active_since = None);
     }
 
-    /// Adds to a survey whether the root causes of the open problems work again. `row` finds a child's record.
+    /// Adds to a survey whether the root causes of the open problems work again, and which reported crash loops
+    /// go on during a wait. `row` finds a child's record.
     pub(super) fn add_proofs<'a>(
         &self,
         survey: &mut Survey,
@@ -540,6 +541,11 @@ impl Tracker {
                 *condition = Condition::Healthy;
             }
         }
+
+        let reported = self.signs.values().filter_map(|signs| Some(&signs.reported.as_ref()?.0));
+        let loops = reported.filter(|it| it.kind == ProblemKind::CrashLoop).filter_map(|it| row(&it.path));
+        let waiting = loops.filter(|row| row.state == State::Waiting && row.keeps_failing(now));
+        survey.waiting_in_loop.extend(waiting.map(|row| row.path.clone()));
     }
 
     /// Returns the faults of a survey by key, together with those that events have reported. It leaves out the
@@ -569,7 +575,7 @@ impl Tracker {
 
             if let Some((reported, _)) = &signs.reported {
                 let found = faults.entry(key.clone()).or_insert_with(|| reported.clone());
-                found.fault.is_failure |= reported.is_failure;
+                found.fault.is_failure |= reported.is_failure || survey.waiting_in_loop.contains(key);
             }
         }
 
