@@ -50,6 +50,10 @@ pub(crate) struct JobLedger {
     /// Why the open due time could not be run at the last attempt.
     #[serde(skip)]
     obstacle: Option<String>,
+    /// How far the due times were settled before the clock went back. The new time may be the wrong
+    /// one, as after a boot without a battery-backed clock.
+    #[serde(skip)]
+    settled_before_setback: Option<i64>,
 }
 
 impl JobLedger {
@@ -85,9 +89,7 @@ impl JobLedger {
         job: &Availability,
         absence: &str,
     ) -> Vec<Decision> {
-        if self.settled.saturating_sub(now) > MAX_SETBACK {
-            self.settle(now);
-        }
+        self.follow_clock(schedule, now);
 
         let Some(first) = self.next(schedule).filter(|first| *first <= now) else { return Vec::new() };
         let due = schedule.latest(first, now);
@@ -133,6 +135,22 @@ impl JobLedger {
             }
         }
         decisions
+    }
+
+    /// Follows a clock that was set far back. If the clock then jumps forward again, the due times
+    /// that were settled before stay settled.
+    fn follow_clock(&mut self, schedule: &Schedule, now: i64) {
+        if self.settled.saturating_sub(now) > MAX_SETBACK {
+            self.settled_before_setback = self.settled_before_setback.max(Some(self.settled));
+            self.settle(now);
+        }
+
+        if let Some(before) = self.settled_before_setback.take_if(|before| now >= *before) {
+            let has_jumped = self.next(schedule).is_some_and(|next| now.saturating_sub(next) > MAX_SETBACK);
+            if has_jumped {
+                self.settle(before.max(self.settled));
+            }
+        }
     }
 
     /// Limits the wait of the open due time by `late` again, because it now waits for `obstacle` instead of

@@ -133,6 +133,26 @@ fn a_clock_that_is_set_forward_causes_no_burst_and_its_correction_no_silence() {
 }
 
 #[test]
+fn the_correction_of_a_clock_that_was_behind_at_the_boot_misses_no_run_again() {
+    const DAY: i64 = 86_400;
+    let schedule = every(DAY);
+    let after_correction = |now| {
+        let mut ledger = JobLedger::starting_at(100 * DAY);
+        assert_eq!(advance(&mut ledger, &schedule, 80 * DAY + 5, Availability::Ready), []);
+        advance(&mut ledger, &schedule, now, Availability::Ready)
+    };
+    assert_eq!(after_correction(100 * DAY + 600), []);
+    assert_eq!(after_correction(101 * DAY + 600), [missed(101 * DAY, 101 * DAY, "away")]);
+
+    // If the earlier time was the wrong one, every due time is run when the clock reaches it again.
+    let mut ledger = JobLedger::starting_at(100 * DAY);
+    advance(&mut ledger, &schedule, 98 * DAY + 5, Availability::Ready);
+    for due in [99 * DAY, 100 * DAY, 101 * DAY] {
+        assert_eq!(advance(&mut ledger, &schedule, due, Availability::Ready), [Decision::Run(due)]);
+    }
+}
+
+#[test]
 fn a_missed_time_runs_once_within_late_and_is_reported_otherwise() {
     let schedule = Schedule { late: Some(Duration::from_secs(6 * 3600)), ..at("03:00", "UTC") };
     let due = time("2026-01-02T03:00:00Z");
