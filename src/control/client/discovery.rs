@@ -157,22 +157,23 @@ pub(super) async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocke
         return Err(problem);
     }
 
+    if let Some(socket) = others.first() {
+        let error = format!("cannot reach a daemon: {} belongs to another user", socket.display());
+        return Err(Problem::with_code(Code::NoDaemon, error).hint(super::request::ACCESS_HINT));
+    }
+
     let looked: Vec<String> = host.searched().iter().map(|dir| dir.display().to_string()).collect();
     let error = format!("cannot reach a daemon: no woodward runs here (looked in {})", looked.join(", "));
-    Err(Problem::with_code(Code::NoDaemon, error).hint(match others.first() {
-        Some(socket) => {
-            format!("{} belongs to another user; {}", socket.display(), super::request::ACCESS_HINT)
-        }
-        None => {
-            let hint = crate::os::pacemaker::hint_or(
-                "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere",
-            );
-            match (host.uid == 0 && !host.named).then(|| host.socket_of_another_user()).flatten() {
-                Some(socket) => format!("{hint}; another user has the socket {}", socket.display()),
-                None => hint,
-            }
-        }
-    }))
+    let mut hint = crate::os::pacemaker::hint_or(
+        "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere",
+    );
+    if host.uid == 0
+        && !host.named
+        && let Some(socket) = host.socket_of_another_user()
+    {
+        hint += &format!("; another user has the socket {}", socket.display());
+    }
+    Err(Problem::with_code(Code::NoDaemon, error).hint(hint))
 }
 
 /// Merges several problems into one, with the code and hint of the first.
