@@ -1,7 +1,7 @@
 //! Reconstructs the last known state of trees whose daemon is not running, by replaying their histories.
 
 use std::collections::{HashMap, HashSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use woodward_keeper::Noted;
 
@@ -11,6 +11,8 @@ use crate::control::places::{Host, Kept};
 use crate::control::resolve;
 use crate::os::{clock, pacemaker};
 use crate::plan::ChildPath;
+#[cfg(feature = "full")]
+use crate::record::analysis::availability::timeline::{self, Timelines};
 use crate::record::analysis::condition::{self, Condition, Report};
 use crate::record::analysis::escalation::LATEST_EVENTS;
 use crate::record::analysis::problems::ProblemList;
@@ -21,10 +23,11 @@ use crate::record::events::steady::steady;
 use crate::record::events::typed::{CauseAndIntent, Event};
 use crate::record::events::{history, history_tail};
 use crate::record::format;
+use crate::record::state::last_rows::{LastRow, LastRows};
 use crate::record::state::{Cause, ChildState, Wanted};
 pub(crate) use crate::record::view::blank;
 use crate::record::view::{Held, Kind, State};
-use crate::runtime::status::last_rows::{self, LastRow, LastRows};
+use crate::runtime::status::last_rows;
 use crate::util::input;
 use crate::util::report::{Code, Failure};
 use crate::util::sort::StableSort;
@@ -49,6 +52,9 @@ pub struct LastKnown {
     pub(crate) has_run_state: bool,
     /// Whether Pacemaker started its last run. Only Pacemaker knows whether it should still be on this node.
     is_placed_by_pacemaker: bool,
+    /// The directory of its history.
+    #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no reports"))]
+    history: Option<PathBuf>,
 }
 
 /// Builds a status row by replaying events.
@@ -306,15 +312,27 @@ impl LastKnown {
     /// it has stored supply the children without events.
     fn of(all: Vec<FactLine>, kept: &Kept) -> Vec<LastKnown> {
         let history = kept.history.as_deref().filter(|_| !all.iter().any(FactLine::begins_run));
-        // Rows that precede all events are outdated: an older release has rotated the history since.
-        let is_current = |stored: &LastRows| all.first().is_some_and(|first| first.at <= stored.at);
+        let is_current = |stored: &LastRows| all.first().is_some_and(|first| stored.is_current(first.at));
         let stored = history.and_then(last_rows::read).filter(is_current);
 
         let mut trees = LastKnown::split_by_tree(all, kept.run.as_deref(), stored.as_ref());
-        if kept.history.as_deref().is_some_and(pacemaker::has_started_last_run) {
-            trees.iter_mut().for_each(|tree| tree.is_placed_by_pacemaker = true);
+        let is_placed_by_pacemaker = kept.history.as_deref().is_some_and(pacemaker::has_started_last_run);
+        for tree in &mut trees {
+            tree.is_placed_by_pacemaker = is_placed_by_pacemaker;
+            tree.history.clone_from(&kept.history);
         }
         trees
+    }
+
+    /// Returns the availability timelines of the tree up to `now`.
+    #[cfg(feature = "full")]
+    pub(crate) fn timelines(&self, now: u64) -> Timelines {
+        let root = self.rows.first().map_or("", |root| root.path.as_str());
+        let mut stored = self.history.as_deref().and_then(last_rows::read);
+        if let Some(stored) = &mut stored {
+            stored.children.retain(|child| format::is_within(&child.row.path, root));
+        }
+        timeline::build(&self.all_events, stored.as_ref(), now, false)
     }
 
     /// Splits a daemon's history by tree. Each tree gets its own events and those about woodward itself. The
@@ -370,6 +388,7 @@ impl LastKnown {
             has_keeper: run.is_some_and(super::container::has_keeper),
             has_run_state: run.is_some(),
             is_placed_by_pacemaker: false,
+            history: None,
         };
         last.reconcile_with_processes(&run.map(woodward_keeper::noted).unwrap_or_default());
         // The process of an `apply_first` one-shot has a path of its own, which is not a service of the tree.

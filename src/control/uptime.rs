@@ -1,6 +1,8 @@
 //! `GET /v1/availability`, `/v1/stretches` and `/v1/strips`: availability figures and timelines. They are
 //! computed from the history, on a separate thread.
 
+use std::sync::Arc;
+
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -15,6 +17,7 @@ use crate::os::clock;
 use crate::record::analysis::availability::timeline::{self, Timelines};
 use crate::record::analysis::availability::{self, Asked, cache};
 use crate::record::events::steady::steady;
+use crate::runtime::status::last_rows;
 use crate::util::report::Code;
 use crate::util::task::spawn_blocking;
 
@@ -65,14 +68,18 @@ async fn read_timelines<H: DaemonApi>(
     since: Option<u64>,
 ) -> Result<(Timelines, u64), Problem> {
     let trees = daemon.heads().iter().map(|plan| plan.name().to_owned()).collect();
+    let history = daemon.handle().ok().and_then(|runtime| runtime.record().history_directory());
+    let read_rows = move || Arc::new(history.as_deref().and_then(last_rows::read));
+    let rows = spawn_blocking(read_rows).await.map_err(cannot_compute)?;
+
     if let Ok(runtime) = daemon.handle()
-        && let Some(found) = cache::timelines(runtime.record(), trees, since).await
+        && let Some(found) = cache::timelines(runtime.record(), trees, rows.clone(), since).await
     {
         return Ok(found);
     }
     let facts = steady(daemon.history().await);
     let now = clock::wall();
-    let build = move || (timeline::build(&facts, now, true), now);
+    let build = move || (timeline::build(&facts, Option::as_ref(&rows), now, true), now);
     spawn_blocking(build).await.map_err(cannot_compute)
 }
 

@@ -14,7 +14,7 @@ use crate::control::stored_output;
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::record::Line;
-use crate::record::analysis::availability::{self, Asked, timeline};
+use crate::record::analysis::availability::{self, Asked};
 use crate::record::analysis::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, Incidents, MAX_COUNT, Query};
 use crate::record::analysis::why::{Known, explain};
 use crate::record::events::fact::FactLine;
@@ -120,13 +120,13 @@ impl Stored {
                 || Problem::new(MISSING, format!("cannot find {path}: no such path in the history"));
             let last = last.ok_or_else(unknown)?;
 
-            let asked = Asked { facts: &last.all_events, path, since, now, live: false };
+            let asked = Asked { facts: &[], path, since, now, live: false };
             answers.push(match address {
                 "why" => self.why(last, path, number(params, "zone")?.unwrap_or(0)),
-                "availability" => json!(availability::availability(&asked)),
-                "stretches" => json!(availability::stretches(&asked)),
+                "availability" => json!(availability::availability_in(&last.timelines(now), &asked)),
+                "stretches" => json!(availability::stretches_in(&last.timelines(now), &asked)),
                 "strips" => {
-                    json!(availability::strips::strips(&timeline::build(asked.facts, now, false), &asked))
+                    json!(availability::strips::strips(&last.timelines(now), &asked))
                 }
                 _ => {
                     let is_wanted =

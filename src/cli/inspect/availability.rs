@@ -9,7 +9,7 @@ use crate::control::client::{Client, Endpoint, routes};
 use crate::control::offline;
 use crate::control::target::{Target, invalid_response, query_each, warn_if_silent};
 use crate::os::clock;
-use crate::record::analysis::availability::{Asked, Availability, availability};
+use crate::record::analysis::availability::{Asked, Availability, availability_in};
 use crate::ui::availability::pages;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
@@ -107,7 +107,7 @@ fn show_from_history(args: &Args, since: Option<u64>, now: u64, failure: Failure
         _ => String::new(),
     };
     let asked = |last: offline::LastKnown| {
-        availability(&Asked { facts: &last.all_events, path: &path, since, now, live: false })
+        availability_in(&last.timelines(now), &Asked { facts: &[], path: &path, since, now, live: false })
     };
     let found: Vec<Availability> =
         known.into_iter().map(asked).filter(|found| !found.rows.is_empty()).collect();

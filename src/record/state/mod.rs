@@ -14,6 +14,7 @@ mod cause;
 pub(crate) mod compat;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(crate) mod fuzz;
+pub(crate) mod last_rows;
 mod proof;
 mod text;
 

@@ -1,13 +1,12 @@
 //! Stores the state of every child whenever the history loses events, as it does at each rotation. A child
-//! that has been quiet for long may have no event left, and `status` without a daemon would not know it.
+//! that has been quiet for long may have no event left, so `availability`, and `status` without a daemon,
+//! would not know it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::os::clock;
-use crate::record::state::{Cause, Wanted};
+use crate::record::state::last_rows::{LastRow, LastRows};
 use crate::record::view::{Row, blank};
 use crate::runtime::Handle;
 use crate::runtime::durable::{self, Content, Data};
@@ -16,22 +15,6 @@ use crate::util::task::spawn;
 
 /// The least time between two writes, because a small history can be rotated many times a second.
 const PAUSE: Duration = Duration::from_secs(1);
-
-/// The children of all trees of a daemon at one moment, in the order of `status`.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct LastRows {
-    /// The moment, in milliseconds since the Unix epoch.
-    pub at: u64,
-    pub children: Vec<LastRow>,
-}
-
-/// As much of a child's record as its events would give.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct LastRow {
-    pub row: Row,
-    pub cause: Option<Cause>,
-    pub wanted: Wanted,
-}
 
 fn file(history: &Path) -> PathBuf {
     history.join("history.rows")

@@ -8,10 +8,12 @@
 use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::Arc;
 
 use memchr::memmem::Finder;
 
 use super::WINDOWS;
+use super::timeline::quiet::{Stored, StoredStates};
 use super::timeline::{TimelineBuilder, Timelines};
 use crate::os::clock;
 use crate::record::events::fact::FactLine;
@@ -19,6 +21,7 @@ use crate::record::events::history_tail::{self, BLOCK_SIZE, Files, Mark};
 use crate::record::events::kinds::EventKind;
 use crate::record::events::steady::steady;
 use crate::record::events::{history, other_histories};
+use crate::record::state::last_rows::LastRows;
 use crate::record::{Record, TIMEOUT};
 use crate::util::sort::StableSort;
 use crate::util::sync::Locked;
@@ -30,6 +33,8 @@ pub(in crate::record) struct Cache {
     /// The first event. Together with the inodes, it shows whether the history still begins in the same
     /// place.
     first: Mark,
+    /// The children whose timelines began with their stored state.
+    quiet: Vec<Stored>,
     /// The inode of each file that was read, and the number of bytes that were read from it.
     read: Vec<(u64, u64)>,
 }
@@ -45,15 +50,21 @@ impl std::fmt::Debug for Cache {
 pub(crate) async fn timelines(
     record: &Record,
     trees: Vec<String>,
+    rows: Arc<Option<LastRows>>,
     since: Option<u64>,
 ) -> Option<(Timelines, u64)> {
     record.keep();
     let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
     let record = record.clone();
-    spawn_blocking(move || read_timelines(&record, &trees, since)).await.ok()?
+    spawn_blocking(move || read_timelines(&record, &trees, Option::as_ref(&rows), since)).await.ok()?
 }
 
-fn read_timelines(record: &Record, trees: &[String], since: Option<u64>) -> Option<(Timelines, u64)> {
+fn read_timelines(
+    record: &Record,
+    trees: &[String],
+    rows: Option<&LastRows>,
+    since: Option<u64>,
+) -> Option<(Timelines, u64)> {
     let places = &record.0.places;
     // Concurrent queries wait for each other, so that the history is read only once.
     let mut kept = record.0.timelines.locked();
@@ -70,14 +81,28 @@ fn read_timelines(record: &Record, trees: &[String], since: Option<u64>) -> Opti
     let now = clock::wall();
     let elsewhere =
         || places.history.iter().flat_map(|own| other_histories::events(own, trees, 0)).flatten().collect();
-    let (cache, is_complete) = advance(kept.take(), &files, &elsewhere, now).ok()??;
+
+    let first = first_mark(&files).ok()??;
+    let stored = StoredStates::new(rows, first.at);
+    let quiet = stored.quiet_at(first.at);
+    let (cache, is_complete) = advance(kept.take(), &files, first, quiet, &elsewhere, now).ok()??;
+
     // The targets need the longest window. The extra day keeps the beginning of an outage at the edge.
     let margin = WINDOWS[2].1 + WINDOWS[0].1;
     let from = since.map_or(0, |since| since.saturating_sub(WINDOWS[0].1).min(now.saturating_sub(margin)));
     let mut builder = cache.builder.copy_from(from);
     *kept = is_complete.then_some(cache);
     unwritten.iter().rev().filter(|fact| fact.at <= now).for_each(|fact| builder.handle_event(fact));
-    Some((builder.finish(now, true), now))
+    Some((builder.finish(&stored, now, true), now))
+}
+
+fn first_mark(files: &Files) -> io::Result<Option<Mark>> {
+    let mut first = None;
+    forwards(files, &[], &mut |json| {
+        first = Mark::read(json);
+        ControlFlow::Break(())
+    })?;
+    Ok(first)
 }
 
 /// Brings a cache up to the end of `files`. Also returns whether it has all events, which it does not if some
@@ -86,21 +111,17 @@ fn read_timelines(record: &Record, trees: &[String], since: Option<u64>) -> Opti
 fn advance(
     earlier: Option<Cache>,
     files: &Files,
+    first: Mark,
+    quiet: Vec<Stored>,
     elsewhere: &dyn Fn() -> Vec<FactLine>,
     now: u64,
 ) -> io::Result<Option<(Cache, bool)>> {
-    let mut first = None;
-    forwards(files, &[], &mut |json| {
-        first = Mark::read(json);
-        ControlFlow::Break(())
-    })?;
-    let Some(first) = first else { return Ok(None) };
-
     let is_unchanged = |((file, length), (inode, read)): (&(std::fs::File, u64), &(u64, u64))| {
         length >= read && file.metadata().is_ok_and(|metadata| metadata.ino() == *inode)
     };
     let mut earlier = earlier.filter(|cache| {
         cache.first == first
+            && cache.quiet == quiet
             && cache.read.len() <= files.len()
             && files.iter().zip(&cache.read).all(is_unchanged)
     });
@@ -129,6 +150,7 @@ fn advance(
             before.stable_sort_by_key(|earlier| earlier.at);
             let mut builder = TimelineBuilder::new(before.first().unwrap_or(&fact).at);
             before.iter().for_each(|earlier| builder.handle_event(earlier));
+            builder.resume(&quiet, fact.at);
             builder
         });
 
@@ -140,7 +162,7 @@ fn advance(
         ControlFlow::Continue(())
     })?;
 
-    Ok(builder.map(|builder| (Cache { builder, first, read }, is_complete)))
+    Ok(builder.map(|builder| (Cache { builder, first, quiet, read }, is_complete)))
 }
 
 /// Returns the corrections that [`steady`] makes to the times after `read`. Each applies from the event that

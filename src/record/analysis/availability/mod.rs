@@ -147,7 +147,7 @@ pub struct Goal {
 
 /// Computes the availability figures for a query.
 pub fn availability(asked: &Asked<'_>) -> Availability {
-    availability_in(&timeline::build(asked.facts, asked.now, asked.live), asked)
+    availability_in(&timeline::build(asked.facts, None, asked.now, asked.live), asked)
 }
 
 /// Like [`availability`], but uses timelines instead of the query's events.
@@ -174,7 +174,7 @@ pub(crate) fn availability_in(lines: &Timelines, asked: &Asked<'_>) -> Availabil
 
 /// Returns the successive availability states of the queried path.
 pub fn stretches(asked: &Asked<'_>) -> Vec<Stretch> {
-    stretches_in(&timeline::build(asked.facts, asked.now, asked.live), asked)
+    stretches_in(&timeline::build(asked.facts, None, asked.now, asked.live), asked)
 }
 
 /// Like [`stretches`], but uses timelines instead of the query's events.

@@ -20,6 +20,7 @@
 //! daemon.
 
 mod impairments;
+pub(super) mod quiet;
 mod roots;
 
 use std::collections::{HashMap, HashSet};
@@ -35,7 +36,9 @@ use crate::record::events::meaning::{Command, Failure, Meaning};
 use crate::record::events::typed::ProblemEntry;
 use crate::record::format::{is_within, leaf};
 use crate::record::state;
+use crate::record::state::last_rows::LastRows;
 use impairments::Impairment;
+use quiet::StoredStates;
 
 /// The availability state of a child at one moment, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,11 +103,17 @@ pub(crate) struct Timelines {
 }
 
 /// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is running, so
-/// the state after the last event still applies.
-pub(crate) fn build(facts: &[FactLine], now: u64, live: bool) -> Timelines {
-    let mut reader = TimelineBuilder::new(facts.first().map_or(now, |fact| fact.at));
-    facts.iter().filter(|fact| fact.at <= now).for_each(|fact| reader.handle_event(fact));
-    reader.finish(now, live)
+/// the state after the last event still applies. `rows` are those that are stored beside the history.
+pub(crate) fn build(facts: &[FactLine], rows: Option<&LastRows>, now: u64, live: bool) -> Timelines {
+    let begin = facts.first().map_or(now, |fact| fact.at);
+    let stored = StoredStates::new(rows, begin);
+
+    let mut builder = TimelineBuilder::new(begin);
+    builder.resume(&stored.quiet_at(begin), begin);
+    for fact in facts.iter().filter(|fact| fact.at <= now) {
+        builder.handle_event(fact);
+    }
+    builder.finish(&stored, now, live)
 }
 
 /// The number of recent incidents whose origins are kept even if no child's latest event belongs to them.
@@ -185,6 +194,27 @@ struct Origin {
 }
 
 impl Track {
+    fn new(since: u64, condition: Condition, cause: Arc<Cause>) -> Track {
+        Track {
+            spans: Vec::new(),
+            since,
+            condition,
+            cause,
+            generation: 0,
+            incident: 0,
+            exited_normally: false,
+            done: false,
+            has_finished: false,
+            mentioned: true,
+            is_removed: false,
+            is_starting: false,
+            is_following: false,
+            is_presumed_down: false,
+            impairment: None,
+            supervisor: false,
+        }
+    }
+
     fn set(&mut self, at: u64, condition: Condition, cause: Arc<Cause>) {
         if condition == self.condition {
             return;
@@ -417,22 +447,10 @@ impl TimelineBuilder {
         let condition = if was_up { Condition::Up } else { Condition::Absent };
 
         let track = Track {
-            spans: Vec::new(),
-            since: self.daemon_start,
-            condition,
-            cause: self.no_cause.clone(),
             generation: fact.generation,
             incident: fact.incident,
-            exited_normally: false,
-            done: false,
-            has_finished: false,
-            mentioned: true,
-            is_removed: false,
-            is_starting: false,
-            is_following: false,
-            is_presumed_down: false,
-            impairment: None,
             supervisor: fact.starts_supervisor(),
+            ..Track::new(self.daemon_start, condition, self.no_cause.clone())
         };
         self.tracks.insert(fact.path.clone(), track);
         true
@@ -613,7 +631,9 @@ impl TimelineBuilder {
     }
 
     /// Ends the timelines at `now`. `live` is as in [`build`].
-    pub(super) fn finish(mut self, now: u64, live: bool) -> Timelines {
+    pub(super) fn finish(mut self, stored: &StoredStates, now: u64, live: bool) -> Timelines {
+        self.complete_from(stored);
+
         let mut spans = HashMap::new();
         let mut finished = HashSet::new();
         let supervisors: HashSet<&str> =
