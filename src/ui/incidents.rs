@@ -32,11 +32,31 @@ pub(crate) fn page(found: &Incidents, style: Style) -> String {
         (all, 0) => format!("{all} incidents"),
         (all, open) => format!("{all} incidents, {open} open,"),
     };
-    out += &format!("{count} from {} to {}\n", minute(found.since), minute(found.until));
+    out += &summary(found, &count);
     if found.left_out > 0 {
         out += &format!("{} of them are not shown; raise -n or narrow the time range\n", found.left_out);
     }
     style.for_locale(&out)
+}
+
+/// Returns the last line, which claims nothing about a time that the history does not cover.
+fn summary(found: &Incidents, count: &str) -> String {
+    let until = minute(found.until);
+    let Some(begin) = found.records_since else {
+        return format!("{count} from {} to {until}\n", minute(found.since));
+    };
+
+    // The histories of several daemons begin at different times.
+    let first = found.incidents.iter().map(|incident| incident.began.max(found.since)).min();
+    match first {
+        Some(first) if first < begin => {
+            format!("{count} from {} to {until}; a history begins only at {}\n", minute(first), minute(begin))
+        }
+        _ if begin > found.until => {
+            format!("the history begins at {}, after this time range\n", minute(begin))
+        }
+        _ => format!("{count} from {} to {until}\n", minute(begin)),
+    }
 }
 
 fn minute(at: u64) -> String {

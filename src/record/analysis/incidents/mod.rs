@@ -57,6 +57,10 @@ pub(crate) struct Present {
 pub(crate) struct Incidents {
     pub since: u64,
     pub until: u64,
+    /// When the history begins, if that is after `since`. For several daemons, it is the latest of
+    /// their times.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records_since: Option<u64>,
     /// The number of incidents that were omitted because of the requested count.
     pub left_out: usize,
     /// The incidents, oldest first.
@@ -155,6 +159,7 @@ impl Incidents {
         Incidents {
             since: self.since.min(other.since),
             until: self.until.max(other.until),
+            records_since: self.records_since.max(other.records_since),
             left_out: self.left_out + other.left_out,
             incidents: self.incidents,
         }
@@ -175,7 +180,9 @@ impl Incidents {
 
 /// Lists the incidents in a history directory and a run state. No daemon is needed.
 pub(crate) fn of_history(history: Option<&Path>, run: Option<&Path>, query: &Query) -> io::Result<Incidents> {
-    Ok(condense(Window::read(history, run, query.since)?.events(), None, query, clock::wall()))
+    let window = Window::read(history, run, query.since)?;
+    let records_since = window.records_since;
+    Ok(Incidents { records_since, ..condense(window.events(), None, query, clock::wall()) })
 }
 
 /// Lists the incidents of a running daemon, including those of earlier daemons.
@@ -186,10 +193,11 @@ pub(crate) async fn of_daemon(record: &Record, present: Present, query: Query) -
     let list = move || {
         let places = &record.0.places;
         let window = Window::read(places.history.as_deref(), Some(&places.run), query.since)?;
+        let mut records_since = window.records_since;
         let mut events = window.events().peekable();
         let start = events.peek().map_or(u64::MAX, |first| first.at);
         let earlier = events_of_failed(&record, &present.children).into_iter().filter(|fact| fact.at < start);
-        let own = condense(earlier.chain(events), Some(&present), &query, clock::wall());
+        let mut found = condense(earlier.chain(events), Some(&present), &query, clock::wall());
         let trees: Vec<String> = present
             .children
             .iter()
@@ -197,10 +205,14 @@ pub(crate) async fn of_daemon(record: &Record, present: Present, query: Query) -
             .map(|row| row.path.clone())
             .collect();
         let others = places.history.iter().flat_map(|own| other_histories::events(own, &trees, query.since));
-        Ok(others
-            .map(|events| of_other_history(events, &trees, &query))
-            .fold(own, Incidents::merge)
-            .limited(query.count))
+        for events in others {
+            // The other history has the time before this daemon's own history.
+            if let Some(first) = events.first() {
+                records_since = records_since.map(|own| own.min(first.at)).filter(|at| *at > query.since);
+            }
+            found = found.merge(of_other_history(events, &trees, &query));
+        }
+        Ok(Incidents { records_since, ..found }.limited(query.count))
     };
     spawn_blocking(list).await.map_err(io::Error::other)?
 }
@@ -258,5 +270,6 @@ fn condense(
         builder.compare_with_problems(&present.problems, now);
     }
     let (since, until) = (query.since, query.until.unwrap_or(now));
-    Incidents { since, until, left_out: 0, incidents: builder.finish(query, now) }.limited(query.count)
+    let incidents = builder.finish(query, now);
+    Incidents { since, until, incidents, ..Incidents::default() }.limited(query.count)
 }

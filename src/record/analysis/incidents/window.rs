@@ -28,6 +28,8 @@ pub(super) struct Window {
     /// The JSON of each event and the correction of its time, newest first. Events are decoded only when they
     /// are needed.
     events: Vec<(Box<[u8]>, i64)>,
+    /// The time of the oldest event, if the history does not reach back to the start of the window.
+    pub(super) records_since: Option<u64>,
 }
 
 impl Window {
@@ -41,6 +43,7 @@ impl Window {
         let mut correction = 0i64;
         let mut is_complete = false;
         let mut look_back = 0;
+        let mut oldest = None;
         let mut take = |Mark { at, .. }: Mark, json: &[u8]| {
             if is_complete && look_back == 0 {
                 return ControlFlow::Break(());
@@ -52,6 +55,7 @@ impl Window {
             if !is_complete || ends_run {
                 events.push((Box::from(json), correction));
             }
+            oldest = Some(at.saturating_add_signed(correction));
             is_complete |= at.saturating_add_signed(correction) < since;
 
             if clock_set.find(json).is_some() {
@@ -70,7 +74,7 @@ impl Window {
         if history_tail::unwritten(&stored, run, &mut take)?.is_continue() {
             let _ = history_tail::backwards(&stored, &mut take)?;
         }
-        Ok(Window { events })
+        Ok(Window { events, records_since: if is_complete { None } else { oldest } })
     }
 
     /// Returns the events with corrected times, oldest first.

@@ -1,7 +1,7 @@
 //! Builds the incidents of woodward itself, its host and its cluster.
 
 use super::super::window::is_from_engine;
-use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
+use super::{Builder, Draft, Escalation, Kind, MAX_ESCALATIONS, Outcome, QUIET_TIME, push_limited};
 use crate::plan::ChildPath;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::{self, EventKind, Weight};
@@ -22,6 +22,10 @@ const LASTING: [(EventKind, &[EventKind]); 12] = [
     (EventKind::TermOver, &[EventKind::ClusterJoined]),
     (EventKind::GroupBroken, &[EventKind::GroupGiven, EventKind::GroupStarting]),
 ];
+
+/// The events that report data which cannot be written. A full disk causes several of them at once.
+const STORAGE: [EventKind; 4] =
+    [EventKind::HistoryLost, EventKind::JournalLost, EventKind::OutputLost, EventKind::NotKept];
 
 impl Builder {
     pub(super) fn note_running_trees(&mut self, fact: &FactLine) {
@@ -115,13 +119,27 @@ impl Builder {
             return;
         }
 
-        let number = self.begin(fact, origin, fact.text.clone());
         // State that could not be saved for one service has no event that ends it.
-        if lasts && (fact.path.is_empty() || kind != EventKind::NotKept) {
-            self.drafts[number].down = 1;
+        let has_end = lasts && (fact.path.is_empty() || kind != EventKind::NotKept);
+        let joined = if has_end { self.join_storage_incident(fact) } else { None };
+        let number = joined.unwrap_or_else(|| self.begin(fact, origin, fact.text.clone()));
+        if has_end {
+            self.drafts[number].down += 1;
             self.lasting.insert(key.clone(), number);
         }
         self.host.insert(key, number);
+    }
+
+    /// Adds a report of unwritten data to the open incident of another such report, if there is one.
+    fn join_storage_incident(&mut self, fact: &FactLine) -> Option<usize> {
+        if !STORAGE.contains(&fact.event_kind()) {
+            return None;
+        }
+
+        let number = *STORAGE.iter().find_map(|kind| self.lasting.get(&(*kind, String::new())))?;
+        let escalation = Escalation { at: fact.at, path: fact.path.clone(), text: fact.text.clone() };
+        push_limited(&mut self.drafts[number].incident.escalations, escalation, MAX_ESCALATIONS);
+        Some(number)
     }
 }
 
