@@ -112,8 +112,8 @@ impl Record {
         self.keep();
     }
 
-    /// Reports the history if it has been deleted. Otherwise the next event would reveal that.
-    pub(crate) fn check_for_deleted_history(&self) {
+    /// Repairs the history if it has been deleted or replaced. Otherwise the next event would.
+    pub(crate) fn check_history_path(&self) {
         self.0.sinks.check_history();
     }
 
@@ -156,6 +156,18 @@ impl EventCallback {
         if let Some(record) = self.0.get().and_then(Weak::upgrade) {
             Record(record).report_loss(data, text);
         }
+    }
+
+    /// Reports that the service at `path` has begun to lose output, because `file` cannot be written.
+    pub(super) fn report_dropped_output(&self, file: String, path: &str, error: &str) {
+        let text = format!("cannot write {file}: {error}; its lines are dropped and counted");
+        self.note_about(file, path, EventKind::OutputLost.name(), text);
+    }
+
+    /// Ends the problem of [`EventCallback::report_dropped_output`].
+    pub(super) fn report_restored_output(&self, file: String, path: &str, dropped: u64) {
+        let text = format!("writing {file} again; {dropped} lines were dropped");
+        self.note_about(file, path, EventKind::OutputBack.name(), text);
     }
 
     /// Reports that the history's queue overflows. The `count` of lost events is known once that is over.

@@ -355,6 +355,86 @@ fn a_disk_that_is_mounted_again_gets_what_it_has_missed() {
     bed.stop();
 }
 
+fn wait_for_history(disk: &Disk, bed: &Bed, directory: &str, comment: &str) {
+    bed.client_ok(&["restart", "motor", "-m", comment]);
+    let is_stored = format!("grep -qs {comment} {directory}/state/t/history.jsonl");
+    bed.wait("the event to be in the history", |_| disk.succeeds(&is_stored));
+}
+
+#[test]
+fn a_history_that_is_covered_by_a_mount_continues_on_that_disk() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    disk.boot(&mut bed);
+    wait_for_history(&disk, &bed, "disk", "before-the-copy");
+    disk.must("mkdir bigger && mount -t tmpfs none bigger && mkdir -p bigger/state/t");
+    disk.must("cp disk/state/t/history.jsonl bigger/state/t");
+    wait_for_history(&disk, &bed, "disk", "after-the-copy");
+
+    disk.must("mount --bind bigger disk");
+    wait_for_history(&disk, &bed, "bigger", "after-the-mount");
+    let history = fs::read_to_string(disk.join("state/t/history.jsonl")).unwrap();
+    crate::recovery::damage::assert_no_event_is_missing(&history);
+    assert!(!has_event(&bed, "not_kept", "history.jsonl"));
+    bed.stop();
+    disk.must("umount -l disk bigger");
+}
+
+#[test]
+fn events_stay_on_a_disk_that_is_unmounted_lazily() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    disk.boot(&mut bed);
+    wait_for_history(&disk, &bed, "disk", "mounted");
+    disk.must("mkdir spare && mount --bind disk spare && umount -l disk");
+    wait_for_history(&disk, &bed, "spare", "while-unmounted");
+
+    disk.must("mount --bind spare disk");
+    wait_for_history(&disk, &bed, "spare", "mounted-again");
+    let history = fs::read_to_string(disk.join("state/t/history.jsonl")).unwrap();
+    crate::recovery::damage::assert_no_event_is_missing(&history);
+    assert!(!has_event(&bed, "not_kept", "history.jsonl"));
+    disk.must("umount -l spare");
+    bed.stop();
+}
+
+#[test]
+fn output_that_the_log_of_a_detached_woodward_cannot_take_is_counted() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    let script = "i=0; while :; do i=$((i + 1)); printf '%0500d line %d\\n' 0 $i; sleep 0.05; done";
+    let counter = format!("['sh', {:?}]", bed.write("count", script));
+    fs::write(disk.join("t.toml"), TREE.replace("\"sleep 1000\"", &counter)).unwrap();
+    let run = disk.run_command(&mut bed).arg("-d").output().unwrap();
+    assert!(run.status.success(), "{run:?}");
+    let log = || fs::read_to_string(disk.join("state/t/woodward.log")).unwrap();
+    bed.wait("the first line", |_| log().contains(" line 1\n"));
+
+    let filler = disk.fill();
+    bed.wait("the problem", |bed| status(bed).contains("woodward.log: No space left"));
+    bed.wait("the history to fail too", |bed| {
+        bed.client_ok(&["restart", "web"]);
+        has_event(bed, "history_lost", "No space left")
+    });
+    let incidents: serde_json::Value =
+        serde_json::from_str(&bed.client_ok(&["incidents", "--json"])).unwrap();
+    let of_host = incidents["incidents"].as_array().unwrap().iter().filter(|it| it["kind"] == "host");
+    assert_eq!(of_host.count(), 1, "{incidents}");
+
+    filler.set_len(0).and_then(|()| filler.sync_all()).unwrap();
+    bed.wait("the end of the loss", |bed| has_event(bed, "output_back", "woodward.log"));
+    bed.client_ok(&["stop", "motor"]);
+    let dropped = bed.row("t/motor")["dropped_lines"].as_u64().unwrap();
+    bed.client_ok(&["shutdown"]);
+
+    // A line that the full disk has cut off is counted as dropped, although a part of it is there.
+    let numbers: Vec<u64> =
+        log().lines().filter_map(|line| line.rsplit_once(" line ")?.1.parse().ok()).collect();
+    let missing = numbers.last().unwrap() - numbers.len() as u64;
+    assert!(dropped > 0 && dropped.abs_diff(missing) <= 1, "{dropped} counted, {missing} missing");
+    assert!(log().contains(" lines dropped: No space left"));
+}
+
 /// Gives the run state a small file system of its own.
 fn mount_run_state(disk: &Disk, bed: &Bed) -> String {
     let run = bed.path().join("run").display().to_string();

@@ -78,6 +78,109 @@ fn a_deleted_history_is_reported_and_status_keeps_its_services() {
     bed.stop();
 }
 
+const HISTORY: &str = "state/t/history/history.jsonl";
+
+/// Asserts that a history has each event of its boot once and in order.
+pub fn assert_no_event_is_missing(history: &str) {
+    let number = |line| serde_json::from_str::<serde_json::Value>(line).ok()?["fact"]["seq"].as_u64();
+    let numbers: Vec<u64> = history.lines().filter_map(number).collect();
+    assert_eq!(numbers, (1..=numbers.len() as u64).collect::<Vec<_>>());
+}
+
+fn record_comment(bed: &Bed, comment: &str) {
+    bed.client_ok(&["restart", "motor", "-m", comment]);
+    bed.wait("the event to be in the history", |bed| bed.read(HISTORY).contains(comment));
+}
+
+#[test]
+fn a_backup_that_replaces_the_history_gets_the_newer_events() {
+    let bed = Bed::up(TREE);
+    record_comment(&bed, "before the backup");
+    let backup = bed.read(HISTORY);
+
+    record_comment(&bed, "after the backup");
+    bed.write("unpacked", &backup);
+    fs::rename(bed.path().join("unpacked"), bed.path().join(HISTORY)).unwrap();
+    record_comment(&bed, "after the rename");
+    assert_no_event_is_missing(&bed.read(HISTORY));
+
+    let file = fs::File::options().write(true).open(bed.path().join(HISTORY)).unwrap();
+    file.set_len(backup.len() as u64).unwrap();
+    record_comment(&bed, "after the truncation");
+    assert_no_event_is_missing(&bed.read(HISTORY));
+    assert!(!bed.client_ok(&["events", "--json"]).contains("not_kept"));
+    bed.stop();
+}
+
+#[test]
+fn a_backup_that_lacks_events_of_an_earlier_boot_is_reported() {
+    let mut bed = Bed::up(TREE);
+    record_comment(&bed, "before the backup");
+    let backup = bed.read(HISTORY);
+    record_comment(&bed, "after the backup");
+    reboot(&mut bed, |_| {});
+    record_comment(&bed, "after the reboot");
+
+    bed.write("unpacked", &backup);
+    fs::rename(bed.path().join("unpacked"), bed.path().join(HISTORY)).unwrap();
+    record_comment(&bed, "after the restore");
+    bed.wait("the warning", |bed| status(bed).contains("history.jsonl was deleted or replaced"));
+    assert!(bed.read(HISTORY).contains("after the reboot"));
+    bed.stop();
+}
+
+#[test]
+fn reports_keep_quiet_services_and_claim_no_time_that_was_rotated_away() {
+    let mut bed = Bed::new();
+    bed.settings("history_max_size = '64K'\nhistory_keep = 1\n");
+    let tree = r#"id = "t"
+        order = "dependencies"
+        child = [
+            { id = "group", child = [{ id = "steady", command = "sleep 1000" }] },
+            { id = "broken", command = "sleep 1000", limit = { intensity = 0, exhausted = "park" } },
+            { id = "stopped", command = "sleep 1000" },
+            { id = "motor", command = "sleep 1000" },
+        ]"#;
+    let mut bed = bed.start(tree);
+    bed.wait_until_up();
+    kill(bed.pid("t/broken"), libc::SIGKILL);
+    bed.wait("the service to be parked", |bed| bed.state("t/broken") == "parked");
+    bed.client_ok(&["stop", "t/stopped"]);
+
+    let json = |bed: &Bed, args: &[&str]| -> serde_json::Value {
+        serde_json::from_slice(&bed.client(args).stdout).unwrap()
+    };
+    let begin = |bed: &Bed| json(bed, &["incidents", "--json"])["records_since"].as_u64().unwrap();
+    let first_begin = begin(&bed);
+    let comment = "x".repeat(2000);
+    for _ in 0..2 {
+        bed.client_ok(&["restart", "t/motor", "-m", "an old event"]);
+        bed.wait("the rotation", |bed| {
+            bed.client_ok(&["restart", "t/motor", "-m", &comment]);
+            ["", ".1"].iter().all(|end| !bed.read(&format!("{HISTORY}{end}")).contains("an old event"))
+        });
+    }
+    assert!(begin(&bed) > first_begin);
+    let before = bed.client_ok(&["incidents", "--since", "3h", "--until", "2h"]);
+    assert!(before.starts_with("the history begins at"), "{before}");
+
+    let expected =
+        ["t down_ms", "t/group up_ms", "t/group/steady up_ms", "t/broken down_ms", "t/stopped planned_ms"];
+    let has_figures = |bed: &Bed, args: &[&str]| {
+        let report = json(bed, args);
+        let rows = report[0]["rows"].as_array().unwrap();
+        expected.iter().map(|it| it.split_once(' ').unwrap()).all(|(path, figure)| {
+            let row = rows.iter().find(|row| row["path"] == path);
+            let has = |figure: &str| row.is_some_and(|row| row[figure].as_u64() > Some(0));
+            has(figure) && (figure == "up_ms" || !has("up_ms"))
+        })
+    };
+    bed.wait("the figures", |bed| has_figures(bed, &["availability", "--json"]));
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
+    assert!(has_figures(&bed, &["availability", "--json", "--state", "state"]));
+}
+
 #[test]
 fn a_history_that_is_deleted_behind_a_dying_daemon_is_reported() {
     let bed = Bed::up(TREE);

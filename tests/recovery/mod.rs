@@ -3,7 +3,7 @@
 mod adoption;
 mod bad_day;
 mod console;
-mod damage;
+pub mod damage;
 mod environment;
 mod keeper_death;
 mod keeper_kills;

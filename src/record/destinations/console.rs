@@ -1,28 +1,32 @@
 //! Writes service output and events to woodward's own standard output and error, either as text prefixed with
 //! the path, as JSON, or unchanged.
 
-use std::cell::Cell;
 use std::io::IsTerminal;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::stat::fstat;
+use nix::sys::statvfs::fstatvfs;
 
+use super::console_loss::Loss;
 use super::detached_log::{detached_log, prepare_write};
 use super::init_log::InitLog;
 use super::sink_thread::JobHandler;
 use super::supervisord::Entry;
 use crate::plan::supervisord::with_program_names;
-use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::Notice;
+use crate::record::files::loss_tracking::{RETRY_EVERY, error_message, has_room};
 use crate::record::format::{printable, rfc3339};
 use crate::record::output::raw_lines::RawLines;
 use crate::record::output::stream::Batch;
+use crate::record::{EventCallback, Line};
 use crate::settings::Format;
 use crate::util::terminal::inert;
 
@@ -48,6 +52,25 @@ pub(in crate::record) enum StdStream {
     Error,
 }
 
+impl StdStream {
+    fn with_descriptor<T>(self, action: impl FnOnce(BorrowedFd<'_>) -> T) -> T {
+        match self {
+            StdStream::Output => action(std::io::stdout().as_fd()),
+            StdStream::Error => action(std::io::stderr().as_fd()),
+        }
+    }
+
+    fn is_regular_file(self) -> bool {
+        self.with_descriptor(|fd| fstat(fd).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFREG))
+    }
+}
+
+/// A write that has failed after this number of bytes.
+struct WriteError {
+    written: usize,
+    errno: Errno,
+}
+
 /// The state of the console thread.
 pub(in crate::record) struct Console {
     format: Format,
@@ -59,7 +82,11 @@ pub(in crate::record) struct Console {
     log: Option<PathBuf>,
     raw: RawLines,
     /// The stream and the pipe of the raw line that was written last, if it has no newline yet.
-    open_line: Cell<Option<(StdStream, u64)>>,
+    open_line: Option<(StdStream, u64)>,
+    /// The stream on which a failed write has left a line without its newline.
+    cut_line: Option<StdStream>,
+    loss: Option<Loss>,
+    callback: EventCallback,
     /// The number of output lines that are queued for the console and have not been written completely.
     unwritten: Arc<AtomicU64>,
     /// Set if routine events are left out.
@@ -83,7 +110,11 @@ fn is_shown(line: &FactLine) -> bool {
 }
 
 impl Console {
-    pub(in crate::record) fn new(format: Format, unwritten: Arc<AtomicU64>) -> Console {
+    pub(in crate::record) fn new(
+        format: Format,
+        unwritten: Arc<AtomicU64>,
+        callback: EventCallback,
+    ) -> Console {
         let terminal = std::io::stderr().is_terminal();
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         let is_output_terminal = std::io::stdout().is_terminal();
@@ -94,7 +125,10 @@ impl Console {
             is_output_terminal,
             log: detached_log(),
             raw: RawLines::default(),
-            open_line: Cell::default(),
+            open_line: None,
+            cut_line: None,
+            loss: None,
+            callback,
             unwritten,
             init_log: None,
         }
@@ -105,35 +139,113 @@ impl Console {
         Console { init_log: Some(InitLog::default()), ..self }
     }
 
-    fn write(&self, out: StdStream, text: &[u8]) {
-        // Other text begins on a line of its own.
-        if !text.is_empty()
-            && let Some((open, _)) = self.open_line.take()
-        {
-            self.write(open, b"\n");
+    fn write(&mut self, out: StdStream, text: &[u8]) -> Result<(), WriteError> {
+        if text.is_empty() {
+            return Ok(());
         }
-
         if let Some(log) = &self.log {
             prepare_write(log);
         }
-        match out {
-            StdStream::Output => write_all(&std::io::stdout(), text),
-            StdStream::Error => write_all(&std::io::stderr(), text),
+
+        // Other text begins on a line of its own.
+        let open = self.open_line.take().map(|(stream, _)| stream);
+        if let Some(stream) = open.or(self.cut_line) {
+            let ended = stream.with_descriptor(|fd| write_all(fd, b"\n"));
+            self.cut_line = ended.is_err().then_some(stream);
+            if stream == out {
+                ended?;
+            }
         }
+
+        let result = out.with_descriptor(|fd| write_all(fd, text));
+        if let Err(error) = &result
+            && text[..error.written].last().is_some_and(|last| *last != b'\n')
+        {
+            self.cut_line = Some(out);
+        }
+        result
+    }
+
+    /// Writes text of woodward's own. A failure is not counted, because the history has the events.
+    fn write_own(&mut self, out: StdStream, text: &[u8]) {
+        let _ = self.write(out, text);
     }
 
     /// Writes the text that was made of `batch`.
-    fn write_output(&self, out: StdStream, mut text: &[u8], batch: Option<&Arc<Batch>>) {
-        let Some(backpressure) = batch.and_then(|batch| batch.source.backpressure.as_ref()) else {
-            return self.write(out, text);
+    fn write_output(&mut self, out: StdStream, mut text: &[u8], batch: &Batch) {
+        let Some(backpressure) = &batch.source.backpressure else {
+            return self.write_counted(out, text, batch);
         };
 
         while !text.is_empty() {
             let newline = text.get(PIECE..).and_then(|rest| memchr::memchr(b'\n', rest));
             let (piece, rest) = text.split_at(newline.map_or(text.len(), |at| PIECE + at + 1));
-            self.write(out, piece);
+            self.write_counted(out, piece, batch);
             backpressure.note_progress();
             text = rest;
+        }
+    }
+
+    /// Writes output of a service, and counts the lines that a file does not take. A pipe or a
+    /// terminal fails only when its reader has left, which is not a problem of woodward.
+    fn write_counted(&mut self, out: StdStream, text: &[u8], batch: &Batch) {
+        if text.is_empty() {
+            return;
+        }
+
+        match self.write_loss_notice().and_then(|()| self.write(out, text)) {
+            Ok(()) => self.end_loss(),
+            Err(WriteError { written, errno }) if out.is_regular_file() => {
+                // Losing a piece of a long line counts as one lost line.
+                let lines = memchr::memchr_iter(b'\n', &text[written..]).count().max(1);
+                self.count_dropped(out, batch, lines as u64, error_message(&errno.into()));
+            }
+            Err(_) => {}
+        }
+    }
+
+    fn count_dropped(&mut self, out: StdStream, batch: &Batch, lines: u64, error: String) {
+        batch.source.count_dropped(lines);
+        let path = &*batch.source.path;
+        if self.loss.is_none() {
+            self.callback.report_dropped_output(self.file_name(out), path, &error);
+        }
+
+        let loss = self.loss.get_or_insert_with(|| Loss::new(out, path, error.clone()));
+        loss.dropped += lines;
+        loss.error = error;
+    }
+
+    /// Notes in the file how many lines it lacks, if any have been dropped.
+    fn write_loss_notice(&mut self) -> Result<(), WriteError> {
+        let Some(loss) = &self.loss else { return Ok(()) };
+        let stream = loss.stream;
+        let notice = match self.format {
+            Format::Text => {
+                format!("{}woodward: {}\n", self.timestamp(crate::os::clock::wall()), loss.notice())
+            }
+            Format::Json => json_message(&loss.notice()),
+        };
+
+        // The caller counts what was written of its own text.
+        self.write(stream, notice.as_bytes()).map_err(|error| WriteError { written: 0, ..error })?;
+        if let Some(loss) = &mut self.loss {
+            loss.noted = loss.dropped;
+        }
+        Ok(())
+    }
+
+    fn end_loss(&mut self) {
+        if let Some(loss) = self.loss.take() {
+            self.callback.report_restored_output(self.file_name(loss.stream), &loss.path, loss.dropped);
+        }
+    }
+
+    fn file_name(&self, out: StdStream) -> String {
+        match (&self.log, out) {
+            (Some(log), _) => log.display().to_string(),
+            (None, StdStream::Output) => "woodward's standard output".to_owned(),
+            (None, StdStream::Error) => "woodward's standard error".to_owned(),
         }
     }
 
@@ -212,14 +324,29 @@ impl JobHandler for Console {
             self.unwritten.fetch_sub(batch.lines, Ordering::Relaxed);
         }
     }
+
+    fn idle_interval(&self) -> Option<Duration> {
+        self.loss.is_some().then_some(RETRY_EVERY)
+    }
+
+    /// Ends a loss without waiting for the next line of output.
+    fn on_idle(&mut self) {
+        if let Some(loss) = &mut self.loss
+            && loss.take_retry()
+            && loss.stream.with_descriptor(|fd| fstatvfs(fd).is_ok_and(has_room))
+            && self.write_loss_notice().is_ok()
+        {
+            self.end_loss();
+        }
+    }
 }
 
 impl Console {
     fn write_job(&mut self, job: &Job) {
         match job {
-            Job::Lines(out, batch) => self.write_output(*out, &self.format_lines(*out, batch), Some(batch)),
+            Job::Lines(out, batch) => self.write_output(*out, &self.format_lines(*out, batch), batch),
             Job::Raw(out, batch) if self.raw.is_whole(batch.source.token, batch.offset, &batch.bytes) => {
-                self.write_output(*out, &batch.bytes, Some(batch));
+                self.write_output(*out, &batch.bytes, batch);
             }
             Job::Raw(out, batch) => {
                 let line = (*out, batch.source.token);
@@ -228,18 +355,21 @@ impl Console {
                     text.append(&mut self.raw.release(line.1));
                 }
                 // A line that other text has interrupted got its newline then.
-                if batch.offset > 0 && self.open_line.get() != Some(line) && text.starts_with(b"\n") {
+                if batch.offset > 0 && self.open_line != Some(line) && text.starts_with(b"\n") {
                     text.remove(0);
                 }
                 let Some(&last) = text.last() else { return };
 
-                if batch.offset > 0 && self.open_line.get() == Some(line) {
-                    self.open_line.set(None);
+                if batch.offset > 0 && self.open_line == Some(line) {
+                    self.open_line = None;
                 }
-                self.write_output(*out, &text, Some(batch));
-                self.open_line.set((last != b'\n').then_some(line));
+                self.write_output(*out, &text, batch);
+                self.open_line = (last != b'\n').then_some(line);
             }
-            Job::Text(out, entry) => self.write_output(*out, &entry.text, entry.repeats.as_ref()),
+            Job::Text(out, entry) => match &entry.repeats {
+                Some(batch) => self.write_output(*out, &entry.text, batch),
+                None => self.write_own(*out, &entry.text),
+            },
             Job::Facts(lines) => {
                 let lines = match &mut self.init_log {
                     Some(init_log) => init_log.select(lines),
@@ -250,13 +380,13 @@ impl Console {
                 for line in lines.into_iter().filter(|line| is_shown(line)) {
                     self.push_event(&mut text, line);
                 }
-                self.write(StdStream::Error, &text);
+                self.write_own(StdStream::Error, &text);
             }
             Job::Diagnostic(text) if self.format == Format::Json => {
-                self.write(StdStream::Error, json_message(&inert(text)).as_bytes());
+                self.write_own(StdStream::Error, json_message(&inert(text)).as_bytes());
             }
             Job::Diagnostic(text) => {
-                self.write(
+                self.write_own(
                     StdStream::Error,
                     (self.timestamp(crate::os::clock::wall()) + &inert(text)).as_bytes(),
                 );
@@ -267,7 +397,7 @@ impl Console {
 
 /// Returns whether standard output and standard error are the same file, pipe or terminal.
 pub(in crate::record) fn is_one_stream() -> bool {
-    let identity = |fd| nix::sys::stat::fstat(fd).ok().map(|stat| (stat.st_dev, stat.st_ino));
+    let identity = |fd| fstat(fd).ok().map(|stat| (stat.st_dev, stat.st_ino));
     let output = std::io::stdout();
     let errors = std::io::stderr();
     identity(output.as_fd()) == identity(errors.as_fd())
@@ -286,18 +416,19 @@ fn push_json_line(text: &mut Vec<u8>, value: &impl serde::Serialize) {
     }
 }
 
-/// Writes all of `text`, and waits for a slow reader even if the descriptor is non-blocking. Errors are
-/// ignored, because there is nowhere to report them.
-fn write_all(to: &impl AsFd, mut text: &[u8]) {
-    while !text.is_empty() {
-        match nix::unistd::write(to, text) {
-            Ok(n) => text = &text[n..],
+/// Writes all of `text`, and waits for a slow reader even if the descriptor is non-blocking.
+fn write_all(to: BorrowedFd<'_>, text: &[u8]) -> Result<(), WriteError> {
+    let mut written = 0;
+    while written < text.len() {
+        match nix::unistd::write(to, &text[written..]) {
+            Ok(n) => written += n,
             Err(Errno::EINTR) => {}
             Err(Errno::EAGAIN) => {
-                let mut room = [PollFd::new(to.as_fd(), PollFlags::POLLOUT)];
+                let mut room = [PollFd::new(to, PollFlags::POLLOUT)];
                 let _ = poll(&mut room, PollTimeout::NONE);
             }
-            Err(_) => return,
+            Err(errno) => return Err(WriteError { written, errno }),
         }
     }
+    Ok(())
 }

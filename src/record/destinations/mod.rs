@@ -1,6 +1,7 @@
 //! Routes output and events to the journal, the console and files.
 
 pub mod console;
+mod console_loss;
 pub(super) mod detached_log;
 pub(super) mod diagnostics;
 mod init_log;

@@ -19,6 +19,7 @@ use crate::record::events::fact::FactLine;
 use crate::record::events::history;
 use crate::record::events::recent::InheritedEvent;
 use crate::record::files::file_writer::{self, FileWriter};
+use crate::record::files::history_writer::{self, HistoryWriter};
 use crate::record::files::log_file::LogFile;
 use crate::record::output::logger::Logger;
 use crate::record::output::stream::{Batch, Sink, StreamName};
@@ -46,7 +47,7 @@ pub(in crate::record) struct Sinks {
     /// Whether the console gets the same lines and events as the journal, as a terminal does.
     terminal: bool,
     /// The thread that writes the history.
-    history: Option<SinkThread<file_writer::Job>>,
+    history: Option<SinkThread<history_writer::Job>>,
     /// The number of events that the history's queue has refused since it was last empty.
     refused: Arc<AtomicU64>,
     /// The threads that write log files, by mount point.
@@ -119,13 +120,13 @@ impl Sinks {
         let history = places.history.as_deref().map(|history| history::open(history, settings));
         let refused = Arc::new(AtomicU64::new(0));
         let history = history.map(|history| {
-            FileWriter::for_history(history, &places.run, queue_capacity, refused.clone(), back.clone())
+            HistoryWriter::new(history, &places.run, queue_capacity, refused.clone(), back.clone())
         });
         let history =
             history.map(|files| SinkThread::start("history", queue_capacity, files, room())).transpose()?;
 
         let unwritten = Arc::new(AtomicU64::new(0));
-        let mut console = Console::new(settings.format, unwritten.clone());
+        let mut console = Console::new(settings.format, unwritten.clone(), back.clone());
         // A drop-in has a selection of its own, and programs that read JSON expect every event.
         let is_verbose = matches!(settings.log_level, Level::Info | Level::Debug | Level::Trace);
         if is_init && drop_in.is_none() && settings.format == settings::Format::Text && !is_verbose {
@@ -250,7 +251,7 @@ impl Sinks {
             if console::is_one_stream() {
                 return None;
             }
-            let console = Console::new(self.format, self.unwritten.clone());
+            let console = Console::new(self.format, self.unwritten.clone(), self.callback.clone());
             SinkThread::start("stdout", self.queue_capacity, console, space_callback(self.logger.clone()))
                 .ok()
         };
@@ -322,7 +323,7 @@ impl Sinks {
     /// first.
     pub(in crate::record) fn catch_up_history(&self, facts: Vec<InheritedEvent>) {
         if let Some(history) = &self.history {
-            history.send(file_writer::Job::CatchUp(facts), 0);
+            history.send(history_writer::Job::CatchUp(facts), 0);
         }
     }
 
@@ -333,7 +334,7 @@ impl Sinks {
         let count = facts.len() as u64;
         let bytes = lines.len();
         let is_refused =
-            self.history.as_ref().is_some_and(|it| !it.send(file_writer::Job::Facts(lines), bytes));
+            self.history.as_ref().is_some_and(|it| !it.send(history_writer::Job::Events(lines), bytes));
         let begins_overflow = is_refused && self.refused.fetch_add(count, Ordering::Relaxed) == 0;
 
         let facts = Arc::new(facts);
@@ -348,10 +349,10 @@ impl Sinks {
         begins_overflow
     }
 
-    /// Has the history's thread check whether its file was deleted.
+    /// Has the history's thread check whether its file is still in its place.
     pub(in crate::record) fn check_history(&self) {
         if let Some(history) = &self.history {
-            history.send(file_writer::Job::CheckHistory, 0);
+            history.send(history_writer::Job::Check, 0);
         }
     }
 

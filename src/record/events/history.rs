@@ -1,4 +1,4 @@
-//! The history: events on disk, one JSON object per line, written asynchronously by the file writer thread.
+//! The history: events on disk, one JSON object per line, written asynchronously by a thread of its own.
 //!
 //! ```text
 //! {"crc":"9b1c5d02","fact":{"seq":17,"at":1795230760118,...}}
@@ -16,7 +16,7 @@ use crc32fast::hash as crc32;
 use serde::Serialize;
 
 use super::fact::FactLine;
-use super::history_tail;
+use super::history_tail::{self, Mark};
 use super::recent;
 use crate::record::files::rotate::RotatingFile;
 use crate::record::files::rotated_files;
@@ -40,19 +40,19 @@ pub fn read(directory: &Path) -> io::Result<Vec<FactLine>> {
 pub fn read_with(directory: Option<&Path>, run: Option<&Path>) -> io::Result<Vec<FactLine>> {
     let mut facts = directory.map_or(Ok(Vec::new()), read)?;
     let recent = run.map(recent::read).unwrap_or_default();
-    let marks: Vec<(u64, u64)> = recent.iter().map(|fact| (fact.seq, fact.at)).collect();
-    let known = count_already_written(facts.last(), &marks);
+    let mark = |fact: &FactLine| Mark { seq: fact.seq, at: fact.at };
+    let marks: Vec<Mark> = recent.iter().map(mark).collect();
+    let known = count_already_written(facts.last().map(mark), &marks);
     facts.extend(recent.into_iter().skip(known));
     Ok(facts)
 }
 
-/// Returns how many of the run state's events, given as sequence number and time, are already in a history
-/// that ends with `last`.
-pub(in crate::record) fn count_already_written(last: Option<&FactLine>, recent: &[(u64, u64)]) -> usize {
+/// Returns how many of the run state's events are already in a history that ends with `last`.
+pub(in crate::record) fn count_already_written(last: Option<Mark>, recent: &[Mark]) -> usize {
     let Some(last) = last else { return 0 };
-    let same = recent.iter().rposition(|mark| *mark == (last.seq, last.at));
+    let same = recent.iter().rposition(|mark| *mark == last);
     // If `last` is from another boot, or too old for the run state, only later events are certainly missing.
-    same.map_or_else(|| recent.iter().take_while(|(_, at)| *at <= last.at).count(), |at| at + 1)
+    same.map_or_else(|| recent.iter().take_while(|mark| mark.at <= last.at).count(), |at| at + 1)
 }
 
 /// Returns the last event of a history. Only the end of the history is read.

@@ -131,7 +131,7 @@ pub(in crate::record) fn unwritten(
 pub(in crate::record) type Visitor<'a> = &'a mut dyn FnMut(Mark, &[u8]) -> ControlFlow<()>;
 
 /// The fields that identify an event.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::record) struct Mark {
     pub(in crate::record) seq: u64,
     pub(in crate::record) at: u64,

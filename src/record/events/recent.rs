@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use super::event_store::EventStore;
 use super::fact::FactLine;
 use super::history;
+use super::history_tail::Mark;
 use crate::os::clock;
 use crate::record::files::rotate::RotatingFile;
 use crate::record::losses::OpenLosses;
@@ -38,12 +39,22 @@ pub(in crate::record) struct RecentEvents {
     failing: bool,
 }
 
-/// An event of an earlier daemon: its JSON, and the fields that identify it in the history.
+/// An event of the run state: its JSON, and the fields that identify it in the history.
 #[derive(Clone, Debug)]
 pub(in crate::record) struct InheritedEvent {
     pub(in crate::record) seq: u64,
     pub(in crate::record) at: u64,
     pub(in crate::record) json: Box<[u8]>,
+}
+
+impl InheritedEvent {
+    fn new(line: &FactLine, json: &[u8]) -> InheritedEvent {
+        InheritedEvent { seq: line.seq, at: line.at, json: json.into() }
+    }
+
+    pub(in crate::record) fn mark(&self) -> Mark {
+        Mark { seq: self.seq, at: self.at }
+    }
 }
 
 impl RecentEvents {
@@ -67,7 +78,7 @@ impl RecentEvents {
         let each = |line: FactLine, json: &[u8]| {
             ledger.restore(&line);
             losses.read(&line);
-            facts.push(InheritedEvent { seq: line.seq, at: line.at, json: json.into() });
+            facts.push(InheritedEvent::new(&line, json));
         };
         // Events that cannot be read are skipped.
         let _ = history::for_each_event(&events_file(run), each);
@@ -80,6 +91,7 @@ impl RecentEvents {
     /// Appends events in the history's encoding. If that fails, they are still in memory and on their way to
     /// the history.
     pub(in crate::record) fn append(&mut self, lines: &[u8]) {
+        self.file.close_if_deleted();
         let failed = self.file.append(lines).err().map(|unwritten| unwritten.error);
         if let (Some(error), false) = (&failed, self.failing) {
             let file = self.file.path().display();
@@ -94,6 +106,15 @@ pub fn read(run: &Path) -> Vec<FactLine> {
     let mut facts = Vec::new();
     let _ = history::for_each_event(&events_file(run), |line, _| facts.push(line));
     facts
+}
+
+/// Like [`read`], with the JSON of each event.
+pub(in crate::record) fn inherited(run: &Path) -> Vec<InheritedEvent> {
+    let mut events = Vec::new();
+    let _ = history::for_each_event(&events_file(run), |line, json| {
+        events.push(InheritedEvent::new(&line, json));
+    });
+    events
 }
 
 /// Returns the file in which earlier releases store up to which event they have sent alerts.

@@ -2,8 +2,14 @@
 //! is writable again.
 
 use std::io;
+use std::time::Duration;
+
+use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::rotate::{PartialWrite, RotatingFile};
+
+/// How often a file that cannot be written is tried again. Its next line may be days away.
+pub(in crate::record) const RETRY_EVERY: Duration = Duration::from_secs(5);
 
 /// A log file that counts the lines it could not write, and notes the loss once it is writable again.
 #[derive(Debug)]
@@ -47,16 +53,8 @@ impl LossTrackingFile {
         self.missed > 0
     }
 
-    /// Returns whether the file system has room for a good many lines. The notice alone may fit into the last
-    /// block of a file on a full disk.
     pub(in crate::record) fn has_room(&self) -> bool {
-        const ROOM: u128 = 64 << 10;
-        let figures =
-            self.file.path().parent().and_then(|directory| nix::sys::statvfs::statvfs(directory).ok());
-
-        figures.is_some_and(|it| {
-            it.blocks() == 0 || u128::from(it.blocks_available()) * u128::from(it.fragment_size()) >= ROOM
-        })
+        self.file.path().parent().is_some_and(|directory| statvfs(directory).is_ok_and(has_room))
     }
 
     /// Writes the notice about the lost lines alone. Returns their number if that has ended the failure.
@@ -106,6 +104,14 @@ impl LossTrackingFile {
             }
         }
     }
+}
+
+/// Returns whether a file system has room for a good many lines. A notice alone may fit into the
+/// last block of a file on a full disk.
+pub(in crate::record) fn has_room(figures: Statvfs) -> bool {
+    const ROOM: u128 = 64 << 10;
+    let available = u128::from(figures.blocks_available()) * u128::from(figures.fragment_size());
+    figures.blocks() == 0 || available >= ROOM
 }
 
 /// Returns an error's message without the `(os error 28)` suffix.

@@ -48,12 +48,8 @@ pub(in crate::record) struct RotatingFile {
     pub(in crate::record) is_of_supervisord: bool,
     /// Whether a rotation has found the list of rotated files damaged. The caller resets it.
     pub(in crate::record) found_damage: bool,
-    /// Whether the file had contents when it was last used.
-    has_contents: bool,
     /// Whether the file was rotated. The caller resets it.
     pub(in crate::record) was_rotated: bool,
-    /// Whether an internal file was found deleted. The caller resets it.
-    pub(in crate::record) was_deleted: bool,
 }
 
 #[derive(Debug)]
@@ -71,6 +67,22 @@ struct OpenFile {
     /// Whether the last line lacks its newline, because it continues, a write failed halfway, or the writer
     /// died.
     ends_mid_line: bool,
+}
+
+/// The identity and the size of a regular file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct FileEnd {
+    pub(super) device: u64,
+    inode: u64,
+    size: u64,
+}
+
+impl FileEnd {
+    /// Describes the file that is at `path` now.
+    pub(super) fn at(path: &Path) -> Option<FileEnd> {
+        let found = std::fs::metadata(path).ok()?;
+        Some(FileEnd { device: found.dev(), inode: found.ino(), size: found.len() })
+    }
 }
 
 /// The error of a write that did not complete.
@@ -120,9 +132,7 @@ impl RotatingFile {
             waits: false,
             is_of_supervisord: false,
             found_damage: false,
-            has_contents: false,
             was_rotated: false,
-            was_deleted: false,
         }
     }
 
@@ -175,7 +185,6 @@ impl RotatingFile {
                 PartialWrite { written: written + more, error }
             })?;
             written += done;
-            self.has_contents |= done > 0;
         }
         Ok(())
     }
@@ -188,6 +197,18 @@ impl RotatingFile {
     /// Closes a regular file until it is next used. The reader of a FIFO would take that for the end.
     pub(in crate::record) fn close(&mut self) {
         self.file.take_if(|open| open.regular && !open.is_descriptor);
+    }
+
+    /// Closes an internal file that an operator has deleted to free space, so that the next append
+    /// creates a new one.
+    pub(in crate::record) fn close_if_deleted(&mut self) {
+        self.file.take_if(|open| !open.is_linked());
+    }
+
+    /// Describes the open file as the appends have left it, if it is a regular file.
+    pub(super) fn end(&self) -> Option<FileEnd> {
+        let open = self.file.as_ref().filter(|open| open.regular)?;
+        Some(FileEnd { device: open.id.0, inode: open.id.1, size: open.size })
     }
 
     /// Reopens the file if it has been moved or deleted, and creates it if it is missing.
@@ -280,9 +301,8 @@ impl RotatingFile {
     fn ensure_open(&mut self, goes_on: bool) -> io::Result<&mut OpenFile> {
         let now = clock::now();
         let there = match &mut self.file {
-            // No other program writes to or moves an internal file, but an operator may have deleted it to
-            // free space.
-            Some(open) if self.access.is_none() => open.is_linked(),
+            // The owner of an internal file checks it, because only the owner can replace its contents.
+            Some(_) if self.access.is_none() => true,
             // Finish a line in the file in which it began.
             Some(open) if goes_on && open.ends_mid_line && open.is_linked() => true,
             Some(open) if open.checked_at.is_some_and(|seen| now < seen + PATH_CHECK_INTERVAL) => true,
@@ -317,10 +337,7 @@ impl RotatingFile {
     fn open(&mut self) -> io::Result<OpenFile> {
         let Some(access) = self.access.clone() else {
             let file = append_options().create(true).mode(permissions::DEFAULT_MODE).open(&self.path)?;
-            let open = OpenFile::new(file, safe_path::resolve(&self.path).ok().as_ref())?;
-            let had_contents = std::mem::replace(&mut self.has_contents, open.size > 0);
-            self.was_deleted |= had_contents && open.regular && open.size == 0;
-            return Ok(open);
+            return OpenFile::new(file, safe_path::resolve(&self.path).ok().as_ref());
         };
 
         if !self.is_of_supervisord
@@ -373,7 +390,6 @@ impl RotatingFile {
         let Some(open) = self.file.take() else { return };
         self.previous = open.file.metadata().ok();
         self.retry_at_size = 0;
-        self.has_contents = false;
         self.was_rotated = true;
         if let Err(error) = self.rename_files() {
             self.retry_at_size = open.size + (open.size / 4).max(4096);

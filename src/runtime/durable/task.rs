@@ -61,7 +61,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             task.shared.retry_copies();
             task.shared.files.locked().retry();
             if std::mem::take(&mut task.doubts_history) {
-                task.shared.record.check_for_deleted_history();
+                task.shared.record.check_history_path();
             }
         }
         if task.poll_at.take_if(|at| *at <= Instant::now()).is_some() {
@@ -103,12 +103,17 @@ impl Task {
 
         for change in changes {
             match change {
-                Change::Removed(file) if file.parent().is_some_and(|it| file == history_file(it)) => {
+                Change::Removed(file) | Change::Edited(file)
+                    if file.parent().is_some_and(|it| file == history_file(it)) =>
+                {
                     self.doubts_history = true;
                 }
                 Change::Removed(file) => self.shared.files.locked().doubt(&file, Need::Presence),
                 Change::Edited(file) => self.shared.files.locked().doubt(&file, Need::Contents),
-                Change::Unknown => self.shared.files.locked().doubt_all(),
+                Change::Unknown => {
+                    self.shared.files.locked().doubt_all();
+                    self.doubts_history = true;
+                }
                 Change::Mounts(mounted) if mounted == self.mounted => {}
                 Change::Mounts(mounted) => self.follow_mounts(mounted),
             }
@@ -132,6 +137,7 @@ impl Task {
         }
 
         self.mounted = mounted;
+        self.doubts_history = true;
         self.shared.record.set_storage_problem("to the file system of the state directory", problem);
     }
 
