@@ -11,6 +11,7 @@
 
 mod acs;
 mod applies;
+mod apply_order;
 pub mod bed;
 mod boot;
 mod containers;

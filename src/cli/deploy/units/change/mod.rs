@@ -1,17 +1,20 @@
 //! Makes the running units match a tree, for `units apply`, `units install` and a package upgrade.
 //!
 //! This file predicts a change. It compares the new files with those that the running units were started
-//! from (`progress`), and adds the units that are wanted but down (`recovery`). `report` prints the
-//! prediction, `steps` carries it out, and `startup` gets the verdict.
+//! from (`progress`), and adds the units that are wanted but down (`recovery`). `stages` puts the
+//! prediction into order, `report` prints it, `steps` carries it out, and `startup` gets the
+//! verdict.
 //!
 //! Inside the units, `tools/systemd/admission/trial.rs` parks a bad release. For a package,
 //! `tools/systemd/package/digests.rs` finds the files that a service uses, and `tree/packaged.rs` turns them
 //! into a variable, so that a changed file changes the service.
 
 mod environment_files;
+mod marks;
 mod progress;
 mod recovery;
 mod report;
+mod stages;
 mod startup;
 mod steps;
 mod supervised;
@@ -27,7 +30,7 @@ use crate::record::format::is_within;
 use crate::record::state::ChildState;
 use crate::record::view::State;
 use crate::runtime::systemd::properties::ActiveState;
-use crate::tools::systemd::installed::{Installed, Node, Role, UnitTexts, instances};
+use crate::tools::systemd::installed::{Installed, Role, UnitTexts, instances};
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::{claim, enablement};
 use crate::units::Scope;
@@ -37,6 +40,7 @@ use crate::util::report::Failure;
 use crate::util::sort::CollectMap;
 pub(super) use progress::Progress;
 use recovery::Recovery;
+use stages::Stage;
 use supervised::Supervised;
 
 type Names = BTreeSet<String>;
@@ -87,8 +91,7 @@ pub(super) struct Change<'r> {
     progress: Progress,
     forecast: Forecast,
     recovery: Recovery,
-    /// The rounds of the rolling restart. Each has at most one unit of each pool.
-    rounds: Vec<Vec<String>>,
+    stages: Vec<Stage>,
     supervised: Vec<Supervised>,
 }
 
@@ -126,7 +129,7 @@ impl<'r> Change<'r> {
             progress,
             forecast: Forecast::default(),
             recovery: Recovery::default(),
-            rounds: Vec::new(),
+            stages: Vec::new(),
             supervised: Vec::new(),
         };
 
@@ -150,7 +153,7 @@ impl<'r> Change<'r> {
     /// Decides what happens to each unit. systemd has the `marked` units down for a restart.
     fn plan(&mut self, mut marked: Names) -> Result<(), Failure> {
         let outdated = environment_files::outdated(&self.manager, &self.new.model, self.new.scope)?;
-        marked.extend(outdated.iter().cloned());
+        marked.extend(outdated.iter().chain(&self.progress.postponed).cloned());
         self.forecast = self.forecast_with(&marked, &Names::new());
         if self.request.extent != Extent::FilesOnly {
             self.supervised = self.find_supervised()?;
@@ -160,7 +163,7 @@ impl<'r> Change<'r> {
         marked.extend(self.recovery.units.iter().cloned());
         self.forecast = self.forecast_with(&marked, &self.recovery.units);
         self.leave_disabled_down();
-        self.rounds = self.plan_rounds();
+        self.stages = self.plan_stages();
 
         for fate in self.forecast.fates.iter_mut().filter(|fate| outdated.contains(&fate.unit)) {
             if let Because::Keys(keys) = &mut fate.because {
@@ -211,56 +214,5 @@ impl<'r> Change<'r> {
 
     fn state_before(&self, path: &str) -> Option<State> {
         Some(self.before.get(path)?.state)
-    }
-
-    /// Divides the running members of pools into rounds. A member is left out if another unit's restart
-    /// takes it along, or if another unit needs its new process.
-    fn plan_rounds(&self) -> Vec<Vec<String>> {
-        let launched = self.launched();
-        let is_launched = |node: &&Node| launched.contains(&node.unit);
-        let needed: BTreeSet<&String> =
-            self.new.nodes.iter().filter(is_launched).flat_map(|node| &node.needs).collect();
-        let follows = |node: &Node| {
-            let unit = self.new.model.unit(&node.unit).into_iter();
-            let mut leaders =
-                unit.flat_map(|unit| ["PartOf", "Requires"].map(|key| unit.units(key))).flatten();
-            leaders.any(|(leader, ..)| launched.contains(&leader))
-        };
-
-        let mut pools: BTreeMap<&str, usize> = BTreeMap::new();
-        let mut rounds: Vec<Vec<String>> = Vec::new();
-        for node in self.new.nodes.iter().filter(is_launched) {
-            let Some(pool) = self.pool_of(node) else { continue };
-            let is_serving = node.role == Role::Service && self.state_before(&node.path) == Some(State::Up);
-            if !is_serving || needed.contains(&node.unit) || follows(node) {
-                continue;
-            }
-
-            let turn = pools.entry(pool).or_default();
-            rounds.resize(rounds.len().max(*turn + 1), Vec::new());
-            rounds[*turn].push(node.unit.clone());
-            *turn += 1;
-        }
-        rounds
-    }
-
-    fn pool_of<'n>(&'n self, node: &'n Node) -> Option<&'n str> {
-        let template = node.path.split_once('#').map(|(template, _)| template);
-        template.or(self.request.pools.get(&node.path).map(String::as_str))
-    }
-
-    /// Returns the paths of the members of pools that an earlier change has restarted and not seen to come up.
-    /// The rolling restart must not go on without them.
-    fn unproven_members(&self) -> Names {
-        let rolling: Names = self.rounds.iter().flatten().cloned().collect();
-        let members = self.new.nodes.iter().filter(|node| rolling.contains(&node.unit));
-        let pools: BTreeSet<&str> = members.filter_map(|node| self.pool_of(node)).collect();
-
-        let is_unproven = |node: &&Node| {
-            self.recovery.awaited.contains(&node.path)
-                && self.progress.unproven.contains(&node.unit)
-                && self.pool_of(node).is_some_and(|pool| pools.contains(pool))
-        };
-        self.new.nodes.iter().filter(is_unproven).map(|node| node.path.clone()).collect()
     }
 }

@@ -30,6 +30,9 @@ pub(in crate::cli::deploy::units) struct Progress {
     pub(super) is_loaded: bool,
     /// The units whose start has not been requested yet.
     pub(super) unstarted: Names,
+    /// The one-shots that wait for a rolling restart. If that fails, they are still due, even when
+    /// the next change goes back to their previous files.
+    pub(super) postponed: Names,
     /// The units that have not been seen to come up.
     pub(super) unproven: Names,
 }

@@ -132,7 +132,10 @@ impl Change<'_> {
             Because::Wanted => "it is not running".to_owned(),
         };
 
-        if self.rounds.len() > 1 && self.rounds.iter().any(|round| round.contains(&fate.unit)) {
+        if self.stages.iter().skip(1).any(|stage| stage.contains(&fate.unit)) {
+            because += "; in a later step";
+        }
+        if self.stages.iter().any(|stage| stage.rounds.len() > 1 && stage.rolls(&fate.unit)) {
             because += "; one at a time";
         }
         ChangeRow { unit: fate.unit.clone(), what, because }

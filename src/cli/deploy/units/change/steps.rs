@@ -7,9 +7,12 @@
 //! 4. The caller puts the new files into place.
 //! 5. Enqueue the restarts at once, so that systemd orders them as one transaction, and get the verdict.
 //! 6. Restart the members of pools in turn.
-//! 7. Have the other supervised units apply the tree file, and get the final verdict.
+//! 7. Have the other supervised units apply the tree file.
+//! 8. Repeat steps 5 to 7 for each further [stage](super::stages), and get the final verdict.
 
-use super::{Change, Extent, Names};
+use super::stages::Stage;
+use super::supervised::Supervised;
+use super::{Change, Extent, Names, marks};
 use crate::record::format::is_within;
 use crate::runtime::verdict::Proof;
 use crate::tools::operations::wait::WaitMonitor;
@@ -41,7 +44,7 @@ impl Change<'_> {
         let mut stops: Vec<String> = self.forecast.of(What::Stop).into_iter().map(str::to_owned).collect();
         if self.request.extent != Extent::FilesOnly {
             self.await_dependencies(wait)?;
-            self.deploy(true, wait)?;
+            self.deploy(|supervised| supervised.is_first, wait)?;
             stops.extend(self.changing_mode());
         }
 
@@ -71,32 +74,51 @@ impl Change<'_> {
             return Ok(());
         }
 
-        let launched = self.launched();
-        let at_once = &launched - &self.rounds.iter().flatten().cloned().collect();
-        self.enqueue(&at_once).map_err(with_recovery_hint)?;
-        self.progress.unstarted.clear();
-        self.progress.save()?;
-        self.confirm(&at_once, &self.unproven_members(), Proof::Trial, wait)?;
-
+        let stages = std::mem::take(&mut self.stages);
         let mut rolled = Names::new();
-        for round in &self.rounds {
-            // The first member of a pool tests the release for the others.
-            let proof = if rolled.is_empty() { Proof::Trial } else { Proof::Readiness };
-            rolled.extend(round.iter().cloned());
-
-            self.enqueue(&round.iter().cloned().collect()).map_err(with_recovery_hint)?;
-            self.confirm(&rolled, &Names::new(), proof, wait)?;
+        for (index, stage) in stages.iter().enumerate() {
+            self.carry_out(stage, &stages[index + 1..], &mut rolled, wait)?;
         }
 
-        self.deploy(false, wait)?;
+        // These daemons change no service, but may have other changes to apply.
+        self.deploy(|supervised| !supervised.is_first && supervised.summary.is_none(), wait)?;
         self.retry_in_daemons(wait);
         self.confirm(&rolled, &self.recovery.awaited, Proof::Trial, wait)?;
 
         // The change has succeeded, and a mark that remains only causes another restart.
-        let _ = self.remove_own_marks();
+        let _ = marks::remove(&self.manager, self.forecast.roots());
         self.progress.discard();
         self.warn_about_the_rest();
         Ok(())
+    }
+
+    /// Carries out one stage, and adds the members of its pools to `rolled`.
+    fn carry_out(
+        &mut self,
+        stage: &Stage,
+        later: &[Stage],
+        rolled: &mut Names,
+        wait: &WaitMonitor,
+    ) -> Result<(), Failure> {
+        self.enqueue(&stage.at_once).map_err(with_recovery_hint)?;
+
+        let postponed: Names = later.iter().flat_map(|stage| &stage.at_once).cloned().collect();
+        let oneshots = self.nodes_of(&postponed).filter(|node| node.role == Role::Oneshot);
+        self.progress.postponed = oneshots.map(|node| node.unit.clone()).collect();
+        self.progress.unstarted.retain(|unit| postponed.contains(unit));
+        self.progress.save()?;
+        self.confirm(&stage.at_once, &self.unproven_members(stage), Proof::Trial, wait)?;
+
+        for (index, round) in stage.rounds.iter().enumerate() {
+            // The first member of a pool tests the release for the others.
+            let proof = if index == 0 { Proof::Trial } else { Proof::Readiness };
+            rolled.extend(round.iter().cloned());
+
+            self.enqueue(&round.iter().cloned().collect()).map_err(with_recovery_hint)?;
+            self.confirm(rolled, &Names::new(), proof, wait)?;
+        }
+
+        self.deploy(|supervised| stage.deploys.contains(&supervised.unit), wait)
     }
 
     /// Clears the failures of the units that are no longer in the tree. Nothing else would ever do that.
@@ -117,9 +139,10 @@ impl Change<'_> {
         changing.into_iter().filter(|unit| restarts.contains(&unit.as_str())).collect()
     }
 
-    fn deploy(&mut self, is_first: bool, wait: &WaitMonitor) -> Result<(), Failure> {
+    /// Has the daemons of the chosen supervised units apply the tree file.
+    fn deploy(&mut self, is_chosen: impl Fn(&Supervised) -> bool, wait: &WaitMonitor) -> Result<(), Failure> {
         let launched = self.launched();
-        for supervised in self.supervised.iter().filter(|unit| unit.is_first == is_first) {
+        for supervised in self.supervised.iter().filter(|unit| is_chosen(unit)) {
             wait.waiting_for(format!("{} to apply the tree", supervised.unit));
             supervised.apply()?;
 
@@ -190,49 +213,12 @@ impl Change<'_> {
     fn restart(&self, mut units: Vec<String>) -> Result<(), Failure> {
         // A mark has no effect on a unit that was stopped, and an old systemd has no marks.
         let is_native = self.new.nodes.iter().any(|node| node.role == Role::Anchor);
-        if units.len() > 1 && is_native && self.has_foreign_marks(&units)? {
-            // Each restart is then a transaction of its own. Dependents go first, so that they stop first.
-            let followers =
-                |unit: &String| self.new.model.restarted(&Names::from([unit.clone()]), &self.active);
-            let follows = |unit: &String| {
-                units.iter().any(|other| {
-                    other != unit
-                        && followers(other).contains_key(unit)
-                        && !followers(unit).contains_key(other)
-                })
-            };
-            units = units.iter().rev().filter(|unit| !follows(unit)).cloned().collect();
-        } else if units.len() > 1 && is_native {
+        if units.len() > 1 && is_native {
             let stopped = self.changing_mode();
-            for unit in units.iter().filter(|unit| !stopped.contains(unit)) {
-                self.manager
-                    .systemctl(&["set-property", "--runtime"], [unit.as_str(), "Markers=+needs-restart"])?;
-            }
-
-            self.manager.systemctl(&["reload-or-restart", "--no-block", "--marked"], [])?;
-            units.retain(|unit| stopped.contains(unit));
+            let running: Vec<String> = units.extract_if(.., |unit| !stopped.contains(unit)).collect();
+            marks::restart_together(&self.manager, &running)?;
         }
         self.systemctl(&["restart", "--no-block"], &units)
-    }
-
-    /// Returns whether a unit of the host other than these is marked. `--marked` would restart it too.
-    fn has_foreign_marks(&self, units: &[String]) -> Result<bool, Failure> {
-        let all = self.manager.properties("Markers", ["*"])?;
-        Ok(all
-            .iter()
-            .any(|unit| !unit.get("Markers").is_empty() && !units.iter().any(|own| own == unit.get("Id"))))
-    }
-
-    /// Removes the marks that the restarts have left, for which the next change would restart these units again.
-    /// systemd removes a mark only at a stop, so it stays on a unit that was marked between a stop and a start.
-    fn remove_own_marks(&self) -> Result<(), Failure> {
-        let restarted = self.manager.properties("Markers", self.forecast.roots())?;
-
-        for unit in restarted.iter().filter(|unit| unit.get("Markers").contains("needs-restart")) {
-            self.manager
-                .systemctl(&["set-property", "--runtime"], [unit.get("Id"), "Markers=-needs-restart"])?;
-        }
-        Ok(())
     }
 
     /// Returns whether services start on trial. The start of a whole tree follows the usual restart rules.
