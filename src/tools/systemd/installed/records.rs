@@ -20,6 +20,9 @@ const PROPERTIES: &str = "ActiveState,SubState,Job,Result,NRestarts,Restart,Rema
     ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,InactiveEnterTimestampMonotonic,\
     ExecCondition,ExecStartPre,OnSuccess,OnFailure,Requires";
 
+const STARTED_AT: &str = "InactiveExitTimestampMonotonic";
+const STOPPED_AT: &str = "InactiveEnterTimestampMonotonic";
+
 /// The number of failures that one reading looks up in the journal, which takes a process for each.
 const MAX_JOURNAL_QUERIES: usize = 10;
 
@@ -48,6 +51,9 @@ impl Installed {
         let shown = self.manager().properties(PROPERTIES, names.map(String::as_str))?;
         let states: States<'_> = shown.iter().map(|unit| (unit.get("Id"), unit)).collect();
         let paths: HashMap<&str, &str> = self.nodes.iter().map(|node| (&*node.unit, &*node.path)).collect();
+        let start_of = |node: &Node| states.get(&*node.unit).map_or(0, |unit| unit.number(STARTED_AT));
+        let starts: HashMap<&str, u64> =
+            self.nodes.iter().map(|node| (&*node.path, start_of(node))).collect();
         let due_times = self.due_times();
         let disabled = self.disabled_units();
         let now = Moment::now();
@@ -108,6 +114,14 @@ impl Installed {
                 child.row.manual = false;
                 child.wanted = Wanted::usual(child.kind, child.state);
                 child.set_cause(Some(Cause::WaitingFor { path: path.to_owned() }));
+            }
+
+            // A unit that has not begun to start has no timestamp for its wait.
+            if matches!(child.state, State::Waiting | State::Starting) && unit.active_state().is_down() {
+                let awaited = child.row.waits_for.as_deref();
+                let others = ChildPath::new(&node.path).with_ancestors().chain(awaited);
+                let last_start = others.filter_map(|path| starts.get(path).copied()).max().unwrap_or(0);
+                set_wait_start(&mut child, last_start.max(unit.number(STOPPED_AT)), now);
             }
 
             // The children of a supervisor that stops with a dependency are down first, and return with it.
@@ -293,15 +307,22 @@ impl Installed {
     }
 }
 
+/// Sets when a child began to wait, in microseconds. 0 means that systemd has no such timestamp.
+fn set_wait_start(child: &mut ChildState, microseconds: u64, now: Moment) {
+    let entered = Time(microseconds / 1000);
+    child.entered = Some(entered);
+    child.row.since = if microseconds > 0 { rfc3339(now.to_wall(entered)) } else { String::new() };
+}
+
 /// Returns the record that follows from a child's own unit.
 fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
     let (state, wanted, cause) = standing(node, unit);
     let entered = Time(
         unit.number(match state {
             State::Up | State::Done => "ActiveEnterTimestampMonotonic",
-            State::Starting | State::Backoff => "InactiveExitTimestampMonotonic",
+            State::Starting | State::Backoff => STARTED_AT,
             State::Stopping => "ActiveExitTimestampMonotonic",
-            State::Waiting | State::Stopped | State::Parked => "InactiveEnterTimestampMonotonic",
+            State::Waiting | State::Stopped | State::Parked => STOPPED_AT,
         }) / 1000,
     );
 
@@ -318,7 +339,7 @@ fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
     }
     row.pid = unit.get("MainPID").parse().ok().filter(|pid| *pid != 0 && !node.is_supervisor());
     // systemd does not number the runs of a unit, but each one begins later than the last.
-    row.generation = unit.number("InactiveExitTimestampMonotonic") / 1000;
+    row.generation = unit.number(STARTED_AT) / 1000;
     row.restarts = unit.get("NRestarts").parse().unwrap_or_default();
     row.status_text = Some(unit.get("StatusText").to_owned()).filter(|text| !text.is_empty());
     row.health =
