@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use woodward_engine::spec::{Child, Kind, Restart, Strategy, Supervisor};
 
+use super::native::optional;
 use super::native::plain::losses;
 use super::{Deviation, Options, Rendering, surroundings};
 use crate::plan::{Output, Plan, WorkerPlan};
@@ -17,8 +18,8 @@ const RETIRED: [&str; 3] = ["manual-start-counts", "signals-group", "stop-while-
 pub(super) const DEPENDENTS_COUNT: &str = "dependents-count";
 pub(super) const TRANSIENT_STAYS_DOWN: &str = "transient-stays-down";
 
-/// How much attention a deviation gets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// How much attention a deviation gets, in the order of a report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Weight {
     /// `auto` avoids it.
     Major,
@@ -134,6 +135,12 @@ const PLANNED: &[Planned] = &[
         },
     },
     Planned {
+        name: optional::DEVIATION,
+        weight: Weight::Notable,
+        means: optional::EFFECT,
+        paths: optional::supervisors_with_deviation,
+    },
+    Planned {
         name: "follower-rules",
         weight: Weight::Common,
         means: "children with `restart_with` follow their dependency in transactions of their own, so systemctl does not wait for them",
@@ -176,13 +183,14 @@ const URGENT: &[&str] = &[
     "user-manager",
     "no-apply-first",
     "no-busy",
+    "ignored-key",
     DEPENDENTS_COUNT,
     TRANSIENT_STAYS_DOWN,
     "restart-stops-first",
     "setup-failure-succeeds",
 ];
 
-/// Returns the position of a deviation in a report, which begins with those that can cause an outage.
+/// Returns the position of a deviation among those of its weight.
 pub(crate) fn rank(name: &str) -> usize {
     URGENT.iter().position(|urgent| *urgent == name).unwrap_or(URGENT.len())
 }

@@ -52,8 +52,8 @@ pub(super) fn render_keeping(
         plan.supervisors.iter().any(|supervisor| supervisor.path == *path)
             && (*path == *plan.tree.id || !has_essential(plan, path))
     });
-    choose_modes(plan, options, kept, unproved, &|plan, options| {
-        let rendering = native::render(plan, options)?;
+    choose_modes(plan, options, kept, unproved, &|shown, options| {
+        let rendering = native::render_part(shown, plan, options)?;
         refuse(&rendering).map(|()| rendering)
     })
 }
@@ -69,7 +69,7 @@ pub fn as_chosen(
         return Ok(supervised::render_whole_tree(plan, options, reason));
     }
     let shown = with_stand_ins(plan, reasons, options);
-    Ok(finish(plan, &shown, reasons, native::render(&shown, options)?, options))
+    Ok(finish(plan, &shown, reasons, native::render_part(&shown, plan, options)?, options))
 }
 
 /// Maps the path of each supervised subtree to the reason why it is supervised.

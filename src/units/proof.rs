@@ -45,8 +45,8 @@ pub(crate) fn missing(plan: &Plan, keys: &TreeKeys, accepted: &[String]) -> BTre
 fn format_reason(keys: &[&UnprovedKey]) -> String {
     let Some(UnprovedKey { path, key, deviation }) = keys.first() else { return String::new() };
     let first = match deviation {
-        Some(name) => format!("with plain units, `{key}` of {path} would have the deviation {name}"),
-        None => format!("`{key}` of {path} is not proved to work in plain units"),
+        Some(name) => format!("with native units, `{key}` of {path} would have the deviation {name}"),
+        None => format!("`{key}` of {path} is not proved to work in native units"),
     };
 
     let mut others: Vec<&str> = Vec::new();

@@ -42,7 +42,7 @@ pub(crate) fn find(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec
     }
 
     let text = "the umask, limits and variables that the tree does not set, such as PATH and HOME, are systemd's and not your shell's";
-    add(NOT_INHERITED, Weight::Notable, &plan.tree.id, text);
+    add(NOT_INHERITED, Weight::Common, &plan.tree.id, text);
     if rendering.units.iter().any(|unit| unit.values(Section::Woodward, "Mode").next().is_none()) {
         let text = "WOODWARD_GENERATION is not set for a service that has its own unit";
         add(Deviation::NoGeneration.name(), Weight::Common, &plan.tree.id, text);

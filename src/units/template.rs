@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::native::followers;
+use super::native::{followers, optional};
 use super::{Deviates, Deviation, Line, Rendering, Unit};
 use crate::plan::{WorkerPlan, argument_names, instantiate};
 use crate::tree::keys::{self, Kind};
@@ -71,6 +71,7 @@ const KEYS_WITH_SPECIFIERS: &[&str] = &[
     "Wants",
     "WorkingDirectory",
     followers::RESTART_WITH,
+    optional::LEFT_OUT,
 ];
 
 /// The result of merging a tree's renderings for all values of a variable.

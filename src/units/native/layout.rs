@@ -4,7 +4,7 @@
 //! Nodes are numbered in start order (an anchor, then everything below it), so each subtree is a contiguous
 //! range.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use woodward_engine::spec::{
     self, AutoShutdown, Child, Children, Kind, Order, Restart, Strategy, Supervisor,
 };
 
-use crate::plan::Plan;
+use crate::plan::{ChildPath, Plan};
 use crate::units::Options;
 use crate::units::names::Names;
 
@@ -27,6 +27,8 @@ pub struct Layout<'p> {
     pub shutdown_timeout: Option<Duration>,
     /// Whether a cluster decides on which host the tree runs.
     pub is_clustered: bool,
+    /// The nodes whose start waits for an external child of their own, without a time limit.
+    pub externals: Vec<NodeIndex>,
 }
 
 /// A child of the tree, or its root.
@@ -45,7 +47,7 @@ pub struct Node<'p> {
     pub position: usize,
     /// The siblings that the node depends on, directly or indirectly, in list order. Empty unless the
     /// supervisor has `order = "dependencies"`.
-    needs: Vec<NodeIndex>,
+    pub needs: Vec<NodeIndex>,
     /// The node's direct children.
     pub children: Vec<NodeIndex>,
     /// The indices of the node and all its descendants.
@@ -74,13 +76,19 @@ pub enum NodeKind<'p> {
 impl<'p> Layout<'p> {
     /// Flattens a tree.
     pub fn new(plan: &'p Plan, options: &Options) -> Layout<'p> {
+        Layout::with_prefix(plan, &options.prefix)
+    }
+
+    /// Flattens a tree whose unit names begin with `prefix`.
+    pub fn with_prefix(plan: &'p Plan, prefix: &str) -> Layout<'p> {
         let mut layout = Layout {
             nodes: Vec::with_capacity(plan.workers.len() + plan.supervisors.len()),
             shutdown_timeout: plan.tree.shutdown,
             is_clustered: plan.failover.is_some() || plan.pacemaker.is_some(),
+            externals: Vec::new(),
         };
         let what = NodeKind::Supervisor(&plan.tree.root);
-        let names = Names::of(plan, &options.prefix);
+        let names = Names::of(plan, prefix);
         layout.add(&names, None, plan.tree.id.to_string(), None, what);
         let described: HashMap<&str, &str> = (plan.supervisors.iter())
             .filter_map(|supervisor| Some((supervisor.path.as_str(), supervisor.description.as_deref()?)))
@@ -91,7 +99,19 @@ impl<'p> Layout<'p> {
                 place.lazy = plan.workers.get(worker.key.0 as usize).is_some_and(|worker| worker.lazy);
             }
         }
+        layout.find_externals(plan);
         layout
+    }
+
+    /// Finds the workers that are external children of `whole`, or stand in for a subtree with one.
+    pub fn find_externals(&mut self, whole: &Plan) {
+        let externals = whole.workers.iter().filter(|worker| worker.external.is_some());
+        let paths: HashSet<&str> =
+            externals.flat_map(|worker| ChildPath::new(&worker.path).with_ancestors()).collect();
+
+        let is_external =
+            |node: &Node<'_>| matches!(node.kind, NodeKind::Worker(_)) && paths.contains(&*node.path);
+        self.externals = (0..self.nodes.len()).filter(|&at| is_external(&self.nodes[at])).collect();
     }
 
     fn add(

@@ -4,6 +4,7 @@
 //! ```text
 //! layout      the flattened tree
 //! order       After=, ….target   start and stop order
+//! optional    After=             optional_after
 //! waits       ExecCondition=     siblings that have failed to start
 //! strategy    PartOf=            which units restart together
 //! followers   ….link.service     restart_with
@@ -35,6 +36,7 @@ pub mod gate;
 pub(crate) mod guards;
 mod layout;
 mod log_files;
+pub(crate) mod optional;
 mod order;
 pub(crate) mod plain;
 pub(crate) mod reserved_variables;
@@ -60,7 +62,13 @@ use layout::{Layout, NodeIndex, NodeKind};
 
 /// Renders a tree as native units.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
-    let layout = Layout::new(plan, options);
+    render_part(plan, plan, options)
+}
+
+/// Like [`render`], for a `plan` in which workers stand in for some subtrees of `whole`.
+pub(super) fn render_part(plan: &Plan, whole: &Plan, options: &Options) -> Result<Rendering, Error> {
+    let mut layout = Layout::new(plan, options);
+    layout.find_externals(whole);
     external::refuse_providers(plan)?;
     followers::refuse_lazy(&layout)?;
     let has_min_uptime = |kind: &NodeKind<'_>| match kind {

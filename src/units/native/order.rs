@@ -17,8 +17,8 @@
 
 use woodward_engine::spec::{Order, Strategy};
 
-use super::common;
 use super::layout::{Layout, NodeIndex, NodeKind};
+use super::{common, optional};
 use crate::units::{Options, Section, Unit};
 use crate::util::sort::StableSort;
 
@@ -46,12 +46,7 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
         };
         unit.set(Section::Unit, "After", before.join(" "), key, rule);
     }
-    let optional = place.ancestors.iter().chain([&at]).flat_map(|&step| layout.optional_predecessors(step));
-    let optional: Vec<String> = optional.flat_map(|elder| subtree_units(layout, elder)).collect();
-    if !optional.is_empty() {
-        let rule = "starts after these units, but does not need them";
-        unit.set(Section::Unit, "After", optional.join(" "), "optional_after", rule);
-    }
+    add_optional_lines(layout, at, unit);
     if layout.is_template(at) {
         let later = successors(layout, at);
         if !later.is_empty() {
@@ -59,6 +54,25 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
                 "instance names are not known in advance, so each instance lists the units that follow it";
             unit.set(Section::Unit, "Before", layout.unit_names(later), "", rule);
         }
+    }
+}
+
+/// Adds the lines for the `optional_after` of a node and of its supervisors. This `After=` is a
+/// line of its own, by which `units import` tells it from `after`.
+fn add_optional_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
+    let steps = layout.nodes[at].ancestors.iter().chain([&at]);
+    let elders = steps.flat_map(|&step| layout.optional_predecessors(step));
+    let earlier: Vec<String> = elders.flat_map(|elder| optional::units_before(layout, elder, at)).collect();
+    if !earlier.is_empty() {
+        let rule = "starts after these units, but does not need them";
+        unit.set(Section::Unit, "After", earlier.join(" "), "optional_after", rule);
+    }
+
+    let mut left_out = layout.optional_predecessors(at);
+    left_out.retain(|&elder| optional::can_block(layout, elder, at));
+    if !left_out.is_empty() {
+        let rule = "does not start after these units, because they may wait for an external child for ever";
+        unit.set(Section::Unit, optional::LEFT_OUT, layout.unit_names(left_out), "optional_after", rule);
     }
 }
 
@@ -218,10 +232,11 @@ fn successors(layout: &Layout<'_>, at: NodeIndex) -> Vec<NodeIndex> {
     for &step in &layout.nodes[at].ancestors {
         let Some((parent, _)) = layout.supervisor_of(step) else { continue };
         for &sibling in &layout.nodes[parent].children {
-            if layout.predecessors(sibling).contains(&step)
-                || layout.optional_predecessors(sibling).contains(&step)
-            {
-                found.extend(layout.nodes[sibling].subtree.clone());
+            let subtree = layout.nodes[sibling].subtree.clone();
+            if layout.predecessors(sibling).contains(&step) {
+                found.extend(subtree);
+            } else if layout.optional_predecessors(sibling).contains(&step) {
+                found.extend(subtree.filter(|&later| !optional::can_block(layout, at, later)));
             }
         }
     }

@@ -143,14 +143,14 @@ impl Writer<'_> {
     pub(super) fn add_streams(&mut self) {
         let plan = self.plan;
         if plan.console.is_some() {
-            let stop = if plan.stop_input().is_some() {
-                ", and it gets the stop signal instead of `stop.input`"
+            let (stop, keys) = if plan.stop_input().is_some() {
+                (", and it gets the stop signal instead of `stop.input`", "both keys")
             } else {
-                ""
+                ("", "`console`")
             };
             self.add_deviation(
                 Deviation::NoConsole,
-                format!("`console` has no effect; the service has no terminal{stop}"),
+                format!("`console` has no effect; the service has no terminal{stop}; a program that exits at the end of its input, such as an IOC shell, needs `stdin = \"open\"` in place of {keys}"),
             );
         }
 

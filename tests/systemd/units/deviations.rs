@@ -66,6 +66,7 @@ fn every_deviation_has_a_row_and_a_test() {
         "late-blame",
         "weaker-after",
         "follower-rules",
+        "optional-unordered",
         "apply-restarts-temporary",
         "working-directory",
         "not-inherited",

@@ -161,18 +161,18 @@ fn auto_supervises_the_smallest_subtree_with_a_key_that_is_not_proved() {
     };
 
     check("user = 'nobody'\nstdin = 'null'\nconsole = false\nready.tcp = '127.0.0.1:7'", &[], &[]);
-    let reason = "t/s: `stdin` of t/s/a is not proved to work in plain units";
+    let reason = "t/s: `stdin` of t/s/a is not proved to work in native units";
     check("tasks_max = 9", &[], &[]);
     check("stdin = 'open'", &[], &[reason]);
     check("stdin = 'open'\nready.fd = 3", &[], &[&format!("{reason}; further keys: ready.fd")]);
     check("stdin = 'open'", &["--mode=native"], &[]);
-    check("output = 'raw'", &[], &["t/s: `output = \"raw\"` of t/s/a is not proved to work in plain units"]);
+    check("output = 'raw'", &[], &["t/s: `output = \"raw\"` of t/s/a is not proved to work in native units"]);
 
     let limited = "log_rate_limit.lines = 9";
     check(
         limited,
         &[],
-        &["t/s: with plain units, `log_rate_limit` of t/s/a would have the deviation log-rate"],
+        &["t/s: with native units, `log_rate_limit` of t/s/a would have the deviation log-rate"],
     );
     check(limited, &["--accept=log-rate"], &[]);
     check("output = { file = '/var/log/a', max_size = '1M' }", &["--accept=log-rotation"], &[]);
@@ -185,7 +185,7 @@ fn auto_supervises_the_parent_of_a_transient_supervisor() {
                  [[child.child.child]]\nid = 'b'\ncommand = 'sleep infinity'";
     bed.write("t.toml", &nested(inner));
 
-    let reason = "t/s: with plain units, `restart` of t/s/u would have the deviation transient-stays-down";
+    let reason = "t/s: with native units, `restart` of t/s/u would have the deviation transient-stays-down";
     assert_eq!(supervised(&bed, "t.toml", &[]), [reason]);
     assert_eq!(supervised(&bed, "t.toml", &["--accept=transient-stays-down"]), [""; 0]);
 

@@ -121,6 +121,26 @@ fn the_guide_shows_a_real_unit() {
 }
 
 #[test]
+fn an_export_begins_with_its_major_deviations_and_their_remedy_works() {
+    let shell = "[[child]]\nid = 'ioc'\ncommand = ['sh', '-c', 'timeout 1 cat; echo $? >/run/status; exec sleep infinity']";
+    let directory = Directory::new();
+    directory
+        .write("t.toml", &format!("id = 't'\ndefaults.limit.retry_after = '1m'\n{shell}\nconsole = true"));
+    let output = directory.client(&["units", "generate", "--plain", "--systemd=252", "t.toml"]);
+    let report = String::from_utf8_lossy(&output.stderr);
+
+    assert!(report.contains(", plain\n  no-console: ") && report.contains("`stdin"), "{report}");
+    assert!(report.contains("/docs/reference/plain-units.md\n"), "{report}");
+    let json = directory.client_ok(&["units", "generate", "--plain", "--systemd=252", "t.toml", "--json"]);
+    for name in ["not-inherited", "systemd-defaults", "backoff-rules"] {
+        assert!(!report.contains(name) && json.contains(name), "{name}: {report}");
+    }
+
+    // The shell is still reading when its time is up.
+    started("", &format!("{shell}\nstdin = 'open'")).wait("grep -q 124 /run/status");
+}
+
+#[test]
 fn an_export_refuses_to_lose_behaviour_or_files() {
     let directory = Directory::new();
     let export = |keys: &str, flags: &[&str]| {

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::generate::Args;
-use super::summary::{Deviation, Report};
+use super::summary::{Deviation, PLAIN, Report};
 use crate::cli::develop::check::read_tree_with_keys;
 use crate::safe_path;
 use crate::tools::systemd::Rendered;
@@ -25,15 +25,17 @@ pub(super) fn run(args: &Args) -> Result<Code, Failure> {
     let Rendered { plan, options, rendering, .. } = &rendered;
 
     let mut report = Report::new(&rendered);
-    report.mode = "plain";
+    report.mode = PLAIN;
     report.lists_common = args.all_deviations || args.asked.strict;
     let mut refused = BTreeSet::new();
     refused.extend(rendering.unaccepted(options).map(|found| found.deviation.name()));
-    for Loss { path, name, text, fails_strict, is_common } in losses {
+    for loss in losses {
+        let weight = loss.weight();
+        let Loss { path, name, text, fails_strict, is_common } = loss;
         if fails_strict && !args.asked.accept.iter().any(|accepted| accepted == name) {
             refused.insert(name);
         }
-        report.deviations.push(Deviation { path, name, text, accepted: false, common: is_common });
+        report.deviations.push(Deviation { path, name, text, accepted: false, common: is_common, weight });
     }
     report.mark_accepted(&args.asked.accept);
 

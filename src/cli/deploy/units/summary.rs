@@ -9,11 +9,17 @@ use serde::Serialize;
 
 use crate::tools::systemd::Rendered;
 use crate::ui::style::{WIDTH, blanks, wrap};
+use crate::units::all_deviations::Weight;
 use crate::units::manifest::{File, Step, What};
 use crate::units::{Mode, all_deviations, surroundings};
 use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 use crate::util::sort::StableSort;
 use crate::util::values::pluralize;
+
+/// The mode in the report of an export.
+pub(super) const PLAIN: &str = "plain";
+/// The directory in which the packages install the reference pages.
+const REFERENCE: &str = "/usr/share/doc/woodward/docs/reference";
 
 /// The report of a rendering.
 #[derive(Debug, Serialize)]
@@ -95,6 +101,9 @@ pub struct Deviation {
     pub accepted: bool,
     /// Whether the deviation is harmless, or most trees have it.
     pub common: bool,
+    /// How much attention the deviation gets.
+    #[serde(skip)]
+    pub(super) weight: Weight,
 }
 
 /// A unit that the template cannot express for one of its values.
@@ -139,7 +148,8 @@ impl Report {
                 .into_iter()
                 .chain(surroundings::find(plan, options, rendering))
                 .map(|found| Deviation {
-                    common: found.weight == all_deviations::Weight::Common,
+                    common: found.weight == Weight::Common,
+                    weight: found.weight,
                     accepted: found.is_accepted(options),
                     path: found.path,
                     name: found.name,
@@ -211,7 +221,8 @@ impl Report {
         Ok(())
     }
 
-    /// Groups the deviations that have the same name and text, each group with its paths. The urgent ones come first.
+    /// Groups the deviations that have the same name and text, each group with its paths.
+    /// The major ones come first.
     fn grouped_deviations(&self) -> Vec<(&Deviation, Vec<&str>)> {
         let mut alike: Vec<(&Deviation, Vec<&str>)> = Vec::new();
         for deviates in self.deviations.iter().filter(|found| self.lists_common || !found.common) {
@@ -223,7 +234,7 @@ impl Report {
                 None => alike.push((deviates, vec![&deviates.path])),
             }
         }
-        alike.stable_sort_by_key(|(first, _)| (first.common, all_deviations::rank(first.name)));
+        alike.stable_sort_by_key(|(first, _)| (first.weight, all_deviations::rank(first.name)));
         alike
     }
 
@@ -249,7 +260,10 @@ impl Report {
             }
         }
         if !self.lists_common && self.deviations.iter().any(|found| found.common) {
-            out += "  For the harmless and common deviations, use units generate --all-deviations.\n";
+            let page = if self.mode == PLAIN { "plain-units" } else { "unit-deviations" };
+            out += &format!(
+                "  common deviations: see units generate --all-deviations, or {REFERENCE}/{page}.md\n"
+            );
         }
 
         for Misfit { unit, key, value } in &self.misfits {

@@ -10,8 +10,9 @@ use super::{checks, is_restarted, is_service, leaders, process, start_limit, ste
 use crate::plan::{Plan, WorkerPlan};
 use crate::tree::ExportedKey;
 use crate::tree::keys::Plain;
+use crate::units::all_deviations::Weight;
 use crate::units::native::layout::{Layout, NodeIndex, NodeKind};
-use crate::units::native::{followers, gate};
+use crate::units::native::{followers, gate, optional};
 use crate::units::{Deviation, Options, Rendering, Section, Unit, service};
 
 /// Something that the tree asks for, and that its plain units do not do.
@@ -65,6 +66,7 @@ const NOTABLE: &[(&str, &str)] = &[
         "not-run-again",
         "a one-shot that you start manually does not run again when its restart group restarts",
     ),
+    (optional::DEVIATION, optional::EFFECT),
     ("socket-starts", "a connection starts a service that you have stopped, so stop its sockets too"),
     (
         "follows-links",
@@ -93,14 +95,14 @@ const NOTABLE: &[(&str, &str)] = &[
         "signals-all",
         "all processes of a one-shot get the stop signal at once; to signal only the main process, set `stop.kill = \"mixed\"`",
     ),
-    (
-        "systemd-defaults",
-        "SIGPIPE is ignored, an OOM kill of any process stops its service, and the timeouts, task limit and log rate that the tree does not set are systemd's",
-    ),
 ];
 
 /// The losses that are harmless, or that every tree has.
 const COMMON: &[(&str, &str)] = &[
+    (
+        "systemd-defaults",
+        "SIGPIPE is ignored, an OOM kill of any process stops its service, and the timeouts, task limit and log rate that the tree does not set are systemd's",
+    ),
     ("fewer-alerts", "plain units send no alerts"),
     (
         "failed-after-stop",
@@ -133,6 +135,17 @@ impl Loss {
             text: text.to_owned(),
             fails_strict: allowed.is_none(),
             is_common: find(COMMON).is_some(),
+        }
+    }
+
+    /// Returns how much attention the loss gets in a report.
+    pub(crate) fn weight(&self) -> Weight {
+        if self.is_common {
+            Weight::Common
+        } else if Deviation::named(self.name).is_some_and(Deviation::is_heavy) {
+            Weight::Major
+        } else {
+            Weight::Notable
         }
     }
 
@@ -188,8 +201,11 @@ pub(super) fn find(
             }
         }
 
+        let sets_backoff = keys[at].iter().any(|key| key.name.starts_with("backoff") && !key.is_default);
         let first = found.len();
-        for loss in own {
+        for mut loss in own {
+            // Every service has a backoff by default.
+            loss.is_common |= loss.name == "backoff-rules" && !sets_backoff;
             if !found[first..].contains(&loss) {
                 found.push(loss);
             }
@@ -214,6 +230,10 @@ fn of_values(layout: &Layout<'_>, at: NodeIndex) -> Vec<Loss> {
     let mut found = Vec::new();
     if followers::followed(layout, at).into_iter().any(|other| !is_service(layout, other)) {
         found.push(Loss::ignored(&node.path, "a supervisor in `restart_with`"));
+    }
+
+    if optional::loses_order(layout, at) {
+        found.push(Loss::named(&node.path, optional::DEVIATION));
     }
 
     let is_permanent = at == 0 || node.has_restart_type(Restart::Permanent);

@@ -27,7 +27,7 @@ use std::time::Duration;
 use woodward_engine::spec::{Child, Order, Restart, Worker};
 
 use super::layout::{Layout, Node, NodeIndex, NodeKind};
-use super::{external, followers, gate, timer, waits, worker};
+use super::{external, followers, gate, optional, timer, waits, worker};
 use crate::plan::{Plan, WorkerPlan};
 use crate::tree::keys::Plain;
 use crate::tree::{ExportedKey, TreeKeys};
@@ -248,7 +248,8 @@ fn add_relations(
             }
         }
         for other in layout.optional_predecessors(step) {
-            earlier.extend(layout.nodes[other].subtree.clone().filter(|&below| is_service(layout, below)));
+            let services = layout.nodes[other].subtree.clone().filter(|&below| is_service(layout, below));
+            earlier.extend(services.filter(|&below| !optional::can_block(layout, below, at)));
         }
     }
 
