@@ -197,3 +197,23 @@ fn a_note_warns_that_an_anonymous_volume_starts_empty() {
     let paths: Vec<&str> = warned.map(|note| note.what.as_str()).collect();
     assert_eq!(paths, ["services.a.volumes[0]", "services.a.volumes[2]"]);
 }
+
+#[test]
+fn a_dependency_that_is_not_required_only_orders_unless_it_is_a_one_shot() {
+    let text = "services:
+  web:
+    command: a
+    depends_on:
+      cache: {condition: service_started, required: false}
+      db: {condition: service_started}
+      job: {condition: service_completed_successfully, required: false}
+  cache: {command: b, scale: 2}
+  db: {command: c}
+  job: {command: d}";
+    let tree = import(&Bed::new(), text, "docker").expect("the file is valid").text;
+
+    assert!(
+        tree.contains("\nafter = [\"db\", \"job\"]\noptional_after = [\"cache-1\", \"cache-2\"]\n"),
+        "{tree}"
+    );
+}

@@ -74,6 +74,33 @@ fn an_import_names_the_services_that_would_never_start() {
 }
 
 #[test]
+fn an_order_without_a_requirement_does_not_become_a_need() {
+    let unit = |relations: &str, command: &str| {
+        format!("[Unit]\n{relations}\n[Service]\nType=exec\nExecStart={command}\n{ENABLED}")
+    };
+    let mut bed = Bed::new();
+    let started = bed.path().join("started");
+    let weather = unit(
+        "Wants=camera.service\nRequires=db.service\nAfter=camera.service db.service setup.service",
+        &format!("/bin/sh -c 'touch {}; exec sleep 1000'", started.display()),
+    );
+    let (_, tree, report) = import_units(
+        &bed,
+        &[
+            ("camera.service", &unit("", "/bin/sleep 1000\nExecStartPre=/bin/false")),
+            ("db.service", &unit("", "/bin/sleep 1000")),
+            ("setup.service", &format!("{ONE_SHOT}RemainAfterExit=yes\n{ENABLED}")),
+            ("weather.service", &weather),
+        ],
+    );
+    assert!(tree.contains("\nafter = [\"db\", \"setup\"]\noptional_after = [\"camera\"]\n"), "{tree}");
+    assert!(!report.contains("in any case"), "{report}");
+
+    bed.run(&["t.toml"]);
+    crate::support::wait::Deadline::long().until("the start of weather", || started.exists());
+}
+
+#[test]
 fn an_import_names_what_this_host_lacks() {
     let bed = Bed::new();
     let (code, _, report) =

@@ -173,7 +173,7 @@ impl<'a> Project<'a> {
     }
 
     fn convert_dependencies(&mut self, service: &Service<'a>, node: &mut Node) {
-        for (name, _) in service.dependencies() {
+        for (name, condition) in service.dependencies() {
             let given = service.yaml.get("depends_on").and_then(|all| all.get(name));
             let path = format!("{}.depends_on.{name}", service.path);
             let is_optional = given.and_then(|given| given.boolean_of("required")) == Some(false);
@@ -182,6 +182,8 @@ impl<'a> Project<'a> {
                 self.report.ignore(given, &path, "restart", why);
             }
 
+            // `optional_after` would wait for a one-shot for only a minute.
+            let is_oneshot = self.awaited.contains(&(name, Condition::Completed));
             let other = self.service(name).filter(|other| !is_optional || self.is_enabled(other));
             match (&other, given.filter(|_| is_optional)) {
                 (None, None) => {
@@ -195,14 +197,19 @@ impl<'a> Project<'a> {
                         "this optional dependency is not enabled, so it was dropped",
                     );
                 }
-                (Some(_), Some(given)) => {
-                    let why = "the dependency is enabled, so this service waits for it even if it fails";
+                (Some(_), Some(given)) if is_oneshot => {
+                    let why = "the dependency is a one-shot, so this service waits for it even if it fails";
                     self.report.ignore(given, &path, "required", why);
                 }
-                (Some(_), None) => {}
+                (Some(_), Some(given)) if condition == Condition::Healthy => {
+                    let why = "this service waits for the dependency to become healthy for at most a minute";
+                    self.report.ignore(given, &path, "required", why);
+                }
+                (Some(_), _) => {}
             }
 
-            node.after.extend(other.iter().flat_map(|other| self.replica_ids(other)));
+            let key = if is_optional && !is_oneshot { &mut node.optional_after } else { &mut node.after };
+            key.extend(other.iter().flat_map(|other| self.replica_ids(other)));
         }
     }
 

@@ -15,6 +15,9 @@ pub struct Node {
     pub lines: Vec<(String, String)>,
     /// The ids of the siblings that the child starts after.
     pub after: Vec<String>,
+    /// The ids of the siblings that the child starts after, but does not need.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub optional_after: Vec<String>,
     /// The children of a supervisor.
     pub children: Vec<Node>,
 }
@@ -75,6 +78,9 @@ impl Node {
         let mut lines = vec![("id", string(&self.id))];
         if !self.after.is_empty() {
             lines.push(("after", list(&self.after)));
+        }
+        if !self.optional_after.is_empty() {
+            lines.push(("optional_after", list(&self.optional_after)));
         }
         lines.extend(self.lines.iter().map(|(key, value)| (&**key, value.clone())));
         for (key, value) in lines {

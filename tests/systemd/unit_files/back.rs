@@ -244,3 +244,29 @@ fn random_trees_survive_a_round_trip_through_units() {
     }
     assert!(wrong.is_empty(), "{} of 200\n{}", wrong.len(), wrong.join("\n"));
 }
+
+#[test]
+fn optional_after_survives_a_round_trip_through_units() {
+    let child = |id: &str, keys: &str| format!("[[child]]\nid = '{id}'\n{keys}\n");
+    let service = |id: &str, keys: &str| child(id, &format!("command = '/bin/sleep 1'\n{keys}"));
+    let waits = |plan: &Plan| -> Vec<String> {
+        let all = children(&plan.tree.root).iter();
+        all.map(|it| format!("{} {:?} {:?}", it.id, it.after, it.optional_after())).collect()
+    };
+
+    for earlier in [
+        service("a", ""),
+        service("a", "kind = 'oneshot'"),
+        child("a", "kind = 'external'\nready.file = '/run/a'"),
+        child("a", "[[child.child]]\nid = 'w${n}'\neach.n = 9\ncommand = '/bin/sleep 1'"),
+    ] {
+        for more in [String::new(), service("c", "after = ['a']\noptional_after = ['b']")] {
+            let later = service("b", "optional_after = ['a']");
+            let plan = plan_of(&format!("id = 't'\norder = 'dependencies'\n{earlier}{later}{more}"));
+
+            let imported = import::import(&graph(&plan), None).expect("a tree");
+            assert_eq!(imported.left, []);
+            assert_eq!(waits(&plan_of(&imported.text)), waits(&plan), "{}", imported.text);
+        }
+    }
+}

@@ -147,6 +147,26 @@ impl<'g> Activation<'g> {
         }
     }
 
+    /// Returns the part of the order that becomes `after`. The rest becomes `optional_after`.
+    ///
+    /// Besides the requirements, that is the order after a one-shot, for which `optional_after`
+    /// would wait only a minute, and the order within a group, on which its strategy relies.
+    pub fn binding_waits(&self, after: &Relation, groups: &[Group]) -> Relation {
+        let mut binding = after.clone();
+        for group in groups {
+            for late in &group.members {
+                let needed = reachable(&self.needs, [*late]);
+                binding.entry(*late).or_default().retain(|early| {
+                    needed.contains(early)
+                        || self.is_oneshot(*early)
+                        || self.jobs.contains(early)
+                        || group.members.contains(early)
+                });
+            }
+        }
+        binding
+    }
+
     /// Adapts the converted services and reports the remaining differences. Returns the one-shots that became
     /// hooks of another service.
     pub fn apply(
@@ -156,7 +176,7 @@ impl<'g> Activation<'g> {
         groups: &[Group],
     ) -> Units {
         let hooks = self.convert_steps(services, after, groups);
-        let mut waits = waits_in_tree(after, groups);
+        let mut waits = waits_in_tree(&self.binding_waits(after, groups), groups);
         for elders in waits.values_mut() {
             elders.retain(|early| !hooks.contains(early) && !self.jobs.contains(early));
         }

@@ -5,6 +5,8 @@
 //! * An anchor is recognized by `RuntimeDirectory=woodward-units/...`.
 //! * The *meter* helper holds the intensity and period, *delay* the backoff, and *retry* the retry time.
 //! * Among siblings, `PartOf=` gives the strategy and `After=` the order.
+//! * The `After=` line that names the supervisor has the siblings in `after`, for which the
+//!   admission command waits. A sibling that only another line names is in `optional_after`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,10 +17,10 @@ use super::worker::ServiceImporter;
 use super::{Found, Imported};
 use crate::plan::ChildPath;
 use crate::tree::syntax::write::{Node, string, table};
-use crate::units::native::UP;
 use crate::units::native::followers::RESTART_WITH;
+use crate::units::native::{UP, optional};
 use crate::units::readiness::{DEVICE, EXTERNAL};
-use crate::util::sort::StableSort;
+use crate::util::sort::{CollectMap, StableSort};
 use crate::util::values::durations::show;
 
 /// Returns a unit's path in its tree, or `None` if woodward did not generate it.
@@ -94,7 +96,10 @@ impl Tree<'_> {
         let has_needs =
             |at: &usize| !services.contains(at) && services.iter().any(|to| self.job_needs(*at, *to));
         let follows = |at: &usize| !graph.units[*at].loaded.units(RESTART_WITH).is_empty();
-        let listed = is_listed(&services, &after) && !members.iter().any(|at| has_needs(at) || follows(at));
+        let optional: BTreeMap<usize, BTreeSet<usize>> =
+            members.iter().map(|child| (*child, self.optional_elders(*child, at, &members))).collect_map();
+        let listed = is_listed(&services, &after)
+            && !members.iter().any(|at| has_needs(at) || follows(at) || !optional[at].is_empty());
 
         let strategy = self.strategy(&services);
         node.set("strategy", string(strategy));
@@ -121,8 +126,14 @@ impl Tree<'_> {
                 self.worker(child, *child_at, imported)
             };
             if !listed {
-                let before = children.iter().filter(|(_, other)| after[child_at].contains(other));
-                below.after = before.map(|(path, _)| ChildPath::new(path).id().to_owned()).collect();
+                for (path, other) in &children {
+                    let id = ChildPath::new(path).id().to_owned();
+                    if optional[child_at].contains(other) {
+                        below.optional_after.push(id);
+                    } else if after[child_at].contains(other) {
+                        below.after.push(id);
+                    }
+                }
             }
 
             let followed = graph.units[*child_at].loaded.units(RESTART_WITH);
@@ -149,6 +160,25 @@ impl Tree<'_> {
             node.set("initial_start", "\"fail\"");
         }
         node
+    }
+
+    /// Returns the siblings that a child is ordered after without needing them.
+    fn optional_elders(&self, child: usize, supervisor: usize, siblings: &[usize]) -> BTreeSet<usize> {
+        let unit = &self.graph.units[child].loaded;
+        let after = unit.units("After");
+        let Some((_, main_line, _)) = after.iter().find(|(name, ..)| name == self.graph.name(supervisor))
+        else {
+            return BTreeSet::new();
+        };
+
+        let left_out = unit.units(optional::LEFT_OUT);
+        let mut names: BTreeSet<&str> = after.iter().chain(&left_out).map(|(name, ..)| &**name).collect();
+        for (name, line, _) in &after {
+            if std::ptr::eq(*line, *main_line) {
+                names.remove(&**name);
+            }
+        }
+        siblings.iter().copied().filter(|at| names.contains(self.graph.name(*at))).collect()
     }
 
     /// Sets the keys that control how the supervisor itself is restarted.

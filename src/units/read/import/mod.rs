@@ -239,6 +239,7 @@ fn import_foreign_units(
     let mut after = group::after(graph, members);
     activation.drop_idle_waits(&mut after);
     let groups = group::groups(graph, members);
+    let binding = activation.binding_waits(&after, &groups);
     let names: BTreeMap<usize, String> = members.iter().map(|at| (*at, stem(graph, *at))).collect_map();
 
     let mut root = Node { id: root_id(graph, members), ..Node::default() };
@@ -296,17 +297,18 @@ fn import_foreign_units(
             imported.add(graph.name(at), reader.ledger);
             node
         };
-        let foreign = |at: &usize, own: &[usize]| -> BTreeSet<String> {
-            after[at]
-                .iter()
-                .filter(|e| !own.contains(e) && !hooks.contains(*e))
-                .map(|e| outside[e].clone())
-                .collect()
+        let foreign = |waits: &BTreeMap<usize, BTreeSet<usize>>| -> BTreeSet<String> {
+            let elders = group.members.iter().flat_map(|at| &waits[at]);
+            let elders = elders.filter(|e| !group.members.contains(e) && !hooks.contains(*e));
+            elders.map(|e| outside[e].clone()).collect()
         };
+        let needed = foreign(&binding);
+        let optional = &foreign(&after) - &needed;
 
         if let [at] = group.members[..] {
             let mut child = node(at, imported);
-            child.after = foreign(&at, &[at]).into_iter().collect();
+            child.after = needed.into_iter().collect();
+            child.optional_after = optional.into_iter().collect();
             if hooks.contains(&at) {
                 root.comments.push(child.comments.join("\n"));
             } else {
@@ -319,9 +321,8 @@ fn import_foreign_units(
         child.comments = vec![describe_group(graph, group, imported)];
         child.set("strategy", string(group.strategy.name()));
         child.set("order", "\"dependencies\"");
-        let behind: BTreeSet<String> =
-            group.members.iter().flat_map(|at| foreign(at, &group.members)).collect();
-        child.after = behind.into_iter().collect();
+        child.after = needed.into_iter().collect();
+        child.optional_after = optional.into_iter().collect();
 
         for at in &group.members {
             let mut below = node(*at, imported);
@@ -404,23 +405,18 @@ fn drop_waits_for_jobs(supervisor: &mut Node, imported: &mut Imported) {
     }
 }
 
-/// Drops `after` entries to break cycles between groups, which can arise even if their members have none.
+/// Drops waits to break cycles between groups, which can arise even if their members have none.
 fn break_cycles(root: &mut Node, imported: &mut Imported) {
-    let ids: Vec<String> = root.children.iter().map(|child| child.id.clone()).collect();
     let mut started: BTreeSet<String> = BTreeSet::new();
-    while started.len() < ids.len() {
-        let free = |child: &&mut Node| {
-            !started.contains(&child.id) && child.after.iter().all(|id| started.contains(id))
-        };
-        if let Some(child) = root.children.iter_mut().find(free) {
-            started.insert(child.id.clone());
-            continue;
-        }
+    loop {
+        // A child that waits for nothing is next, or else one that loses only `optional_after`.
+        let waits = |ids: &[String]| ids.iter().any(|id| !started.contains(id));
+        let unstarted = root.children.iter_mut().filter(|child| !started.contains(&child.id));
+        let next = unstarted.min_by_key(|child| (waits(&child.after), waits(&child.optional_after)));
+        let Some(child) = next else { return };
 
-        let Some(child) = root.children.iter_mut().find(|child| !started.contains(&child.id)) else { break };
-        let (kept, dropped): (Vec<String>, Vec<String>) =
-            std::mem::take(&mut child.after).into_iter().partition(|id| started.contains(id));
-        child.after = kept;
+        let mut dropped: Vec<String> = child.after.extract_if(.., |id| !started.contains(id)).collect();
+        dropped.extend(child.optional_after.extract_if(.., |id| !started.contains(id)));
         let why = "this ordering would make two groups of services wait for each other";
         report_dropped_waits(child, dropped, why, imported);
         started.insert(child.id.clone());

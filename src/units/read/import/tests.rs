@@ -220,7 +220,7 @@ fn a_dependency_on_an_alias_resolves_to_the_unit() {
     check(
         "# a.service\n[Service]\nExecStart=/bin/a\n[Install]\nAlias=db.service\n\
          # b.service\n[Unit]\nWants=db.service\nAfter=db.service\n[Service]\nExecStart=/bin/b",
-        &["after = [\"a\"]"],
+        &["optional_after = [\"a\"]"],
     );
 }
 
