@@ -324,7 +324,11 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
 
             let word = context(ContextKind::InvalidSubcommand);
             let above = above();
-            let hint = docs::hints::suggest_command(word, &ours).filter(|_| above.is_empty());
+            let hint = if above.is_empty() {
+                docs::hints::suggest_command(word, &ours)
+            } else {
+                docs::hints::suggest_subcommand(&line, &above, word)
+            };
             let hint = hint.unwrap_or_else(|| format!("woodward {above}--help lists the commands"));
             Failure::usage(format!("unknown command {word:?}")).hint(hint).report()
         }

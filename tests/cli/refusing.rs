@@ -34,6 +34,7 @@ fn usage_errors_exit_with_64_and_help_with_0() {
     let bed = Bed::new();
     check(&bed, &[], 64, &["Usage: woodward"]);
     check(&bed, &["--help"], 0, &["status", "why", "restart"]);
+    check(&bed, &["import", "acs"], 64, &["unknown command \"acs\"", "hint: woodward import acs-cdb"]);
     check(&bed, &["ps"], 64, &["unknown command \"ps\"", "hint: woodward status"]);
     check(&bed, &["stop"], 64, &["cannot read the command line", "hint: woodward stop PATH"]);
     check(&bed, &["hold"], 64, &["cannot read the command line", "hint: woodward hold --help"]);

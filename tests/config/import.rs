@@ -387,3 +387,12 @@ fn hundreds_of_containers_get_unique_ports_and_a_valid_tree() {
     assert_eq!(ports.len(), 480);
     assert_check_passes(&site.tree("gas01"));
 }
+
+#[test]
+fn a_database_without_containers_says_where_their_records_belong() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    fs::create_dir(dir.path().join("MACI")).expect("a directory can be made");
+
+    let (code, output) = import(dir.path(), &dir.path().join("out"), &[]);
+    assert!(code == 0 && output.contains("MACI/Containers/NAME/NAME.xml"), "{output}");
+}

@@ -131,6 +131,20 @@ pub fn suggest_command(word: &str, ours: &[&str]) -> Option<String> {
     for_foreign_command(word).map(str::to_owned).or_else(key).or_else(typo)
 }
 
+/// Suggests the subcommand that `word` abbreviates or misspells. `above` has the commands before
+/// it, each followed by a space.
+pub(in crate::cli) fn suggest_subcommand(program: &clap::Command, above: &str, word: &str) -> Option<String> {
+    let parent = above.split_whitespace().try_fold(program, |at, name| at.find_subcommand(name))?;
+    let names: Vec<&str> = super::help::visible(parent).map(clap::Command::get_name).collect();
+
+    let completions: Vec<&str> = names.iter().copied().filter(|name| name.starts_with(word)).collect();
+    let name = match completions[..] {
+        [only] => only,
+        _ => resolve::nearest(word, names)?,
+    };
+    Some(format!("woodward {above}{name}; woodward {above}--help lists the commands"))
+}
+
 /// Suggests what to type instead of an option or operand that `command` does not take.
 pub(in crate::cli) fn for_unknown_argument(command: &str, argument: &str) -> Option<&'static str> {
     match command {

@@ -29,6 +29,12 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
         pluralize(named, "component"),
         pluralize(wildcards, "wildcard component")
     );
+    if placement.hosts.values().all(|containers| containers.is_empty()) {
+        let _ = writeln!(
+            text,
+            "hint: the trees run no container; each needs a record MACI/Containers/NAME/NAME.xml in the database"
+        );
+    }
 
     let more = format!("and {} more", autostart.len().saturating_sub(MAX_SHOWN));
     let shown = autostart.iter().take(MAX_SHOWN).copied();
