@@ -132,6 +132,12 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
     }
 }
 
+/// Returns whether AppArmor denies capabilities in user namespaces, as it does on Ubuntu 24.04.
+fn apparmor_restricts_user_namespaces() -> bool {
+    let setting = std::fs::read_to_string("/proc/sys/kernel/apparmor_restrict_unprivileged_userns");
+    setting.is_ok_and(|value| value.trim() == "1")
+}
+
 /// Returns whether the identity needs a user or groups other than those of this process.
 fn changes_identity(identity: &Identity) -> bool {
     let number = |text: &str, found: io::Result<Option<u32>>| text.parse().ok().or(found.ok().flatten());
@@ -196,6 +202,10 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     let key = if sandbox.strict.is_some() { "harden" } else { "private_tmp" };
     match mounting {
         Mounting::Itself => {}
+        Mounting::Nobody if sandbox.needs_mounts() && apparmor_restricts_user_namespaces() => {
+            let message = "mounts need root with CAP_SYS_ADMIN while the sysctl kernel.apparmor_restrict_unprivileged_userns is 1: the service cannot be started here";
+            say(key, message);
+        }
         Mounting::Nobody if sandbox.needs_mounts() => {
             say(key, "mounts need root with CAP_SYS_ADMIN on this host: the service cannot be started here");
         }
