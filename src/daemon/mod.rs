@@ -335,6 +335,7 @@ async fn supervise(
         directory.finish().await;
     }
     if let DaemonExit::Code(_) = end {
+        handle.record().report_containers_at_exit().await;
         handle.durable().close().await;
         handle.record().report_unwritten_history();
         handle.record().let_followers_catch_up().await;

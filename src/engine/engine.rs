@@ -133,6 +133,7 @@ impl Engine {
                 self.turn(now, outputs, |engine| engine.begin_removal(id, supervisor, child))
             }
 
+            Input::ExcuseExit(generation) => self.excuse_exit(generation),
             Input::GuardRoll { generation, is_guarded } => self.set_roll_guard(generation, is_guarded),
             Input::EnterQueue { generation, since } => self.pause_timeout(now, generation, since),
             Input::LeaveQueue(generation) => self.resume_timeout(now, generation),

@@ -328,9 +328,14 @@ impl Os {
         self.client.limits.take_unenforced(path)
     }
 
-    /// Returns the systemd service whose cgroup has kept a limit from being enforced.
-    pub(crate) fn shared_service(&self) -> Option<SharedService> {
-        self.client.limits.shared_service()
+    /// Returns the keys of the limits that are not enforced, by the path of their service.
+    pub(crate) fn unenforced_limits(&self) -> std::collections::BTreeMap<String, Vec<&'static str>> {
+        self.client.limits.unenforced()
+    }
+
+    /// Returns why limits are not enforced, and what to do about it if that is known.
+    pub(crate) fn why_limits_are_unenforced(&self) -> String {
+        self.client.limits.why_unenforced()
     }
 
     /// Returns a receiver that changes shortly after [`Os::killed_for_memory`] may have changed.

@@ -44,6 +44,8 @@ pub(crate) const WAITING: &str = "the container waits for ";
 pub(crate) const PULL_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 /// The `BUSERROR` with which the wrapper reports that the OOM killer has killed a process of the container.
 pub(crate) const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
+/// The `BUSERROR` with which the wrapper attributes the exit of its container to the Docker Engine.
+pub(crate) const ENGINE_LOST: &str = "woodward.EngineLost";
 /// The variable that gives the wrapper of a Docker container the time for a stop, in milliseconds or as `infinity`.
 /// It is not an argument, because a change of `shutdown` must not restart the service.
 pub(crate) const STOP_TIME_VARIABLE: &str = "WOODWARD_CONTAINER_STOP_TIME";
@@ -257,6 +259,11 @@ impl WorkerPlan {
 }
 
 impl Container {
+    /// Returns the name that the container has if it belongs to the service at `path`.
+    pub(crate) fn name_at(&self, path: &str) -> String {
+        self.name.clone().unwrap_or_else(|| name_of(path))
+    }
+
     /// Returns the TCP port in the container to which `ports` forwards the port of `address`, which has the
     /// form `host:port`.
     pub(crate) fn port_behind(&self, address: &str) -> Option<u16> {

@@ -99,6 +99,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         failsafe: _,
         mount: _,
         tree_has_mounts: _,
+        is_engine_ambiguous: _,
         bound,
     } = old;
 

@@ -161,6 +161,8 @@ pub struct WorkerPlan {
     pub tree_has_mounts: bool,
     /// The container that the service runs in. `command` is then the wrapper that runs it; see [`container`].
     pub container: Option<Arc<container::Container>>,
+    /// Whether `container` has no `engine`, and both podman and docker could run it.
+    pub is_engine_ambiguous: bool,
     /// The program and its arguments. In a template, they still contain `${arg.name}`.
     pub command: Vec<String>,
     /// The command for every start after the first one in this run of the tree.

@@ -13,6 +13,7 @@ use super::events::typed::Marks;
 use super::events::{history, recent};
 use super::{EventCallback, Record};
 use crate::os::clock;
+use crate::os::process::started_containers::StartedContainers;
 use crate::util::atomic_file::{self, ORDINARY};
 use crate::util::sync::Locked;
 use crate::util::task::{boxed, spawn_blocking};
@@ -103,6 +104,27 @@ impl Record {
         if has_reports && self.0.facts.receiver_count() > 0 {
             tokio::time::sleep(FOLLOWER_GRACE).await;
         }
+    }
+
+    /// Returns the Docker containers that have started from this run state.
+    pub(crate) fn started_containers(&self) -> StartedContainers {
+        StartedContainers::in_run_state(&self.0.places.run)
+    }
+
+    /// Reports the Docker containers that may outlive woodward, which makes `woodward shutdown` fail.
+    pub(crate) async fn report_containers_at_exit(&self) {
+        let containers = self.started_containers().all();
+        if containers.is_empty() {
+            return;
+        }
+
+        for container in &containers {
+            let marks = Marks { container: Some(&container.name), ..Marks::default() };
+            let kind = EventKind::HookFailed.name();
+            self.fact(FactLine::note(clock::wall(), 0, "", 0, kind, container.describe()).with_part(marks));
+        }
+        self.keep();
+        tokio::time::sleep(FOLLOWER_GRACE).await;
     }
 
     fn record_at_exit(&self, kind: EventKind, subject: Option<&str>, text: &str) {

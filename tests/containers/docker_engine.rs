@@ -207,7 +207,7 @@ fn a_stop_ends_although_the_engine_hangs_and_the_next_start_stops_the_survivor()
     let mut host = Host::docker().with_networks().with_database(&tree);
 
     host.signal_engine("STOP");
-    host.bed.client_ok(&["stop", "t/db"]);
+    assert_eq!(host.bed.client(&["stop", "t/db"]).status.code(), Some(1));
     host.signal_engine("CONT");
     assert!(host.bed.client_ok(&["events", "t/db"]).contains("cannot clean up the container"));
 

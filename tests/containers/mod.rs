@@ -3,6 +3,7 @@
 mod applies;
 mod compose;
 mod docker_engine;
+mod docker_outages;
 mod engines;
 mod host;
 mod images;

@@ -427,3 +427,34 @@ fn a_changed_limit_survives_a_reload_command() {
     assert_eq!(memory_limit(&bed, "t/s"), "134217728");
     bed.stop();
 }
+
+#[test]
+fn status_has_one_note_about_the_limits_that_are_not_enforced() {
+    let mut bed = Bed::new();
+    let program = crate::support::bed::program();
+    let without_cgroups = bed.path().join("without-cgroups");
+    crate::support::bed::write_program(
+        &without_cgroups,
+        &format!(
+            "#!/bin/sh\nexec unshare --mount --propagation private sh -c 'umount -l /sys/fs/cgroup && exec \"$@\"' sh {program:?} \"$@\"\n"
+        ),
+    );
+    let child = |id: &str, keys: &str| format!("[[child]]\nid = '{id}'\ncommand = 'sleep 1000'\n{keys}\n");
+    let children = [child("a", "cpu_weight = 50"), child("b", "io_weight = 50"), child("c", "")];
+    bed.write("tree.toml", &format!("id = 't'\n{}", children.concat()));
+    bed.set_program(&without_cgroups);
+    bed.run(&["tree.toml"]);
+    bed.set_program(&program);
+    bed.wait_until_up();
+
+    let status = bed.client_ok(&["status"]);
+    assert_eq!(status.matches("not enforced").count(), 1, "{status}");
+    assert!(
+        status.contains("note: resource limits are not enforced for t/a (cpu_weight), t/b (io_weight): "),
+        "{status}"
+    );
+
+    bed.client_ok(&["stop", "t/a", "t/b"]);
+    assert!(!bed.client_ok(&["status"]).contains("not enforced"));
+    bed.stop();
+}

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use crate::daemon::capacity;
 use crate::daemon::trees::{Trees, installed_tree_files, outside_pacemaker, pinned_directory};
 use crate::daemon::trees::{cannot_read_settings, split_brain_risks, variable};
-use crate::plan::{Plan, failing, site, together};
+use crate::plan::container::Engine;
+use crate::plan::{Plan, WorkerPlan, failing, programs, site, together};
 use crate::record::format;
 use crate::settings;
 use crate::tools::container;
@@ -156,8 +157,9 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
 
     let summary = summary(&diagnostics);
     let note = plan.as_ref().and_then(|plan| escalation_note(plan, file));
-    let of_services =
-        plan.iter().flat_map(|plan| mount_notes(plan).into_iter().chain(unused_hook_note(plan)));
+    let of_services = plan.iter().flat_map(|plan| {
+        mount_notes(plan).into_iter().chain(unused_hook_note(plan)).chain(engine_note(plan))
+    });
     let note = note.into_iter().chain(of_services).reduce(|all, next| all + &next);
     match &plan {
         Some(plan) => {
@@ -198,6 +200,26 @@ fn unused_hook_note(plan: &Plan) -> Option<String> {
     (!paths.is_empty()).then(|| {
         format!("note: woodward does not run `after_ready` for a one-shot; move it into the `command` of {paths}\n")
     })
+}
+
+/// Returns a note if containers run under podman only because it is installed beside docker.
+fn engine_note(plan: &Plan) -> Option<String> {
+    let is_affected = |worker: &&WorkerPlan| {
+        worker.is_engine_ambiguous && worker.container.as_ref().is_some_and(|it| it.engine == Engine::Podman)
+    };
+    let paths: Vec<&str> = plan.workers.iter().filter(is_affected).map(|worker| &*worker.path).collect();
+
+    let search_path = std::env::var("PATH").unwrap_or_else(|_| programs::DEFAULT_PATH.to_owned());
+    let is_installed =
+        |engine: Engine| programs::search(engine.name(), &search_path, Path::new(""), None).is_ok();
+    if paths.is_empty() || !is_installed(Engine::Podman) || !is_installed(Engine::Docker) {
+        return None;
+    }
+    Some(format!(
+        "note: podman and docker are both installed, and podman, which does not see Docker's images and volumes, \
+         runs {}; set `engine` in `container` to choose\n",
+        paths.join(", ")
+    ))
 }
 
 /// Returns a note for each service that mounts a file system in a command, with the child to write instead.

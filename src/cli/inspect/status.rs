@@ -224,6 +224,7 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
 
             pages.extend(report.waits().into_iter().map(|wait| waits::describe(wait, "")));
             pages.extend(changed_code(client, endpoint, ""));
+            pages.extend(daemon_notes(client, endpoint));
             pages.extend(runbooks(&report));
             pages.extend(storage_warnings(client, endpoint, &list));
             lists.push(list);
@@ -345,6 +346,7 @@ fn details(
     let sections = waits_around(client, endpoint, report)
         .into_iter()
         .chain(changed_code(client, endpoint, path))
+        .chain(daemon_notes(client, endpoint))
         .chain(storage_warnings(client, endpoint, &list))
         .chain(problems);
     let warnings = sections.fold(String::new(), |text, section| text + "\n" + &section);
@@ -355,6 +357,12 @@ fn details(
 fn changed_code(client: &Client, endpoint: &Endpoint, top: &str) -> Option<String> {
     Some(super::revisions::changed_code_notes(client, endpoint, top, &|_| true))
         .filter(|text| !text.is_empty())
+}
+
+fn daemon_notes(client: &Client, endpoint: &Endpoint) -> Option<String> {
+    let text: String =
+        client.notes(endpoint).iter().map(|note| format!("note: {}\n", printable(note))).collect();
+    Some(text).filter(|text| !text.is_empty())
 }
 
 /// Describes the operations on a subtree that wait, and the other operations that its services delay.

@@ -67,7 +67,7 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
         no_wait: args.no_wait,
         when_idle: args.when_idle,
         json: args.json,
-        requires_unmount: true,
+        requires_cleanup: true,
         cut: CutWork::default(),
     };
     let mut outcome = Ok(());

@@ -71,6 +71,11 @@ impl<H: DaemonApi> Backend<H> {
         self.runtime.as_ref().map_or_else(|| self.view().started.clone(), Handle::started)
     }
 
+    /// Returns the notes that `status` prints.
+    pub(super) fn notes(&self) -> Vec<String> {
+        self.runtime.iter().filter_map(Handle::unenforced_limits_note).collect()
+    }
+
     /// Returns what the daemon cannot read or store.
     pub(super) fn storage_warnings(&self) -> Vec<String> {
         self.runtime.as_ref().map(Handle::storage_warnings).unwrap_or_default()

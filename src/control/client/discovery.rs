@@ -34,6 +34,8 @@ pub struct Endpoint {
 pub(super) struct Details {
     #[serde(default)]
     pub warnings: Vec<String>,
+    #[serde(default)]
+    pub notes: Vec<String>,
     #[cfg(feature = "full")]
     pub in_cluster: Option<bool>,
     pub has_problems: Option<bool>,

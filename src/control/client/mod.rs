@@ -235,6 +235,11 @@ impl Client {
         self.details.get(&endpoint.socket).map(|details| details.warnings.clone()).unwrap_or_default()
     }
 
+    /// Returns the notes that a daemon had when it was found.
+    pub(crate) fn notes(&self, endpoint: &Endpoint) -> &[String] {
+        self.details.get(&endpoint.socket).map_or(&[], |details| &details.notes)
+    }
+
     /// Returns whether a daemon's list had a problem or a silence when the daemon was found.
     #[cfg(feature = "full")]
     pub(crate) fn may_have_problems(&self, endpoint: &Endpoint) -> bool {

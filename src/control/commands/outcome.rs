@@ -15,9 +15,11 @@ use super::{CommandError, CommandTask, disks, refusal};
 use crate::control::api::DaemonApi;
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
+use crate::os::process::started_containers::{StartedContainer, stop_hint};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{End, Event, Marks};
+use crate::record::format::is_within;
 use crate::record::work::is_about_cut_work;
 use crate::runtime::embedding::dynamic::AddedChild;
 use crate::runtime::verdict::{
@@ -42,8 +44,8 @@ enum Ending {
     Done,
     /// The client has disconnected.
     Abandoned,
-    /// The processes have stopped, but a disk has not been released.
-    DiskKept(Box<Problem>),
+    /// The processes have stopped, but a disk has not been released or a container may be running.
+    Incomplete(Box<Problem>),
     NotCarriedOut(CommandError),
     Refused(ErrorKind),
     Unmet(Box<Unmet>),
@@ -138,15 +140,42 @@ impl<H: DaemonApi> Follower<'_, H> {
         let mut ending = self.follow_judge(request, &mut judge, top).await;
         self.forward_queued().await;
 
-        let CommandTask { daemon, path, .. } = self.task;
         if self.verb == "stop"
             && matches!(ending, Ending::Done)
-            && let Some(plan) = daemon.plan_of(path)
-            && let Some(problem) = disks::not_released(&plan, path, self.seen.failed_unmount.take())
+            && let Some(problem) = self.surviving_containers().or_else(|| self.kept_disk())
         {
-            ending = Ending::DiskKept(Box::new(problem));
+            ending = Ending::Incomplete(Box::new(problem));
         }
         self.outcome(ending).await
+    }
+
+    /// Returns the error of a stop that has not released a disk.
+    fn kept_disk(&self) -> Option<Problem> {
+        let CommandTask { daemon, path, .. } = self.task;
+        let plan = daemon.plan_of(path)?;
+        disks::not_released(&plan, path, self.seen.failed_unmount.clone())
+    }
+
+    /// Returns the error of a stop after which Docker containers may still be running.
+    fn surviving_containers(&self) -> Option<Problem> {
+        let CommandTask { daemon, path, .. } = self.task;
+        let mut containers = daemon.handle().ok()?.record().started_containers().all();
+        containers.retain(|container| is_within(&container.path, path));
+        if containers.is_empty() {
+            return None;
+        }
+
+        // Another command may have started a service again.
+        let rows = daemon.states_around(path);
+        containers
+            .retain(|container| !rows.iter().any(|row| row.path == container.path && row.pid.is_some()));
+        if containers.is_empty() {
+            return None;
+        }
+
+        let clauses: Vec<String> = containers.iter().map(StartedContainer::describe).collect();
+        let hint = stop_hint(containers.iter().map(|container| container.name.as_str()));
+        Some(refusal::cannot("stop", path, &clauses.join("; ")).hint(hint))
     }
 
     /// Like [`Follower::until_verdict`], for a new instance, whose record disappears when it ends.
@@ -239,7 +268,7 @@ impl<H: DaemonApi> Follower<'_, H> {
                 refusal::of_release(about, &task.daemon.states_around(about))
             }
             Ending::Done => None,
-            Ending::DiskKept(problem) => Some(*problem),
+            Ending::Incomplete(problem) => Some(*problem),
             Ending::NotCarriedOut(error) => Some(error.into_problem(verb, about, &task.path)),
             Ending::Refused(ErrorKind::StartFailed) if seen.has_failed_job && failure.is_none() => {
                 Some(refusal::of_failed_run(about, &task.daemon.states_around(about)))

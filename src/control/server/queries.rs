@@ -108,6 +108,11 @@ pub(in crate::control) async fn about<H: DaemonApi>(
         [warnings, server.alert_tester.channels().iter().filter_map(|one| one.warning()).collect()].concat();
     answer["warnings"] = warnings.into();
 
+    let notes = server.daemon.notes();
+    if !notes.is_empty() {
+        answer["notes"] = notes.into();
+    }
+
     #[cfg(feature = "full")]
     let in_cluster = server.cluster.is_some();
     #[cfg(not(feature = "full"))]

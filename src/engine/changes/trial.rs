@@ -250,6 +250,7 @@ impl Engine {
     pub(crate) fn fails_trial(&self, child_index: ChildIndex) -> bool {
         (self.is_unproven(child_index) || self.has_second_try(child_index))
             && self.blamed_dependency(child_index).is_none()
+            && !self.is_exit_excused(child_index)
     }
 
     /// Parks a child that failed its trial. It is retried only if its own `limit` has a `retry_after`.

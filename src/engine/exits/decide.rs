@@ -21,7 +21,7 @@ use crate::interface::time::Time;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, SpecSummary, Stop};
 use crate::records::node::{FOREST_NODE, Msg, NodeIndex, Phase, WaitKind};
 use crate::records::timers::Alarm;
-use crate::{Engine, Reason, Reply};
+use crate::{Engine, Gen, Reason, Reply};
 use std::time::Duration;
 
 impl Engine {
@@ -165,7 +165,10 @@ impl Engine {
 
     /// Counts a restart of `child_index`, and either restarts its group or handles the exceeded limit.
     fn count_and_restart(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
-        if self.restart_if_blameless(child_index) || self.postpone_verdict(node_index, child_index) {
+        let is_excused = self.is_exit_excused(child_index);
+        if self.restart_if_blameless(child_index)
+            || (!is_excused && self.postpone_verdict(node_index, child_index))
+        {
             return;
         }
 
@@ -181,7 +184,7 @@ impl Engine {
         let node = &mut self.nodes[node_index];
         let (reason, intensity, period) = match &own {
             Some(limit) if after_long_run => (RestartReason::AfterLongRun, limit.intensity, limit.period),
-            _ if is_external => (RestartReason::External, node.sup.intensity, node.sup.period),
+            _ if is_external || is_excused => (RestartReason::External, node.sup.intensity, node.sup.period),
             Some(limit) => {
                 let count = self.child[child_index].extensions().window.add(self.now, limit.period);
                 (RestartReason::Counted { count, own_limit: true }, limit.intensity, limit.period)
@@ -226,6 +229,18 @@ impl Engine {
             What::Restart { strategy, others, count, intensity, period, own_limit },
         );
         self.restart_with_delay(node_index, child_index, group, delay);
+    }
+
+    /// Notes that the coming exit of a generation has a cause outside the tree.
+    pub(crate) fn excuse_exit(&mut self, generation: Gen) {
+        if let Some(&child_index) = self.generations.get(&generation) {
+            self.child[child_index].extensions().excused_exit = Some(generation);
+        }
+    }
+
+    pub(crate) fn is_exit_excused(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        child.extensions.as_ref().is_some_and(|it| it.excused_exit == Some(child.generation))
     }
 
     /// Returns whether `child_index` stands for a service that runs elsewhere. See

@@ -163,7 +163,8 @@ pub enum RestartReason {
     },
     /// It has exited after it ran for at least its minimum uptime.
     AfterLongRun,
-    /// The service that an external child stands for has gone down.
+    /// The cause is outside the tree. The service that an external child stands for has gone down, or
+    /// the embedder has sent [`crate::Input::ExcuseExit`].
     External,
     /// The restart was requested.
     Requested,

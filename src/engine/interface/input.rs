@@ -38,6 +38,9 @@ pub enum Input {
     /// *Beyond OTP.* This generation is being checked because a dependent has just failed. That dependent
     /// does not exceed its restart limit before [`Input::Checked`] has arrived.
     Checking(Gen),
+    /// *Beyond OTP.* This generation is about to exit for a cause outside the tree, such as a restart
+    /// of its container runtime. The restart that follows counts toward no limit.
+    ExcuseExit(Gen),
     /// Forgets this tree and everything that an operator has set on its paths, if the tree has ended.
     ForgetTree(Box<str>),
     /// OTP's `terminate_child/2` and `delete_child/2` as one request, so that no other request comes between

@@ -233,6 +233,8 @@ pub(crate) struct Extensions {
     pub passed_over: Gen,
     /// The generation whose program could not be executed, and which therefore has no exit status.
     pub unexecuted: Gen,
+    /// The generation for which the embedder has sent [`crate::Input::ExcuseExit`].
+    pub excused_exit: Option<Gen>,
     /// The external generation for which the embedder has sent [`crate::Input::StopFollowers`].
     pub given_up: Gen,
     /// `Some` if this child is a supervisor that gave up. The inner value is the exit status of the essential

@@ -32,6 +32,7 @@ impl Display for Input {
                 write!(f, "checked {} {}", generation.0, name_of(RESULTS, *has_passed))
             }
             Input::Checking(generation) => write!(f, "checking {}", generation.0),
+            Input::ExcuseExit(generation) => write!(f, "excuse_exit {}", generation.0),
             Input::ForgetTree(id) => write!(f, "forget_tree {id}"),
             Input::RemoveChild { id, supervisor, child } => {
                 write!(f, "remove_child {} {supervisor} {child}", id.0)
@@ -83,6 +84,7 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
             Input::Checked { generation: generation(number)?, has_passed: value_of(RESULTS, result)? }
         }
         ["checking", number] => Input::Checking(generation(number)?),
+        ["excuse_exit", number] => Input::ExcuseExit(generation(number)?),
         ["forget_tree", id] => Input::ForgetTree(id.into()),
         ["remove_child", id, supervisor, child] => Input::RemoveChild {
             id: ReqId(parse_number(id)?),

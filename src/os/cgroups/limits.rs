@@ -7,7 +7,7 @@
 //! each one, which the stage does.
 
 use std::cell::LazyCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -169,8 +169,21 @@ impl Limits {
         (!std::mem::replace(is_reported, true)).then(|| keys.clone())
     }
 
+    /// Returns the keys of the limits that are not enforced, by the path of their service.
+    pub fn unenforced(&self) -> BTreeMap<String, Vec<&'static str>> {
+        self.missing.locked().iter().map(|(path, (_, keys))| (path.clone(), keys.clone())).collect()
+    }
+
+    /// Returns why limits are not enforced.
+    pub fn why_unenforced(&self) -> String {
+        match self.shared_service() {
+            Some(service) => service.explanation(),
+            None => "this host has no cgroup controller for enforcement".to_owned(),
+        }
+    }
+
     /// Returns the service whose cgroup has kept a limit from being enforced.
-    pub fn shared_service(&self) -> Option<SharedService> {
+    fn shared_service(&self) -> Option<SharedService> {
         self.shared_service.locked().clone()
     }
 

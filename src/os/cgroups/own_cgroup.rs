@@ -42,10 +42,15 @@ impl SharedService {
     }
 
     /// Returns why limits are not enforced, and what to do about it.
+    ///
+    /// `Delegate=yes` alone must never be advised for the service. Its cgroup would then have
+    /// controllers enabled, and systemd could not restart its main process there.
     pub(crate) fn explanation(&self) -> String {
         format!(
-            "woodward shares the cgroup of {} with other processes; run it in a unit of its own with Delegate=yes",
-            self.0
+            "woodward shares the cgroup of {} with other processes; on systemd 254 or later, give that unit a \
+             drop-in with both Delegate=yes and DelegateSubgroup={} and restart it, or else run woodward in a \
+             unit of its own",
+            self.0, LEAVES[1]
         )
     }
 }

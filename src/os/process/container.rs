@@ -131,6 +131,10 @@ impl ContainerCgroup {
 }
 
 impl ContainerProcess {
+    pub(crate) fn pid(&self) -> i32 {
+        self.pid
+    }
+
     /// Returns the container's cgroup for a controller, unless the container shares it with the wrapper.
     pub(crate) fn cgroup(&self, controller: &str) -> Option<ContainerCgroup> {
         let (group, is_v1) = cgroup_of(self.pid, controller)?;

@@ -10,3 +10,4 @@ pub(super) mod prepare;
 pub(super) mod process_list;
 pub(super) mod process_tree;
 pub(super) mod program;
+pub(crate) mod started_containers;

@@ -268,7 +268,9 @@ pub(in crate::record) fn restart_clause(restart: Restart, operator: Option<&Who>
         RestartReason::AfterLongRun => {
             "it ran for at least `min_uptime`, so the restart does not count toward the limit".to_owned()
         }
-        RestartReason::External => "an external child does not count toward the limit on restarts".to_owned(),
+        RestartReason::External => {
+            "the cause is outside the tree, so this does not count toward the limit on restarts".to_owned()
+        }
         RestartReason::Requested => {
             let by = operator.map(|who| format!(" by {who}")).unwrap_or_default();
             format!("requested{by}, does not count toward the limit")

@@ -150,6 +150,8 @@ parts! {
         at_exit: bool,
         /// Whether a failed hook is the unmount of a `mount` child.
         unmount: bool,
+        /// The Docker container that may still be running when woodward exits.
+        container: Option<&'a str>,
         /// For a loss, the time at which its problem closes.
         open_until: Option<u64>,
     }

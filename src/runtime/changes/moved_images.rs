@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::changed_code::ChangedCode;
 use crate::os::Program;
-use crate::plan::container::{Engine, IMAGE_LABEL, Root, name_of};
+use crate::plan::container::{Engine, IMAGE_LABEL, Root};
 use crate::record::format::is_within;
 use crate::record::view::State;
 use crate::runtime::{Handle, command};
@@ -132,7 +132,7 @@ impl Handle {
                 path: worker.path.clone(),
                 generation: self.generation_if_up(&worker.path)?,
                 engine: container.engine,
-                name: container.name.clone().unwrap_or_else(|| name_of(&worker.path)),
+                name: container.name_at(&worker.path),
                 image: image.clone(),
                 keeps_files: worker.keeps_container_files(),
                 environment: worker.environment.clone(),

@@ -219,6 +219,7 @@ impl Dispatcher {
                 self.feed_engine(EngineInput::RefundLaunchTime { generation, waited });
             }
             WorkerEvent::ExitCause(text) => live.details_mut().error = Some(text.into()),
+            WorkerEvent::DockerLost => self.feed_engine(EngineInput::ExcuseExit(generation)),
             WorkerEvent::OutOfMemory(text) => {
                 let details = live.details_mut();
                 details.error = Some(text.into());

@@ -4,6 +4,7 @@ pub(super) mod annotations;
 pub(super) mod compact_view;
 pub(crate) mod last_rows;
 mod lookup;
+mod notes;
 pub(super) mod outage;
 pub(super) mod publish;
 pub(super) mod rows;

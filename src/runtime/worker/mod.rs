@@ -49,7 +49,9 @@ use crate::os::SpawnError;
 use crate::record::events::typed::ProgramError;
 pub(super) use commands::program;
 pub(crate) use execution::{Execution, Streams};
-pub(super) use probing::{probe_busy, probe_health, run_busy_command, run_reload_command};
+pub(super) use probing::{
+    is_docker_answering, probe_busy, probe_health, run_busy_command, run_reload_command,
+};
 pub(super) use state::{Adoption, Child, ProbeStart, StepRuns, WorkerContext, WorkerState};
 
 /// The message that tells a worker's actor that its state has changed. It is the unit type for the same
@@ -88,6 +90,8 @@ pub(super) enum WorkerEvent {
     ExitCause(String),
     /// Like `ExitCause`, after the OOM killer has killed one of its processes.
     OutOfMemory(String),
+    /// The wrapper attributes the exit that is about to be reported to the Docker Engine.
+    DockerLost,
     /// An event to record, with its kind and text.
     Note(&'static str, String),
     /// The service has not exited within its `stop.wait`, and is about to get the stop signal.

@@ -192,6 +192,12 @@ pub(in crate::runtime) async fn run_busy_command(
     answer_of(worker, command).await?
 }
 
+/// Returns whether the Docker Engine of the service's container answers a query.
+pub(in crate::runtime) async fn is_docker_answering(worker: &Arc<WorkerState>) -> bool {
+    let query = [container::Engine::Docker.name(), "version"].map(str::to_owned);
+    answer_of(worker, &query).await == Ok(Ok(()))
+}
+
 /// Runs a command or closure of `busy`, and returns its own result. The outer error says why it has none.
 ///
 /// Unlike [`run_probe`], this does not restart the timeout of a health check that is running meanwhile.

@@ -15,6 +15,7 @@ use crate::control::message::{Problem, Step};
 use crate::control::resolve::listed;
 use crate::control::target::invalid_response;
 use crate::daemon::existing::keeper_of;
+use crate::os::process::started_containers::stop_hint;
 use crate::os::{self, clock};
 use crate::record::events::fact::FactLine;
 use crate::record::events::kinds::EventKind;
@@ -39,8 +40,9 @@ pub(crate) struct Request<'a> {
     pub(crate) no_wait: bool,
     pub(crate) when_idle: bool,
     pub(crate) json: bool,
-    /// Whether a failed unmount is an error. Other commands only need woodward to exit.
-    pub(crate) requires_unmount: bool,
+    /// Whether a failed unmount, or a Docker container that may still be running, is an error. Other
+    /// commands only need woodward to exit.
+    pub(crate) requires_cleanup: bool,
     /// Collects the work that the shutdown cuts short.
     pub(crate) cut: CutWork,
 }
@@ -89,6 +91,7 @@ pub(crate) fn shut_down_with_progress(
     let mut begun = false;
     let mut unwritten = Vec::new();
     let mut failed_unmount = None;
+    let mut containers = BTreeMap::new();
     wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
     let streamed = own_wait::send(client, endpoint, route, |text| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
@@ -112,8 +115,13 @@ pub(crate) fn shut_down_with_progress(
         if let Step::Fact(fact) = &step {
             request.cut.note(fact);
             services.note(fact);
-            if request.requires_unmount && fact.marks().unmount {
+            if request.requires_cleanup && fact.marks().unmount {
                 failed_unmount.get_or_insert_with(|| printable(&fact.text).into_owned());
+            }
+            if request.requires_cleanup
+                && let Some(name) = fact.marks().container
+            {
+                containers.insert(printable(name).into_owned(), printable(&fact.text).into_owned());
             }
         }
         if let Step::Fact(fact) = &step
@@ -173,6 +181,13 @@ pub(crate) fn shut_down_with_progress(
 
     if !is_in_container {
         require_exited(&trees, &services)?;
+    }
+    if !containers.is_empty() {
+        let clauses: Vec<&str> = containers.values().map(String::as_str).collect();
+        let message = format!("cannot shut down {trees}: woodward has exited, but {}", clauses.join("; "));
+        return Err(
+            Failure::new(Code::Failed, message).hint(stop_hint(containers.keys().map(String::as_str)))
+        );
     }
     request.print(&format!("{trees}: stopped; woodward has exited\n"));
     if let Some(unit) = stopped_unit {

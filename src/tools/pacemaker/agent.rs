@@ -4,7 +4,7 @@
 //! | Action | What it does | Meaning of exit code 0 |
 //! |---|---|---|
 //! | `start` | Runs the tree and waits for it. | Everything is up. |
-//! | `stop` | Stops the tree in order, and terminates processes left by a killed woodward. | No process is left. |
+//! | `stop` | Stops the tree in order, and terminates processes left by a killed woodward. | No process or Docker container is left. |
 //! | `monitor` | Queries the daemon. | The tree is healthy. Otherwise 190: recovering; 1: gave up; 7: not running. |
 //! | `reload`, `reload-agent` | Applies the tree file. | All changes were applied. |
 //!
@@ -35,7 +35,8 @@ use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::daemon::trees::literal_tree_id;
 use crate::daemon::trees::{self, Trees};
-use crate::os::clock;
+use crate::os::process::started_containers::StartedContainers;
+use crate::os::{clock, sidecar};
 use crate::plan::Plan;
 use crate::record::analysis::condition::{Condition, Report, Status};
 use crate::record::view::{Kind, State};
@@ -60,6 +61,8 @@ const MONITOR_WATCH_TIME: Duration = Duration::from_secs(10);
 const MAX_MONITOR_ABSENCE: Duration = Duration::from_secs(3);
 /// The time within which the host process records why woodward exited, even on a busy machine.
 const HOST_REPORT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the Docker Engine may take to kill a container that has outlived woodward.
+const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long before Pacemaker's timeout a `stop` gives up and reports which service does not stop.
 const STOP_REPORT_MARGIN: Duration = Duration::from_secs(3);
 
@@ -435,6 +438,7 @@ impl Agent {
         let kept = host.kept(None).remove(&self.id).unwrap_or_default();
         if let Some(state) = &kept.run {
             sweep::terminate_leftovers(state, Duration::from_secs(10)).map_err(failed)?;
+            kill_containers(&StartedContainers::in_run_state(state))?;
         }
         let _ = (fs::remove_file(&gave_up), fs::remove_file(self.started_id_file(&host)));
         Ok(())
@@ -550,6 +554,26 @@ impl Agent {
         kept.map_err(|e| (OcfCode::Generic, format!("cannot start {}: {}: {e}", self.id, own.display())))?;
         Ok(next)
     }
+}
+
+/// Kills the Docker containers that have outlived woodward, which may have given up or been killed
+/// before this action. Fails if one of them may still be running.
+fn kill_containers(containers: &StartedContainers) -> Outcome {
+    for container in containers.all() {
+        let command = ["docker", "stop", "-t", "0", container.name.as_str()].map(str::to_owned);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| (OcfCode::Generic, format!("cannot run docker: {error}")))?;
+
+        let answer =
+            runtime.block_on(async { tokio::time::timeout(DOCKER_TIMEOUT, sidecar::asked(&command)).await });
+        if matches!(answer, Ok(Ok(_))) {
+            // A record that remains only makes the next stop repeat the command.
+            let _ = containers.remove(&container.name);
+        } else if containers.find(&container.name).is_some() {
+            return Err((OcfCode::Generic, container.describe()));
+        }
+    }
+    Ok(())
 }
 
 /// Maps the conditions of a running tree to the result of `monitor`. The result is at worst "degraded",

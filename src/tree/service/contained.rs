@@ -90,13 +90,24 @@ fn choose_runtime(settings: &DecodedTable, table: &DecodedTable, own: &BTreeMap<
     let here = |engine: &Engine| programs::search(engine.name(), path, Path::new(""), None).is_ok();
     let fits = |engine: &Engine| match engine {
         Engine::Podman => true,
-        Engine::Docker => table.get("rootfs").is_none() && not_for_docker(settings).next().is_none(),
+        Engine::Docker => fits_docker(settings, table),
         Engine::Crun | Engine::Runc => {
             table.get("image").is_none() && NOT_FOR_OCI_RUNTIMES.iter().all(|key| table.get(key).is_none())
         }
     };
     let written = table.keyword("engine").and_then(Engine::of);
     written.or_else(|| Engine::ALL.into_iter().filter(fits).find(here)).unwrap_or(Engine::Podman)
+}
+
+fn fits_docker(settings: &DecodedTable, table: &DecodedTable) -> bool {
+    table.get("rootfs").is_none() && not_for_docker(settings).next().is_none()
+}
+
+/// Returns whether the choice between podman and docker depends on what is installed.
+pub(super) fn is_engine_ambiguous(settings: &DecodedTable) -> bool {
+    settings
+        .table("container")
+        .is_some_and(|table| table.get("engine").is_none() && fits_docker(settings, table))
 }
 
 /// Returns the keys that are set and that docker does not support, with the positions of their values.

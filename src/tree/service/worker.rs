@@ -104,6 +104,7 @@ pub fn worker(
         // The command of the runtime names each variable.
         reader.vars.count_inherited(own.span, environment.count_added());
         container.enclose(&mut plan);
+        plan.is_engine_ambiguous = contained::is_engine_ambiguous(&settings);
         if settings.table("container").is_some_and(|table| table.boolean("keep")) {
             crate::plan::container::keep_files(&mut plan);
         }
@@ -369,6 +370,7 @@ fn build_plan(
         mount: None,
         tree_has_mounts: false,
         container: None,
+        is_engine_ambiguous: false,
         output: output(settings, "output", at),
         raw_output: settings.keyword("output") == Some("raw"),
         credentials: credentials::read(settings),

@@ -168,6 +168,7 @@ impl ScriptRunner {
             [who, "queued"] => {
                 return self.feed_engine(Input::EnterQueue { generation: generation(who), since: self.now });
             }
+            [who, "excused"] => return self.feed_engine(Input::ExcuseExit(generation(who))),
             [who, "checking"] => return self.feed_engine(Input::Checking(generation(who))),
             [who, "check", result] => {
                 let has_passed = *result == "passes";

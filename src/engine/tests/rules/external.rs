@@ -66,3 +66,18 @@ fn an_external_worker_that_an_apply_has_added_is_not_parked() {
          far exit 1 => restart far 0, start far",
     );
 }
+
+#[test]
+fn an_excused_exit_is_not_counted_and_the_next_one_is() {
+    for keys in ["", "limit=1,600,park", "limit=1,600,park min_uptime=9000"] {
+        check(
+            &format!("supervisor t intensity=1\n worker t/a {keys}"),
+            "boot => open t, start a, ready t, reply ok
+             a excused =>
+             a exit 0 => restart a 0, start a
+             a excused =>
+             a signal 9 => restart a 0, start a
+             a exit 1 => restart a 1, start a",
+        );
+    }
+}

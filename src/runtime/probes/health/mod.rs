@@ -2,6 +2,7 @@
 //!
 //! * [`watch`] is the pure state machine for one generation. It tracks failed checks, the grace period and
 //!   suspension.
+//! * [`docker`] keeps a failure of the Docker Engine from counting against a container.
 //! * [`memory`] compares the memory use of a service with its mark.
 //! * [`outage`] decides whether a dependency that is down excuses a failed check.
 //! * [`recheck`] adds the checks that find a recovery.
@@ -18,6 +19,7 @@
 //! * In dependency order, a child relies on the siblings that it is `after`, transitively.
 //! * In list order with `rest_for_one` or `one_for_all`, it relies on the siblings that start before it.
 
+mod docker;
 pub(in crate::runtime) mod memory;
 pub(crate) mod outage;
 mod recheck;
@@ -134,6 +136,8 @@ pub(in crate::runtime) struct Watched {
     health: Health,
     secrets: Arc<[String]>,
     running_check: Option<AbortHandle>,
+    /// The latest check after whose failure the Docker Engine was queried.
+    docker_queried_for: Option<u32>,
     /// The last observation of the file, for a check of a file's age.
     pub(in crate::runtime) last_observation: LastObservation,
     /// The dependency because of which the checks were suspended.
@@ -342,6 +346,7 @@ impl HealthMonitor {
             health,
             secrets: self.secrets.clone(),
             running_check: None,
+            docker_queried_for: None,
             last_observation: LastObservation::default(),
             waited_for: String::new(),
             health_record: HealthRecord::default(),
@@ -376,6 +381,12 @@ impl HealthMonitor {
         if let Some(outcomes) = watched.excuse_late_probe(worker) {
             self.schedule.set(worker.generation, None, Some(watched.watch.next_due()));
             return outcomes;
+        }
+        if let Some((n, why)) = watched.watch.overdue_check()
+            && watched.query_docker_first(worker, n, &why)
+        {
+            self.schedule.set(worker.generation, None, Some(watched.watch.next_due()));
+            return Vec::new();
         }
         self.run_step(engine, worker, watched, None, late, |watch, moment| watch.handle_due(moment))
     }
@@ -426,6 +437,12 @@ impl HealthMonitor {
             }
             answer => answer.map_err(|why| why.why),
         };
+        if let Err(why) = &answer
+            && watched.query_docker_first(worker, n, why)
+        {
+            self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
+            return Vec::new();
+        }
         self.run_step(engine, worker, watched, at, false, |watch, moment| {
             watch.handle_result(n, answer, moment)
         })

@@ -312,7 +312,7 @@ impl Watch {
                 todo
             }
             (State::Checking { .. }, _) => {
-                let reason = format!("no answer within {}", span(self.timeout));
+                let reason = self.timeout_reason();
                 let mut todo = vec![WatchAction::CancelCheck];
                 todo.extend(self.finish_failed_check(reason, moment));
                 todo
@@ -365,6 +365,25 @@ impl Watch {
     /// Returns the number of the check whose result is awaited.
     pub(super) fn running_check(&self) -> Option<u32> {
         if let State::Checking { n, .. } = self.state { Some(n) } else { None }
+    }
+
+    fn timeout_reason(&self) -> String {
+        format!("no answer within {}", span(self.timeout))
+    }
+
+    /// Returns the number of the check that fails at the due time that has come, and the reason. A
+    /// timeout that woodward has handled late is left out, because the watch may forgive it.
+    pub(super) fn overdue_check(&self) -> Option<(u32, String)> {
+        let n = self.running_check()?;
+        (self.timed_out == Some(false)).then(|| (n, self.timeout_reason()))
+    }
+
+    /// Waits for the result of the running check until `deadline`.
+    pub(super) fn extend_check(&mut self, deadline: Time) {
+        if let State::Checking { until, .. } = &mut self.state {
+            *until = deadline;
+            self.timed_out = None;
+        }
     }
 
     /// Restarts the running check's timeout at `start`, the time at which its command was executed. Returns

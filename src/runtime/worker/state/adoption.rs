@@ -197,6 +197,7 @@ impl WorkerState {
         if let Some(pid) = os.adopt(path, generation, kill, self.main_sink()) {
             // Set the PID now, because the row is published before the `Started` event arrives.
             self.lock().main = MainProcess::Running { pid };
+            self.restore_container_record();
         }
         if matches!(step, Step::StopCommand | Step::AfterStopHook(_)) {
             // The hook must not be killed as a leftover of the main process.

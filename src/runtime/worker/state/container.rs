@@ -3,17 +3,22 @@
 //! The container does not die with the service's cgroup. The first `after_stop` hook, `contain --end`, stops it, and
 //! may take `shutdown` for that unless the service was killed on purpose. If a kill comes while the hook waits, the
 //! hook is run again without any time to wait.
+//!
+//! Whether the container has outlived all that is known from `os/process/started_containers.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{Helper, Outcome, Step, WorkerState};
+use super::{Goal, Helper, Outcome, Step, WorkerState};
 use crate::os::clock;
+use crate::os::process::container::{Wrapped, wrapped_by};
+use crate::os::process::started_containers::StartedContainer;
 use crate::plan::container::{
-    ENGINE_UNSEEN_VARIABLE, STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING, WAITING,
+    ENGINE_UNSEEN_VARIABLE, Engine, STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING, WAITING,
 };
 use crate::plan::outline::after_stop_timeout;
+use crate::runtime::worker::WorkerEvent;
 use crate::runtime::worker::commands::ExtraVariables;
 
 /// Whether a container is to be killed instead of stopped.
@@ -37,7 +42,8 @@ impl WorkerState {
             return Vec::new();
         }
 
-        let mut variables = vec![stop_time_variable(self.shutdown())];
+        let mut variables =
+            vec![stop_time_variable(self.shutdown()), self.context.record.started_containers().variable()];
         if !self.context.has_seen_docker.load(Ordering::Relaxed) {
             variables.push((ENGINE_UNSEEN_VARIABLE, "1".to_owned()));
         }
@@ -51,13 +57,48 @@ impl WorkerState {
         }
     }
 
+    /// Returns the name of the service's container, if that is a Docker container.
+    fn docker_container_name(&self) -> Option<String> {
+        let container = self.child.plan.container.as_ref().filter(|it| it.engine == Engine::Docker)?;
+        Some(container.name_at(&self.child.path))
+    }
+
+    /// Records the running container if its record is missing. A wrapper of 0.9 or earlier writes none,
+    /// and the run state may have been deleted.
+    pub(super) fn restore_container_record(&self) {
+        let Some(name) = self.docker_container_name() else { return };
+
+        let containers = self.context.record.started_containers();
+        if containers.find(&name).is_none()
+            && let Some(wrapper) = self.pid()
+            && let Wrapped::Running(first) = wrapped_by(wrapper)
+        {
+            // A run state that cannot be written is reported by the state log.
+            let _ =
+                containers.add(&StartedContainer::new(self.child.path.to_string(), name, Some(first.pid())));
+        }
+    }
+
+    /// Keeps the event of a stop from claiming that no process is left, unless that was seen.
+    pub(super) fn report_surviving_container(&self) {
+        let Some(name) = self.docker_container_name() else { return };
+
+        let is_stop = self.lock().goal > Goal::Run;
+        if is_stop && self.context.record.started_containers().find(&name).is_some() {
+            self.report(WorkerEvent::ExitCause("but its container may still be running".to_owned()));
+        }
+    }
+
     /// Returns the variables for the `after_stop` hook `n`, if that cleans up a Docker container.
     pub(super) fn container_cleanup_variables(&self, n: usize) -> ExtraVariables {
         if n > 0 || !self.child.plan.is_docker_container() {
             return Vec::new();
         }
 
-        let mut variables = vec![stop_time_variable(self.container_stop_time())];
+        let mut variables = vec![
+            stop_time_variable(self.container_stop_time()),
+            self.context.record.started_containers().variable(),
+        ];
         let signal = self.plan().stop.signal;
         // SIGTERM stands for the container's own stop signal.
         if signal != libc::SIGTERM {

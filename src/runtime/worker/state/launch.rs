@@ -12,7 +12,7 @@ use super::{Helper, MainProcess, Step, WorkerState};
 use crate::os::channels::notify::Notice;
 use crate::os::own_process::locale;
 use crate::os::{Hook, Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
-use crate::plan::container::{OUT_OF_MEMORY, PULLING, WAITING};
+use crate::plan::container::{ENGINE_LOST, OUT_OF_MEMORY, PULLING, WAITING};
 use crate::plan::mounts::{directory_after_stop, directory_before_mount};
 use crate::plan::{Check, Health, Output, Probe};
 use crate::record::Stream;
@@ -370,6 +370,9 @@ impl WorkerState {
             Notice::Extend(_) if is_delayed => worker.report(WorkerEvent::StartDelayed),
             Notice::Failure(text) if is_container && text == OUT_OF_MEMORY => {
                 worker.lock().rare().has_container_oom_kill = true;
+            }
+            Notice::Failure(text) if worker.child.plan.is_docker_container() && text == ENGINE_LOST => {
+                worker.report(WorkerEvent::DockerLost);
             }
             Notice::Failure(text) if worker.child.plan.mount.is_some() => worker.note_mount_failure(text),
             Notice::Failure(text) => worker.report(WorkerEvent::ExitCause(text)),

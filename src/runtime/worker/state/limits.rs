@@ -29,11 +29,7 @@ impl WorkerState {
     pub(super) fn follow_limits(self: &Arc<WorkerState>) {
         let os = &self.context.os;
         if let Some(keys) = os.missing_limits(&self.child.path) {
-            let why = match os.shared_service() {
-                Some(service) => service.explanation(),
-                None => "this host has no cgroup controller for enforcement".to_owned(),
-            };
-            let text = format!("running without {}: {why}", keys.join(", "));
+            let text = format!("running without {}: {}", keys.join(", "), os.why_limits_are_unenforced());
             self.report(WorkerEvent::Note("limits_missing", text));
         }
 

@@ -245,6 +245,7 @@ impl WorkerState {
 
     fn begin_stop(self: &Arc<WorkerState>) -> Step {
         self.cancel_readiness_probe();
+        self.restore_container_record();
 
         let aim = self.lock().goal;
         if aim == Goal::Stop {
@@ -599,6 +600,7 @@ impl WorkerState {
 
     fn step_closing(&self) -> Step {
         self.note_step_end();
+        self.report_surviving_container();
         if let Some(stream) = &self.child.stream {
             stream.end();
             stream.close_files();

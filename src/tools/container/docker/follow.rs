@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::state::{State, in_time};
 use super::stop::StopTime;
-use super::{ENGINE_TIMEOUT, RETRY_INTERVAL, exit_of_client, report_cause};
+use super::{ENGINE_TIMEOUT, RETRY_INTERVAL, blame_engine, exit_of_client, report_cause};
 use crate::os::sidecar::{Process, Running};
 use crate::tools::container::signals::{Signals, is_stop_request, next_signal};
 use crate::tools::container::volumes::RunArguments;
@@ -19,6 +19,9 @@ use crate::util::values::quantities::signal_name;
 
 /// The exit of a wrapper that cannot learn that of its container. docker uses this code for its own failures.
 const UNKNOWN_EXIT: UnitExit = UnitExit::Code(EXIT_NOT_STARTED);
+/// The exits of `docker run` and `docker attach` when they lose the engine. Any other exit is one
+/// that the engine has reported.
+const CLIENT_FAILURES: [UnitExit; 2] = [UNKNOWN_EXIT, UnitExit::Code(1)];
 /// The pause between two queries about a container that has no client.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -119,14 +122,17 @@ impl<'a> Connection<'a> {
                         (has_reattached, was_engine_away) = (true, false);
                     }
                 }
-                Some(now) => {
+                _ => {
+                    self.container.record_exit();
                     if was_engine_away || self.has_engine_restarted().await {
-                        report_cause("the Docker Engine was restarted");
+                        blame_engine("the Docker Engine was restarted");
                     }
-                    return decode_exit_code(now.exit_code);
+                    return match now {
+                        Some(now) => decode_exit_code(now.exit_code),
+                        // Another program has removed or restarted it, or `options` has `--rm`.
+                        None => client_exit.unwrap_or(UNKNOWN_EXIT),
+                    };
                 }
-                // Another program has removed or restarted the container, or `options` has `--rm`.
-                None => return client_exit.unwrap_or(UNKNOWN_EXIT),
             }
         }
     }
@@ -134,29 +140,35 @@ impl<'a> Connection<'a> {
     /// Returns the exit of a container that is not known to run, and whose engine does not answer.
     fn exit_without_engine(&self, client_exit: Option<UnitExit>) -> UnitExit {
         match (client_exit, &self.first) {
-            (Some(exit), Some(_)) => {
-                report_cause("the Docker Engine has stopped");
+            (Some(exit), first) if first.is_some() || !CLIENT_FAILURES.contains(&exit) => {
+                self.container.record_exit();
+                blame_engine("the Docker Engine has stopped");
                 exit
             }
-            (None, Some(_)) => {
-                report_cause("the Docker Engine is not available, so the container's exit status is unknown");
+            (_, Some(_)) => {
+                self.container.record_exit();
+                blame_engine("the Docker Engine is not available, so the container's exit status is unknown");
                 UNKNOWN_EXIT
             }
             (_, None) => {
-                report_cause("the Docker Engine is not available, so the container may still be running");
+                blame_engine("the Docker Engine is not available, so the container may still be running");
                 UNKNOWN_EXIT
             }
         }
     }
 
     /// Returns whether another process of the engine answers than the one that saw the container exit. With socket
-    /// activation no query fails during a restart, but the new process has no events of the run.
+    /// activation no query fails during a restart, but the new process has no events of the run,
+    /// except for the removal of a container with `--rm`.
     async fn has_engine_restarted(&self) -> bool {
         // The query uses this host's clock, which may not be that of a remote engine.
         if self.is_stopping.get() || self.first.is_none() {
             return false;
         }
-        self.container.events(&self.run).await.is_some_and(|events| events.is_empty())
+        self.container
+            .events(&self.run)
+            .await
+            .is_some_and(|events| events.iter().all(|event| event.is_removal))
     }
 
     fn is_known_to_run(&self) -> bool {

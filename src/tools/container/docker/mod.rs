@@ -8,6 +8,7 @@
 //! start then stops it; see [`stop`].
 
 mod follow;
+mod record;
 mod state;
 mod stop;
 
@@ -28,7 +29,7 @@ use super::{
 };
 use crate::os::process::container::{announce, find_by_id};
 use crate::os::sidecar::{Manager, Process, Running};
-use crate::plan::container::{ENGINE_UNSEEN_VARIABLE, WAITING, own_words};
+use crate::plan::container::{ENGINE_LOST, ENGINE_UNSEEN_VARIABLE, WAITING, own_words};
 use crate::tools::systemd::attend::UnitExit;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::quantities;
@@ -106,6 +107,7 @@ impl Container {
             ControlFlow::Break(exit) => exit,
             ControlFlow::Continue((state, is_attached)) => {
                 let first = find_by_id(&state.id, state.pid);
+                self.record_start(first);
                 announce(first);
                 if let Some(manager) = Manager::find().filter(|_| !notifies_readiness(words)) {
                     manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
@@ -310,6 +312,14 @@ fn exit_of_client(ended: Result<ExitStatus, String>) -> UnitExit {
         Ok((None, Some(signal))) => UnitExit::Signal(signal),
         Ok((None, None)) | Err(_) => UnitExit::Code(1),
     }
+}
+
+/// Like [`report_cause`], for the exit of a container that has run, if the engine is to blame for it.
+/// The restart then counts toward no limit.
+fn blame_engine(why: &str) {
+    // A manager that does not know this name keeps only the cause that follows it.
+    let _ = Manager::find().map(|manager| manager.tell(&format!("BUSERROR={ENGINE_LOST}")));
+    report_cause(why);
 }
 
 /// Logs why the service exits, and tells the service manager, which records it with the exit.

@@ -74,6 +74,7 @@ pub(super) struct Event {
     pub age: Duration,
     /// The signal, if the event is that the engine has sent one.
     pub signal: Option<i32>,
+    pub is_removal: bool,
 }
 
 impl Container {
@@ -110,7 +111,8 @@ impl Container {
         let parse = |line: &str| {
             let (time, what) = line.split_once(' ')?;
             let signal = what.strip_prefix("kill ").and_then(|number| number.parse().ok());
-            Some(Event { age: now.saturating_sub(Duration::from_nanos(time.parse().ok()?)), signal })
+            let age = now.saturating_sub(Duration::from_nanos(time.parse().ok()?));
+            Some(Event { age, signal, is_removal: what.split(' ').next() == Some("destroy") })
         };
         Some(output.lines().filter_map(parse).collect())
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::state::{State, in_time};
+use super::ENGINE_TIMEOUT;
+use super::state::{NO_ANSWER, State, in_time};
 use crate::os::sidecar;
 use crate::plan::container::{STOP_SIGNAL_VARIABLE, STOP_TIME_VARIABLE, TIDYING};
 use crate::tools::container::{Container, RUNTIME_TIMEOUT, with_retries};
@@ -86,8 +87,18 @@ impl Container {
         &self,
         owners: &[String],
     ) -> Result<(), Failure> {
-        let found = in_time(with_retries(|| self.state())).await;
-        let Some(state) = found.map_err(|why| self.failure("clean up", &why))? else { return Ok(()) };
+        let state = match timeout(ENGINE_TIMEOUT, with_retries(|| self.state())).await {
+            Ok(Ok(Some(state))) => state,
+            Ok(Ok(None)) => {
+                self.record_exit();
+                return Ok(());
+            }
+            Ok(Err(why)) => {
+                self.kill_without_engine().await;
+                return Err(self.failure("clean up", &why));
+            }
+            Err(_) => return Err(self.failure("clean up", NO_ANSWER)),
+        };
         if state.is_running && !owners.contains(&state.owner) {
             return Ok(());
         }
@@ -97,10 +108,24 @@ impl Container {
             let time = StopTime::for_cleanup().await;
             self.stop_within(&state, signal, time).await.map_err(|why| self.failure("stop", &why))?;
         }
+        self.record_exit();
         if self.keep.is_none() || state.checksum.is_empty() {
             self.remove().await?;
         }
         Ok(())
+    }
+
+    /// Kills a container whose time is up, and whose engine is shutting down or is gone. Otherwise
+    /// an orderly stop of Docker would leave the service's stop unconfirmed.
+    async fn kill_without_engine(&self) {
+        if StopTime::from_daemon() == Some(StopTime(Some(Duration::ZERO)))
+            && let Some(first) = self.recorded_process()
+        {
+            // A user who may not signal it can only wait for the engine's own kill. The daemon
+            // finds out whether the process is gone.
+            let _ = first.signal(libc::SIGKILL);
+            let _ = timeout(RUNTIME_TIMEOUT, first.ended()).await;
+        }
     }
 
     /// Stops a running container with `signal`, or else with its own stop signal, and kills it after `time`.

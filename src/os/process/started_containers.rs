@@ -1,0 +1,115 @@
+//! The Docker containers that have started and have not been seen to exit.
+//!
+//! Such a container is outside the service's cgroup, so it can outlive its wrapper, the daemon and
+//! the keeper. Each therefore has a file in the run state. The wrapper writes it, and removes it
+//! when the engine reports the exit, as does the cleanup. The file names the container's first
+//! process if that is on this host, so its exit can also be seen without the engine.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::process_tree::Stat;
+use crate::os::clock;
+use crate::util::atomic_file;
+use crate::util::sort::StableSort;
+use crate::util::values::encoding;
+
+/// The variable that gives the directory of the files to the wrapper and to the cleanup.
+const VARIABLE: &str = "WOODWARD_CONTAINER_RECORDS";
+
+/// A container that has started.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StartedContainer {
+    /// The path of its service.
+    pub path: String,
+    pub name: String,
+    /// The PID and the start time of its first process.
+    first: Option<(i32, u64)>,
+}
+
+impl StartedContainer {
+    pub(crate) fn new(path: String, name: String, first: Option<i32>) -> StartedContainer {
+        StartedContainer { path, name, first: first.map(|pid| (pid, clock::started(pid))) }
+    }
+
+    fn may_be_running(&self) -> bool {
+        self.first.is_none_or(|(pid, started)| !Stat::of(pid).has_ended() && clock::started(pid) == started)
+    }
+
+    /// Returns its first process, if that is on this host and has not exited.
+    #[cfg(feature = "full")]
+    pub(crate) fn first_process(&self) -> Option<crate::os::sidecar::Process> {
+        // The PID is checked after it was opened, because it could be reused in between.
+        let process = crate::os::sidecar::Process::open(self.first?.0).ok()?;
+        self.may_be_running().then_some(process)
+    }
+
+    /// Returns the clause with which a stop reports this container.
+    pub(crate) fn describe(&self) -> String {
+        format!(
+            "the container {} of {} may still be running, because the Docker Engine has not confirmed its stop",
+            self.name, self.path
+        )
+    }
+}
+
+/// Returns what an operator can do about the containers with these names.
+pub(crate) fn stop_hint<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    format!("when the Docker Engine answers again, run docker stop {}", names.collect::<Vec<_>>().join(" "))
+}
+
+/// The directory with a file for each started container.
+pub(crate) struct StartedContainers(PathBuf);
+
+impl StartedContainers {
+    pub(crate) fn in_run_state(run: &Path) -> StartedContainers {
+        let directory = run.join("docker-containers");
+        StartedContainers(std::path::absolute(&directory).unwrap_or(directory))
+    }
+
+    /// Returns the directory that the daemon has named. A wrapper in a systemd unit has none.
+    #[cfg(feature = "full")]
+    pub(crate) fn from_daemon() -> Option<StartedContainers> {
+        std::env::var_os(VARIABLE).map(|directory| StartedContainers(directory.into()))
+    }
+
+    pub(crate) fn variable(&self) -> (&'static str, String) {
+        (VARIABLE, encoding::from_path(&self.0))
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.0.join(format!("{}.json", name.replace('/', "+")))
+    }
+
+    pub(crate) fn add(&self, container: &StartedContainer) -> io::Result<()> {
+        atomic_file::create_public_directory(&self.0)?;
+        atomic_file::replace_unsynced(&self.file(&container.name), serde_json::to_vec(container)?, 0o644)
+    }
+
+    #[cfg(feature = "full")]
+    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+        atomic_file::remove_unsynced(&self.file(name))
+    }
+
+    /// Returns the container with this name, if it may be running.
+    pub(crate) fn find(&self, name: &str) -> Option<StartedContainer> {
+        read(&self.file(name))
+    }
+
+    /// Returns the containers that may be running, in the order of their services' paths.
+    pub(crate) fn all(&self) -> Vec<StartedContainer> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        let files =
+            entries.map(|entry| entry.path()).filter(|file| file.extension() == Some("json".as_ref()));
+
+        let mut containers: Vec<StartedContainer> = files.filter_map(|file| read(&file)).collect();
+        containers.stable_sort_by_key(|container| container.path.clone());
+        containers
+    }
+}
+
+fn read(file: &Path) -> Option<StartedContainer> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok().filter(StartedContainer::may_be_running)
+}
