@@ -1,11 +1,14 @@
 //! External children that follow a service on another host through a real etcd.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use super::namespace::{has_address, in_a_network, node, output, wait_until_on};
-use crate::support::bed::{Bed, kill};
+use crate::support::bed::{Bed, is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 use crate::support::etcd::Etcd;
+use crate::support::wait;
 
 const CENTRAL: &str = r#"id = "acs"
 intensity = 100
@@ -400,4 +403,49 @@ fn dependents_follow_a_failover_group_and_explain_its_moves() {
         assert!(why(&antenna).contains(moved), "{}", why(&antenna));
         assert_eq!(antenna.row("dv/containers")["restarts"], 2);
     });
+}
+
+#[test]
+fn hosts_that_shut_down_together_keep_the_stop_order() {
+    // The containers finish their stop when the file `go` exists.
+    let slow = r#"command = ["sh", "-c", "trap 'echo >stopping; until [ -e go ]; do sleep 0.1; done; exit' TERM; echo up; while :; do sleep 0.1; done"]
+working_directory = "${dir}"
+ready = { log = "up" }
+shutdown = "10m""#;
+    let by_strategy = ANTENNA.replace("command = \"sleep 1000\"", slow);
+    let following = by_strategy.replace("rest_for_one", "one_for_one") + "restart_with = ['manager']\n";
+    // This supervisor stops the external child and the containers at the same time.
+    let unordered = by_strategy.replace("rest_for_one", "one_for_all").replace("after = [\"manager\"]", "");
+
+    for (tree, is_provider_first) in [
+        (&by_strategy, true),
+        (&by_strategy, false),
+        (&following, true),
+        (&following, false),
+        (&unordered, false),
+    ] {
+        let etcd = Etcd::with_members(1);
+        let mut central = host(&etcd, "gas01", CENTRAL);
+        let mut antenna = host(&etcd, "dv01", tree);
+        new_containers(&antenna, 0);
+        wait_for_claims(&etcd, &central, "gas01", 1);
+        let manager = central.pid("acs/manager");
+
+        let (first, second) = if is_provider_first { (&central, &antenna) } else { (&antenna, &central) };
+        kill(first.keeper_pid(), libc::SIGTERM);
+        antenna.wait("the containers to be signalled", |bed| bed.path().join("stopping").exists());
+        kill(second.keeper_pid(), libc::SIGTERM);
+        antenna.wait("the external child to stop", |bed| {
+            bed.state("dv") == "stopping" && !["up", "stopping"].contains(&&*bed.state("dv/manager"))
+        });
+
+        // No event shows that a provider goes on waiting.
+        let waited = wait::Deadline::after(Duration::from_secs(1));
+        wait::until("the provider to have had time to react", || waited.has_passed());
+        assert!(is_alive(manager), "provider first: {is_provider_first}\n{tree}\n{}", central.output());
+
+        antenna.write("go", "");
+        assert!(antenna.wait_for_exit().success() && central.wait_for_exit().success());
+        assert!(central.output().contains("on other hosts have stopped"), "{}", central.output());
+    }
 }

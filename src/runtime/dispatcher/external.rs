@@ -14,7 +14,7 @@ use woodward_engine::Input as EngineInput;
 use woodward_engine::adopt::{Fate, Found, SavedPath, SavedState};
 use woodward_engine::spec::Strategy;
 use woodward_engine::view::State;
-use woodward_engine::{Fact, Gen, Incident, Time, Verb};
+use woodward_engine::{Fact, Gen, Incident, PathId, Time, Verb};
 
 use super::Dispatcher;
 use super::providing::Providing;
@@ -81,7 +81,9 @@ impl Directory {
     /// Returns each external child whose dependents are stopping because its provider has ended, with the
     /// path of that provider.
     pub(super) fn ended_providers(&self) -> impl Iterator<Item = (&str, &str)> {
-        let ended = self.followers.iter().filter(|(_, follower)| follower.claim.stopping);
+        let ended = self.followers.iter().filter(|(_, follower)| {
+            follower.claim.stopping && follower.link.as_ref().is_some_and(|(_, link)| link.change.is_some())
+        });
         ended.map(|(path, follower)| (&**path, follower.provider.as_str()))
     }
 
@@ -112,6 +114,8 @@ struct Follower {
     provider: String,
     lost_timeout: Option<Duration>,
     claim: Claim,
+    /// The generations of the siblings for which the claim outlasts the external child.
+    dependents: Vec<(PathId, Gen)>,
     order: Dependent,
     /// Whether its tree has a service with `busy`.
     has_busy_services: bool,
@@ -254,7 +258,7 @@ impl Dispatcher {
         self.directory.due = None;
         let mut followers = std::mem::take(&mut self.directory.followers);
         for (path, follower) in &mut followers {
-            self.follow(path, follower);
+            self.update_claim(path, follower);
             self.protect_dependents(path, follower);
         }
         self.directory.followers = followers;
@@ -323,6 +327,54 @@ impl Dispatcher {
             _ => self.follow_intents(path, &mut follower.order, claim, &BTreeMap::new()),
         }
         self.answer_intents(path, claim);
+    }
+
+    /// Follows the provider, and keeps the claim on its life until the dependents have exited. The
+    /// external child itself can be gone before that, as in a shutdown of this host.
+    fn update_claim(&mut self, path: &str, follower: &mut Follower) {
+        let earlier = follower.claim.uses.clone();
+        self.follow(path, follower);
+
+        if earlier.is_none() || follower.claim.uses.is_some() {
+            follower.dependents.clear();
+            return;
+        }
+
+        if follower.dependents.is_empty() {
+            follower.dependents = self.dependents_of(path);
+        }
+        if self.are_dependents_stopping(path, &follower.dependents) {
+            follower.claim = Claim { stopping: true, uses: earlier, ..Claim::default() };
+        }
+    }
+
+    /// Returns the current generations of the siblings that stop with the external child at `path`.
+    fn dependents_of(&self, path: &str) -> Vec<(PathId, Gen)> {
+        let Some(id) = self.engine.find(path) else { return Vec::new() };
+        // A follower that is stopping already would not be restarted, so only a stop lists it.
+        let followers = self.engine.impact(id, &Verb::Stop { with_dependents: false }).stops;
+
+        let siblings = self.engine.restarted_with(id).into_iter().chain(followers);
+        let rows = siblings.filter(|&sibling| sibling != id).filter_map(|sibling| self.engine.row(sibling));
+        rows.map(|row| (row.path, row.generation)).collect()
+    }
+
+    /// Returns whether one of `dependents` is stopping, or still runs while the supervisor of the
+    /// external child at `path` is stopping.
+    fn are_dependents_stopping(&self, path: &str, dependents: &[(PathId, Gen)]) -> bool {
+        let is_supervisor_stopping = || {
+            let supervisor = parent(path).and_then(|above| self.engine.row(self.engine.find(above)?));
+            supervisor.is_some_and(|row| row.state == State::Stopping)
+        };
+
+        dependents.iter().any(|&(id, generation)| match self.engine.row(id) {
+            Some(row) if row.generation == generation => match row.state {
+                State::Stopping => true,
+                State::Starting | State::Up => is_supervisor_stopping(),
+                State::Waiting | State::Backoff | State::Stopped | State::Done | State::Parked => false,
+            },
+            _ => false,
+        })
     }
 
     /// Advances the current generation of an external child, and works out its claim.
