@@ -8,7 +8,7 @@ use crate::cluster::store::StoreError;
 use crate::cluster::store::etcd::Etcd;
 use crate::os::clock;
 use crate::plan::schedule::ledger::may_claim;
-use crate::runtime::jobs::claims::{Claims, Pending};
+use crate::runtime::jobs::claims::{Claims, LastClaim, Pending};
 
 /// How often one claim is attempted while other writes keep changing the key.
 const MAX_ATTEMPTS: usize = 3;
@@ -18,6 +18,7 @@ const MAX_ATTEMPTS: usize = 3;
 struct Claim {
     due: i64,
     /// The daemon that made the claim, so that it recognizes its own write after a lost response.
+    /// The value begins with the name of its node and a space.
     by: String,
 }
 
@@ -25,12 +26,14 @@ struct Claim {
 #[derive(Clone)]
 pub(crate) struct JobClaims {
     etcd: Etcd,
+    node: Arc<str>,
     claimant: Arc<str>,
 }
 
 impl JobClaims {
     pub(crate) fn new(etcd: Etcd, node: &str) -> JobClaims {
-        JobClaims { etcd, claimant: format!("{node} {} {}", std::process::id(), clock::wall()).into() }
+        let claimant = format!("{node} {} {}", std::process::id(), clock::wall());
+        JobClaims { etcd, node: node.into(), claimant: claimant.into() }
     }
 
     /// Returns the last claim and its revision. A value that cannot be decoded counts as no claim.
@@ -65,10 +68,16 @@ impl JobClaims {
 }
 
 impl Claims for JobClaims {
-    fn last(&self, path: &str) -> Pending<Option<i64>> {
+    fn last(&self, path: &str) -> Pending<Option<LastClaim>> {
         let this = self.clone();
         let path = path.to_owned();
-        Box::pin(async move { Ok(this.read(&path).await?.0.map(|claim| claim.due)) })
+        Box::pin(async move {
+            let (last, _) = this.read(&path).await?;
+            Ok(last.map(|Claim { due, by }| LastClaim {
+                due,
+                is_own: by.split(' ').next() == Some(&*this.node),
+            }))
+        })
     }
 
     fn claim(&self, path: &str, due: i64) -> Pending<bool> {

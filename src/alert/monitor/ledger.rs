@@ -12,6 +12,7 @@ use super::silences::Silences;
 use super::tracker::{Label, Phase, Problem, Tracker};
 use crate::record::analysis::condition::ProblemKind;
 use crate::record::analysis::problems::Severity;
+use crate::record::state::Cause;
 use crate::util::sort::{CollectMap, StableSort};
 
 /// The least time between a message and the next one about a critical problem, a recovery or the cluster.
@@ -275,7 +276,13 @@ impl AlertLedger {
             }
 
             let was_sent = |(key, event): (&String, &Problem)| {
-                let is_as_bad = event.label.severity >= severity || event.fault.kind == problem.fault.kind;
+                // A job's row can show the run that was announced as lost. A later failure is news.
+                let is_same_run = event.fault.kind == problem.fault.kind
+                    && problem.fault.root_cause.as_ref().is_none_or(|cause| {
+                        matches!(cause, Cause::CutShort { .. })
+                            && event.fault.cause.ends_with(&cause.to_string())
+                    });
+                let is_as_bad = event.label.severity >= severity || is_same_run;
                 event.is_event
                     && is_as_bad
                     && !self.has_announced(key)

@@ -123,10 +123,14 @@ pub(crate) struct JobState {
     pub skipped: Option<String>,
     /// Whether a stop or a hold by an operator has caused the miss.
     pub miss_planned: bool,
+    /// Whether another node may have had a later run than `last_run`, which is that of this node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_run_elsewhere: bool,
     /// The dependency that was down at the miss or the failure. Only its own daemon knows this.
     #[serde(skip)]
     pub blamed_dependency: Option<String>,
-    /// Whether its dependencies are being checked after a failure. Only its own daemon knows this.
+    /// Whether a check may yet excuse its failure: a health check of a dependency, or the query for
+    /// later runs on other nodes. Only its own daemon knows this.
     #[serde(skip)]
     pub awaits_check: bool,
 }

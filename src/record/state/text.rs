@@ -106,12 +106,28 @@ impl Display for LastRun {
 }
 
 impl JobState {
+    /// Describes the last run, such as `last run succeeded`.
+    pub(crate) fn result(&self) -> Option<String> {
+        Some(match self.last_run.as_ref()? {
+            LastRun::Succeeded if self.may_have_run_elsewhere => "last run on this node succeeded".to_owned(),
+            run => run.to_string(),
+        })
+    }
+
+    /// Returns the clause for a job without a result.
+    pub(crate) fn lack_of_result(&self) -> &'static str {
+        if self.may_have_run_elsewhere {
+            "has not run on this node since its group started"
+        } else {
+            "has not run yet"
+        }
+    }
+
     fn reason(&self, state: State) -> Option<String> {
-        let result = || self.last_run.as_ref().map(LastRun::to_string);
         let is_idle = state == State::Done;
 
         let dropped = self.missed.clone().or_else(|| self.skipped.clone());
-        dropped.or_else(result).or_else(|| is_idle.then(|| "has not run yet".to_owned()))
+        dropped.or_else(|| self.result()).or_else(|| is_idle.then(|| self.lack_of_result().to_owned()))
     }
 }
 

@@ -10,18 +10,26 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
+use super::saved::SavedJob;
 use crate::plan::schedule::Schedule;
-use crate::plan::schedule::ledger::{Availability, JobLedger};
+use crate::plan::schedule::ledger::Availability;
 use crate::runtime::dispatcher::inbox::Inbox;
 use crate::util::task::spawn;
 
 /// The future result of a request to the store. The error is a clause for an event.
 pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send>>;
 
+/// The latest claim of a job.
+pub(crate) struct LastClaim {
+    pub(crate) due: i64,
+    /// Whether this node has made it.
+    pub(crate) is_own: bool,
+}
+
 /// The settled due times of jobs, in a store that all nodes share.
 pub(crate) trait Claims: Send + Sync {
-    /// Returns the last due time that any node has claimed for a job.
-    fn last(&self, path: &str) -> Pending<Option<i64>>;
+    /// Returns the last claim that any node has made for a job.
+    fn last(&self, path: &str) -> Pending<Option<LastClaim>>;
 
     /// Claims a due time. Returns `false` if another node has claimed it or a later one.
     fn claim(&self, path: &str, due: i64) -> Pending<bool>;
@@ -35,7 +43,7 @@ pub(super) struct Link<'a> {
 }
 
 enum Answer {
-    Last(Option<i64>),
+    Last(Option<LastClaim>),
     Claim { due: i64, is_won: bool },
 }
 
@@ -61,14 +69,18 @@ impl SharedProgress {
         self.stored.is_some()
     }
 
+    /// Returns whether the first answer of the store is awaited, which may outdate this node's result.
+    pub(super) fn is_loading(&self) -> bool {
+        !self.is_loaded() && self.request.is_some() && self.failure.is_none()
+    }
+
     /// Returns what the ledger may assume about the job, which is `Ready` only for a due time that this node
     /// has claimed. Returns `None` while the store's progress is being read.
     pub(super) fn admit(
         &mut self,
         link: &Link<'_>,
         schedule: &Schedule,
-        ledger: &mut JobLedger,
-        is_new: &mut bool,
+        saved: &mut SavedJob,
         now: i64,
         local: Availability,
     ) -> Option<Availability> {
@@ -77,7 +89,7 @@ impl SharedProgress {
             return Some(Availability::Blocked("this cluster has no store for scheduled jobs".to_owned()));
         };
 
-        self.receive(ledger, is_new, now);
+        self.receive(saved, now);
         let may_send = self.request.is_none() && self.failure.as_ref().is_none_or(|(_, at)| *at != now);
         let blocked = self.failure.as_ref().map(|(why, _)| Availability::Blocked(why.clone()));
         if !self.is_loaded() {
@@ -88,7 +100,7 @@ impl SharedProgress {
             return blocked;
         }
 
-        match ledger.open(schedule, now) {
+        match saved.ledger.open(schedule, now) {
             Some(due) if local == Availability::Ready && self.won != Some(due) => {
                 if may_send {
                     let claim = claims.claim(link.path, due);
@@ -119,17 +131,27 @@ impl SharedProgress {
         });
     }
 
-    fn receive(&mut self, ledger: &mut JobLedger, is_new: &mut bool, now: i64) {
+    fn receive(&mut self, saved: &mut SavedJob, now: i64) {
         let answer = match self.request.as_mut().map(oneshot::Receiver::try_recv) {
             None | Some(Err(TryRecvError::Empty)) => return,
             Some(Err(TryRecvError::Closed)) => Err("the request to etcd was lost".to_owned()),
             Some(Ok(answer)) => answer,
         };
 
-        (self.request, self.failure) = (None, None);
+        self.request = None;
+        self.failure = None;
+        if let Ok(Answer::Last(Some(last))) = &answer
+            && !last.is_own
+            && last.due > saved.ledger.settled
+        {
+            saved.supersede_result();
+        }
+
+        let ledger = &mut saved.ledger;
         match answer {
             Ok(Answer::Last(last)) => {
-                let settled = match (last, std::mem::take(is_new)) {
+                let last = last.map(|claim| claim.due);
+                let settled = match (last, std::mem::take(&mut saved.is_new)) {
                     (None, _) => ledger.settled.max(now),
                     (Some(last), true) => last,
                     (Some(last), false) => ledger.settled.max(last),

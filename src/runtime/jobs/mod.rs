@@ -103,6 +103,8 @@ struct Job {
     is_spared: bool,
     /// The run that vanished with an earlier woodward, until it has been recorded.
     lost_run: Option<LostRun>,
+    /// Whether its tree can run on other nodes, as a failover group or under Pacemaker.
+    can_move: bool,
     /// The progress that the nodes share, if the job is in a failover group.
     shared: Option<SharedProgress>,
 }
@@ -159,6 +161,7 @@ impl Jobs {
         let others = |files: &JobFiles| others.get_or_init(|| files.other_directories(&trees)).clone();
 
         for plan in plans.iter() {
+            let can_move = plan.failover().is_some() || plan.is_placed_by_pacemaker();
             for worker in &plan.workers {
                 let Some(schedule) = &worker.schedule else { continue };
                 planned.insert(worker.path.clone());
@@ -172,12 +175,13 @@ impl Jobs {
                     }
                     // A successor learns the end of a run from the keeper.
                     if job.saved.is_running && !self.is_successor {
-                        job.lose_run(plan.failover().is_some() || plan.is_placed_by_pacemaker());
+                        job.lose_run(can_move);
                     }
                     job
                 });
 
                 job.set_schedule(schedule, now);
+                job.can_move = can_move;
                 match plan.failover() {
                     Some(_) => drop(job.shared.get_or_insert_default()),
                     None => job.shared = None,
@@ -209,6 +213,7 @@ impl Jobs {
 
             let id = context.engine.find(path);
             let before = job.saved.ledger.clone();
+            let was_loading = job.is_loading();
             let decisions = job.advance(path, id, seconds(now), context);
             job.is_unsaved |= job.saved.ledger != before;
 
@@ -241,7 +246,10 @@ impl Jobs {
             }
 
             let next = job.saved.ledger.next(&job.schedule);
-            if std::mem::replace(&mut job.next, next) != next || job.is_unsaved {
+            if std::mem::replace(&mut job.next, next) != next
+                || job.is_unsaved
+                || job.is_loading() != was_loading
+            {
                 actions.extend(id.map(|id| (id, JobAction::Show)));
             }
             // The end of a run is also saved if its failover group has just left this node.
@@ -325,7 +333,8 @@ impl Jobs {
                 skipped: saved.skip.clone().filter(|_| !has_failed && missed.is_none()),
                 miss_planned: saved.is_miss_planned && missed.is_some(),
                 blamed_dependency: saved.failed_for.clone().or(missed.as_ref().and(saved.missed_for.clone())),
-                awaits_check: job.awaits_check,
+                awaits_check: job.awaits_check || has_failed && job.is_loading(),
+                may_have_run_elsewhere: job.can_move && (saved.last_run.is_none() || saved.is_superseded),
                 missed,
             });
 
@@ -383,6 +392,7 @@ impl Job {
             is_replaced: false,
             is_spared: false,
             lost_run: None,
+            can_move: false,
             shared: None,
         }
     }
@@ -407,6 +417,10 @@ impl Job {
     fn skip_to(&mut self, now: i64) {
         self.saved.ledger.settle(self.saved.ledger.settled.max(now));
         self.is_unsaved = true;
+    }
+
+    fn is_loading(&self) -> bool {
+        self.shared.as_ref().is_some_and(SharedProgress::is_loading)
     }
 
     /// Returns whether the job waits for the engine or for the cluster's store.
@@ -457,9 +471,8 @@ impl Job {
             }
         };
 
-        let ledger = &mut self.saved.ledger;
         if let Availability::Blocked(why) = &availability {
-            ledger.unqueue(why);
+            self.saved.ledger.unqueue(why);
         }
 
         if let Some(shared) = &mut self.shared {
@@ -470,13 +483,14 @@ impl Job {
             }
             let claims = context.groups.claims();
             let link = claims::Link { claims: claims.as_ref(), path, inbox: context.inbox };
-            match shared.admit(&link, &self.schedule, ledger, &mut self.saved.is_new, now, availability) {
+            match shared.admit(&link, &self.schedule, &mut self.saved, now, availability) {
                 Some(admitted) => availability = admitted,
                 None => return Vec::new(),
             }
         }
 
         let absence = std::mem::replace(&mut self.absence, TIME_JUMPED);
+        let ledger = &mut self.saved.ledger;
         let decisions = ledger.advance(&self.schedule, now, &availability, absence);
         if let Some((shared, claims)) = self.shared.as_mut().zip(context.groups.claims()) {
             shared.publish(&claims, path, ledger.settled);

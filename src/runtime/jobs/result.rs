@@ -89,6 +89,7 @@ impl Job {
         }
         self.saved.result = Some(result.to_string());
         self.saved.last_run = Some(result);
+        self.saved.is_superseded = false;
 
         self.is_replaced = false;
         self.is_spared = false;

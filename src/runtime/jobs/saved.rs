@@ -26,6 +26,9 @@ pub(super) struct SavedJob {
     pub(super) schedule: String,
     pub(super) ledger: JobLedger,
     pub(super) last_run: Option<LastRun>,
+    /// Whether another node has claimed a due time since `last_run`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_superseded: bool,
     /// When a run last succeeded, in milliseconds since 1970.
     pub(super) last_success: Option<u64>,
     /// `last_run` as text, which is all that earlier releases read and write.
@@ -49,6 +52,21 @@ pub(super) struct SavedJob {
     /// Whether this node has no earlier knowledge of the job, so that `ledger` is only a guess.
     #[serde(skip)]
     pub(super) is_new: bool,
+}
+
+impl SavedJob {
+    /// Drops what went wrong on this node before another node claimed a later due time. The result
+    /// of that later run is known only there.
+    pub(super) fn supersede_result(&mut self) {
+        if self.last_run != Some(LastRun::Succeeded) {
+            self.last_run = None;
+            self.result = None;
+        }
+        self.failed_for = None;
+        self.miss = None;
+        self.skip = None;
+        self.is_superseded = true;
+    }
 }
 
 /// The files of all jobs.

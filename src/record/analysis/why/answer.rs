@@ -39,12 +39,12 @@ fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
     }
 
     if let Some(job) = &row.job {
-        let news = match (row.job_miss(), row.job_skip(), &job.last_run) {
+        let news = match (row.job_miss(), row.job_skip(), job.result()) {
             (Some(miss), ..) => format!(", and it {miss}"),
             (_, Some(skip), _) => format!(", and it {skip}"),
             _ if row.state == State::Up => " and is running".to_owned(),
             (.., Some(run)) => format!(", and its {run}"),
-            (.., None) => " that has not run yet".to_owned(),
+            (.., None) => format!(" that {}", job.lack_of_result()),
         };
         return Some(format!("is a scheduled job{news}"));
     }
