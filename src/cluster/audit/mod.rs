@@ -89,16 +89,30 @@ pub struct Proof {
 /// clocks, in milliseconds.
 pub fn audit(records: &[NodeLog], error: u64) -> Vec<Audit> {
     let groups: BTreeSet<&str> = (records.iter().flat_map(|record| &record.facts))
-        .filter(|fact| fact.has_kind(EventKind::GroupStarting) && !fact.path.is_empty())
+        .filter(|fact| fact.has_kind(EventKind::GroupStarting) || fact.has_kind(EventKind::GroupGiven))
+        .filter(|fact| !fact.path.is_empty())
         .map(|fact| fact.path.as_str())
         .collect();
     let clocks = Clocks::estimate(records, error);
-    groups.iter().map(|group| Auditor { group, records, clocks: &clocks }.audit()).collect()
+    let names = &node_names(records);
+
+    let audits = groups.iter().map(|group| Auditor { group, records, names, clocks: &clocks }.audit());
+    audits.filter(|audit| !audit.lives.is_empty() || !audit.unproved.is_empty()).collect()
+}
+
+/// Returns every name under which one of the logs was written. A renamed node has several.
+fn node_names(records: &[NodeLog]) -> BTreeSet<&str> {
+    let events = records.iter().flat_map(|record| &record.facts);
+    let earlier = events.filter_map(nodes::author);
+
+    earlier.chain(records.iter().map(|record| record.node.as_str())).collect()
 }
 
 struct Auditor<'a> {
     group: &'a str,
     records: &'a [NodeLog],
+    /// The names of the nodes whose logs these are.
+    names: &'a BTreeSet<&'a str>,
     clocks: &'a Clocks,
 }
 
@@ -115,7 +129,8 @@ impl Auditor<'_> {
         lives.stable_sort_by(|a, b| (a.epoch, &a.node).cmp(&(b.epoch, &b.node)));
         let mut proofs = Vec::new();
         let mut overlaps = Vec::new();
-        let mut unproved = self.stray_starts();
+        let mut unproved = self.missing_logs();
+        unproved.extend(self.stray_starts());
         let mut last: BTreeMap<usize, &EpochRun> = BTreeMap::new();
         for life in &lives {
             // It is enough to compare with each node's last run. Its earlier runs ended before that one
@@ -135,6 +150,25 @@ impl Auditor<'_> {
             last.insert(life.record, life);
         }
         Audit { group: self.group.to_owned(), lives, proofs, overlaps, unproved }
+    }
+
+    /// Reports each node that the logs show as an owner of the group, but whose own log is missing.
+    fn missing_logs(&self) -> Vec<String> {
+        let mut owners = BTreeSet::new();
+        for fact in self.records.iter().flat_map(|record| &record.facts) {
+            if fact.path == self.group
+                && let Event::GroupGiven { from: OrNull(from), to: OrNull(to), .. } = fact.event()
+            {
+                owners.extend([from, to].into_iter().flatten());
+            }
+        }
+
+        let describe = |node: &&str| {
+            format!(
+                "the event log of {node} is missing, and that node has owned the group; save it there with `woodward events --since 30d --json`, and pass the logs of all nodes as files"
+            )
+        };
+        owners.difference(self.names).map(describe).collect()
     }
 
     /// Returns the group's runs in the log with the index `of`.

@@ -50,8 +50,7 @@ struct KeyedEvent {
 
 /// Splits a source wherever another log begins in it. Returns nothing if the source has no cluster events.
 fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
-    let name = |fact: &FactLine| fact.marks().node.filter(|_| is_cluster_event(fact)).map(str::to_owned);
-    let Some(node) = source.iter().rev().find_map(name) else { return Vec::new() };
+    let Some(node) = source.iter().rev().find_map(author).map(str::to_owned) else { return Vec::new() };
     let mut parts = Vec::new();
     let mut part = Vec::<FactLine>::new();
     let mut tracker = SegmentTracker::default();
@@ -111,6 +110,11 @@ fn epoch_or_term(fact: &FactLine) -> Option<u64> {
         Event::ClusterJoined { term } => term,
         _ => None,
     }
+}
+
+/// Returns the name of the node that has logged a cluster event.
+pub(super) fn author(fact: &FactLine) -> Option<&str> {
+    if is_cluster_event(fact) { fact.marks().node } else { None }
 }
 
 /// Returns whether the event comes from the daemon's cluster task.

@@ -75,6 +75,24 @@ fn a_takeover_is_proved_by_clocks_if_the_gap_exceeds_their_error() {
 }
 
 #[test]
+fn an_owner_whose_log_is_missing_is_named() {
+    let moved: Line<'_> = (2000, "acs", "group_given", &[("epoch", "20"), ("from", "a"), ("to", "b")]);
+    let a = record("a", &[(1000, "acs", "group_starting", &[("epoch", "10")]), moved]);
+    let b = record("b", &[moved, (2010, "acs", "group_starting", &[("epoch", "20")])]);
+    let missing = |records: &[NodeLog]| -> Vec<String> {
+        let unproved = audit_one_group(records).unproved;
+        let nodes =
+            unproved.iter().filter_map(|text| text.strip_prefix("the event log of ")?.split(' ').next());
+        nodes.map(str::to_owned).collect()
+    };
+
+    assert_eq!(missing(std::slice::from_ref(&a)), ["b"]);
+    assert_eq!(missing(std::slice::from_ref(&b)), ["a"]);
+    assert_eq!(missing(&[record("witness", &[moved])]), ["a", "b"]);
+    assert_eq!(missing(&[NodeLog { node: "renamed".to_owned(), ..a }, b]), [""; 0]);
+}
+
+#[test]
 fn a_forged_overlap_is_found() {
     // The log of node a was altered: its stop comes after the start on b, and its handover before the stop.
     let a = record(

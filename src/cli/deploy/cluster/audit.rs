@@ -165,7 +165,9 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
         (n, _) => format!("{n} OVERLAPPED"),
     };
     let nodes: Vec<&str> = nodes.into_iter().collect();
-    say(&format!("{}: {epochs} on {}: {verdict}", audit.group, nodes.join(", ")), 2);
+    let place =
+        if nodes.is_empty() { "in these logs".to_owned() } else { format!("on {}", nodes.join(", ")) };
+    say(&format!("{}: {epochs} {place}: {verdict}", audit.group), 2);
 
     if let (Some(first), Some(last)) = (audit.lives.first(), audit.lives.last()) {
         let when = |at: u64| format!("{} {}", format::day(at, zone(at)), format::clock(at, zone(at)));
