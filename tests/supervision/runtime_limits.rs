@@ -73,3 +73,20 @@ fn a_new_limit_can_be_undone_as_root() {
     assert_eq!(revisions(&bed).len(), 1);
     bed.stop();
 }
+
+#[test]
+fn a_memory_limit_below_the_present_use_is_refused_with_that_cause_as_root() {
+    // Locked memory cannot be reclaimed, even on a host with swap.
+    let program = "import ctypes, time; data = b'x' * (48 << 20); ctypes.CDLL(None).mlockall(1); print('up', flush=True); time.sleep(1000)";
+    let service = format!(
+        "[[child]]\nid = 'a'\ncommand = ['python3', '-c', \"{program}\"]\nready = {{ log = 'up' }}\nmemory_max = '300M'\n"
+    );
+    let bed = Bed::up(&tree("", &[service]));
+    let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", bed.pid("t/a"))).expect("it is running");
+
+    // With cgroup v2, Linux accepts the limit and kills the service.
+    let is_v1 = groups.contains(":memory:");
+    let out = bed.client(&["set", "t/a", "memory_max=16M"]);
+    let error = String::from_utf8_lossy(&out.stderr);
+    assert_eq!(error.contains("is using more memory than the new `memory_max`"), is_v1, "{error}");
+}

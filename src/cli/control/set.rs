@@ -2,20 +2,20 @@
 
 use std::process::ExitCode;
 
-use crate::cli::deploy::cluster::explain_not_found;
+use crate::cli::deploy::cluster::{explain_not_found, is_in_failover_group};
 use crate::cli::running::apply::{Output, send_and_follow};
 use crate::control::client::routes;
 use crate::control::target::Target;
 use crate::daemon::trees::variable;
 use crate::tools::operations::wait::{Timeout, WaitMonitor};
-use crate::util::report::{self, Code, Failure};
+use crate::util::report::{self, Code, Failure, print_stderr};
 
 /// Change the resource limits of a running service
 ///
 /// The keys are memory_max, memory_high, cpu_weight, cpu_quota, tasks_max and
 /// io_weight, with values as in a tree file. The service is not restarted. The
 /// change survives daemon restarts and applies, and lasts until it is reset or
-/// woodward is stopped. Use --save to make it permanent.
+/// woodward is stopped. Use --save to make it permanent on this host.
 #[derive(clap::Args)]
 pub struct Args {
     /// The service's path, or a unique suffix of it
@@ -58,9 +58,33 @@ fn set(args: &Args) -> Result<Code, Failure> {
     let output = Output { json: args.json, wait: true, several_trees: false };
     let code = send_and_follow(&client, vec![endpoint], &route, &output, &wait)?;
 
-    let overrides = args.values.iter().any(|(_, value)| !value.is_empty());
-    if code == Code::Done && overrides && !args.save && !args.dry_run && !args.json {
-        report::print("hint: a reboot undoes this change; to keep it, repeat the command with --save\n");
+    if code == Code::Done {
+        print_scope(args, &path, is_in_failover_group(&client, endpoint, &path));
     }
     Ok(code)
+}
+
+/// Prints where and for how long the change applies, and how to keep it.
+fn print_scope(args: &Args, path: &str, is_in_group: bool) {
+    const ON_ALL_NODES: &str = "put it in the tree file and run woodward apply FILE -H NODES";
+    let overrides = args.values.iter().any(|(_, value)| !value.is_empty());
+
+    if args.save {
+        if is_in_group {
+            print_stderr(format_args!(
+                "warning: this change applies to this node only; the other nodes of the failover group keep their own limits for {path}"
+            ));
+            if overrides {
+                print_stderr(format_args!("hint: to keep the limit after a failover, {ON_ALL_NODES}"));
+            }
+        }
+    } else if overrides && !args.dry_run && !args.json {
+        if is_in_group {
+            report::print(&format!(
+                "hint: this change applies to this node only, until a reboot; to keep it after a failover, {ON_ALL_NODES}\n"
+            ));
+        } else {
+            report::print("hint: a reboot undoes this change; to keep it, repeat the command with --save\n");
+        }
+    }
 }

@@ -303,6 +303,14 @@ fn write_limits(
     Ok(())
 }
 
+impl SpawnError {
+    /// Returns whether cgroup v1 has refused a memory limit because the cgroup uses more than that.
+    pub(crate) fn is_below_memory_use(&self) -> bool {
+        matches!(self, SpawnError::Step { step, source }
+            if step.starts_with("memory.limit_in_bytes") && source.raw_os_error() == Some(libc::EBUSY))
+    }
+}
+
 /// Returns whether the first line of a cgroup file has the value that was written to it.
 fn is_same_value(file: &str, found: &str, written: &str) -> bool {
     /// The largest page size. Linux rounds a memory limit down to whole pages.

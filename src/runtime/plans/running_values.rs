@@ -1,6 +1,7 @@
 //! Checks and reports what is really in effect: the limits of a running service, the variables of a tree, and
 //! the command of a process that is older than its configuration.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use super::set::Set;
@@ -37,17 +38,19 @@ impl Applier<'_> {
         let limits = planned.cgroup_limits();
         let trial = TrialLimits(worker);
         let keys: Vec<&str> = set.values.iter().map(|(key, _)| key.as_str()).collect();
-        let written = self.runtime.os.limit_anew(&set.path, generation, &limits);
-        match written
-            .map_err(|error| error.to_string())
-            .and_then(|()| self.runtime.os.check_limits(&set.path, &limits, &keys))
-        {
-            Ok(()) => Ok(Some(trial)),
-            Err(why) => Err(Refused::NotSet {
-                path: set.path.clone(),
-                why: format!("Linux does not enforce the new limits ({why}); nothing was changed"),
-            }),
-        }
+        let unenforced = |why: &dyn Display| format!("Linux does not enforce the new limits ({why})");
+
+        let why = match self.runtime.os.limit_anew(&set.path, generation, &limits) {
+            Ok(()) => match self.runtime.os.check_limits(&set.path, &limits, &keys) {
+                Ok(()) => return Ok(Some(trial)),
+                Err(why) => unenforced(&why),
+            },
+            Err(error) if error.is_below_memory_use() => {
+                "the service is using more memory than the new `memory_max`, and Linux cannot reclaim enough of it".to_owned()
+            }
+            Err(error) => unenforced(&error),
+        };
+        Err(Refused::NotSet { path: set.path.clone(), why: format!("{why}; nothing was changed") })
     }
 }
 

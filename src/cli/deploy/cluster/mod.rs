@@ -35,6 +35,7 @@ use crate::util::report::{self, Code, Failure};
 pub(in crate::cli) use arrival::judge_start;
 pub use heartbeat::Membership;
 pub use outage::{check_group_stop, confirm_shutdown, warn_before_shutdown};
+pub(in crate::cli) use standby::is_in_failover_group;
 pub use standby::{
     explain_not_found, locate_remote, locate_remote_in_any, refuse_on_standby, remote_group_lines,
 };

@@ -25,6 +25,11 @@ pub(super) fn cluster_report(client: &Client, endpoint: &Endpoint) -> Option<Clu
     client.call(endpoint, routes::cluster()).ok()
 }
 
+/// Returns whether the full path `path` is in a failover group of the daemon's cluster.
+pub(in crate::cli) fn is_in_failover_group(client: &Client, endpoint: &Endpoint, path: &str) -> bool {
+    cluster_status(client, endpoint).is_some_and(|sheet| sheet.group(ChildPath::new(path).tree()).is_some())
+}
+
 /// Returns the groups that run on another node or on none.
 fn remote_groups(sheet: &Sheet) -> impl Iterator<Item = &Part> {
     sheet.groups.iter().filter(|part| part.node.as_deref() != Some(&sheet.node))
