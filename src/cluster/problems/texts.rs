@@ -301,7 +301,7 @@ pub(super) fn no_failover(obstacle: &Obstacle, groups: &[&Name]) -> Finding {
     let names = groups.iter().map(|group| &***group).collect::<Vec<_>>().join(", ");
     let (group, cause) = match groups {
         [] if obstacle.is_for_job() => ("", "After a failover, the job would not do its work.".to_owned()),
-        [] => ("", "No group is affected yet, but the cluster tolerates fewer faults.".to_owned()),
+        [] => ("", "Until this is fixed, the cluster tolerates fewer faults.".to_owned()),
         [group] => (&***group, format!("{group} {verb} survive the loss of its host.")),
         _ => ("", format!("{names} {verb} survive the loss of their hosts.")),
     };

@@ -7,6 +7,7 @@ use crate::cluster::survival::Answer;
 use crate::control::cluster::condition::{ClusterReport, Failsafe, is_retired};
 use crate::control::cluster::sheet::{self, Away, Node, Part, Seen, Sheet, Word};
 use crate::record::analysis::condition::Condition;
+use crate::util::sort::StableSort;
 use crate::util::values::durations::{compact, tenths};
 
 /// The layout of a row: the start of the second column, the end of the third, and the start of the last.
@@ -261,7 +262,11 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         Some(phase) => why.push(phase.to_owned()),
     }
     why.extend(trouble);
-    why.push(if is_retired(sheet, part) { "no node has its tree file".to_owned() } else { part.why.clone() });
+    why.push(if is_retired(sheet, part) {
+        "no node has its tree file".to_owned()
+    } else {
+        without_causes(&part.why, part)
+    });
     if let Some(request) = &part.wish {
         let to = request.to.as_deref().unwrap_or("another node");
         let what = if request.is_stop() { "stop".to_owned() } else { format!("move to {to}") };
@@ -290,7 +295,9 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     }
 
     if let Some((survival, host)) = report.survival(part) {
-        let lines = [format!("it {}", survival.describe(host))].into_iter().chain(survival.advice.clone());
+        let lines = [format!("it {}", without_causes(&survival.describe(host), part))]
+            .into_iter()
+            .chain(survival.advice.clone());
         lines.flat_map(|text| wrap(&text, WIDTH - 4)).for_each(|line| out.push_str(&format!("    {line}\n")));
     }
 
@@ -307,15 +314,35 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
     }
 
-    for candidate in &part.candidates {
-        let Some(avoided) = &candidate.avoided else { continue };
-        let text =
-            format!("will not retry {} for {}: {}", candidate.node, compact(avoided.left), avoided.why);
-        for line in wrap(&text, WIDTH - 4) {
-            out.push_str(&format!("    {line}\n"));
-        }
+    for line in avoided_nodes(part).iter().flat_map(|text| wrap(text, WIDTH - 4)) {
+        out.push_str(&format!("    {line}\n"));
     }
     out
+}
+
+/// Describes the nodes on which a group has given up, with one sentence for each cause.
+fn avoided_nodes(part: &Part) -> Vec<String> {
+    let mut causes: Vec<(&str, Vec<String>)> = Vec::new();
+    for candidate in &part.candidates {
+        let Some(avoided) = &candidate.avoided else { continue };
+        let node = format!("{} for {}", candidate.node, compact(avoided.left));
+        match causes.iter_mut().find(|(cause, _)| *cause == avoided.why) {
+            Some((_, nodes)) => nodes.push(node),
+            None => causes.push((&avoided.why, vec![node])),
+        }
+    }
+
+    causes.iter().map(|(cause, nodes)| format!("will not retry {}: {cause}", nodes.join(" or "))).collect()
+}
+
+/// Removes the causes from `text` that [`avoided_nodes`] shows at the full width of the page.
+fn without_causes(text: &str, part: &Part) -> String {
+    let avoided = part.candidates.iter().filter_map(|candidate| candidate.avoided.as_ref());
+    let mut causes: Vec<&str> = avoided.map(|it| it.why.as_str()).filter(|why| !why.is_empty()).collect();
+    // One cause can be the beginning of another.
+    causes.stable_sort_by_key(|cause| std::cmp::Reverse(cause.len()));
+
+    causes.iter().fold(text.to_owned(), |text, cause| text.replace(&format!(": {cause}"), ""))
 }
 
 /// Returns a clause that explains why a group is not running although it has a node, or `None` if it is

@@ -35,13 +35,26 @@ fn status_shows_a_dead_node_and_a_group_that_cannot_run() {
                                                     gas02"
     ! integral        -                       10m   no node is able to run it:
                                                     gas01: sends no heartbeats;
-                                                    gas03: gave up there: broker:
-                                                    exit 1, 6 times in 10m
+                                                    gas03: gave up there
         will not retry gas03 for 7m: broker: exit 1, 6 times in 10m
 
     why: woodward cluster why grid
     preview a failure: woodward cluster what-if kill gas02
     "#);
+}
+
+#[test]
+fn a_cause_that_several_nodes_share_is_shown_once() {
+    let mut sheet = degraded_cluster();
+    let part = sheet.groups.last_mut().expect("the group that cannot run");
+    let avoided = part.candidates.iter().find_map(|candidate| candidate.avoided.clone());
+    for candidate in &mut part.candidates {
+        candidate.avoided = avoided.clone();
+    }
+
+    let page = page(&sheet, Style::plain(true));
+    assert_eq!(page.matches("broker:").count(), 1, "{page}");
+    assert!(page.contains("will not retry gas01 for 7m or "), "{page}");
 }
 
 #[test]
