@@ -251,6 +251,11 @@ pub struct WorkerPlan {
 }
 
 impl WorkerPlan {
+    /// Returns whether the command is `woodward guard lock`, also behind a program such as `env`.
+    pub(crate) fn runs_under_guard_lock(&self) -> bool {
+        self.command.windows(2).any(|pair| pair == ["guard", "lock"])
+    }
+
     /// Returns whether an orderly stop also signals the processes that the main process leaves, such as the
     /// application behind `npm start`. A container or a unit is stopped by its own manager.
     /// The programs of a supervisord.conf keep the behaviour of supervisord.

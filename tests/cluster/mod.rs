@@ -19,6 +19,7 @@ mod guards;
 mod late_hooks;
 mod namespace;
 mod network;
+mod node_facts;
 mod nodes;
 mod operators;
 mod pacemaker;

@@ -165,6 +165,33 @@ impl FactLine {
         self.text.strip_prefix(self.prefix())?.split(';').next()
     }
 
+    /// Returns whether the event is an exit by SIGKILL for which woodward knows no sender.
+    pub(crate) fn is_unexplained_kill(&self) -> bool {
+        let kill = Some(Exit::Signal(libc::SIGKILL));
+
+        match self.event() {
+            Event::Ended { end } => {
+                let is_explained = end.asked
+                    || end.by_operator
+                    || end.out_of_memory
+                    || end.error.is_some()
+                    || matches!(end.reason, Some(Reason::NotReady | Reason::Sick));
+                end.exit == kill && !is_explained
+            }
+            Event::StartFailed { exit, error: None, out_of_memory: false, .. } => exit == kill,
+            _ => false,
+        }
+    }
+
+    /// Names the timer of `guard lock` as the possible sender of an unexplained SIGKILL. The timer
+    /// kills the guard itself, which therefore cannot report it.
+    pub(crate) fn suspect_fuse(&mut self) {
+        if self.has_kind(EventKind::Ended) {
+            self.text = format!("{ENDED}SIGKILL");
+        }
+        self.text += "; possibly sent by the --fuse timer of guard lock, which fires when the service stalls";
+    }
+
     fn prefix(&self) -> &'static str {
         match self.event_kind() {
             EventKind::Ended => ENDED,

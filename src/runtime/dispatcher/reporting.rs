@@ -239,6 +239,12 @@ impl Dispatcher {
         if extras.is_external {
             self.describe_external(fact, &mut line);
         }
+        if line.is_unexplained_kill()
+            && extras.by_hand != Some(libc::SIGKILL)
+            && entry.is_some_and(|entry| entry.plan.to_plan().runs_under_guard_lock())
+        {
+            line.suspect_fuse();
+        }
         if fact.what == What::Ready {
             // The text names the probe, which may contain a secret.
             line.text = hide(secrets, &line.text);
