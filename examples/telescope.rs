@@ -5,8 +5,8 @@
 //!
 //! telescope
 //! ├── mount            one_for_all: the actor may be the first to notice that the driver is frozen
-//! │   ├── driver       external process, so that its crash does not kill this program
-//! │   └── control      actor, which parks the mount when it stops
+//! │   ├── driver       external process, whose stop command parks the mount
+//! │   └── control      actor, which sends the slews
 //! ├── camera           one_for_all: the actor and the thread share the state of an exposure
 //! │   ├── sensor       thread, which makes the blocking calls
 //! │   └── control      actor with a health check; it is busy during an exposure
@@ -29,13 +29,14 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use woodward::embed::{
-    ActorError, ActorHandle, Builder, Context, Control, Job, Outcome, Probe, Service, Strategy, Supervisor,
-    Task, check,
+    ActorError, ActorHandle, Builder, Context, Control, Job, Outcome, Probe, Service, Shutdown, Strategy,
+    Supervisor, Task, check,
 };
 
 const TICK: Duration = Duration::from_millis(100);
 const SECOND: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
+const LONGEST_SLEW: Duration = Duration::from_secs(120);
 const LONGEST_EXPOSURE: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Copy)]
@@ -57,21 +58,23 @@ struct Devices {
     camera: ActorHandle<CameraMessage>,
 }
 
-/// Runs the controller, or the mount's driver if the arguments are `driver SOCKET`.
+/// Runs the controller. With `driver SOCKET` it is the mount's driver, and with `park SOCKET` its stop command.
 pub fn main() -> Outcome {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match &arguments[..] {
         [mode, socket] if mode == "driver" => Ok(simulate_driver(Path::new(socket))?),
+        [mode, socket] if mode == "park" => park(Path::new(socket)),
         _ => tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run_controller()),
     }
 }
 
 async fn run_controller() -> Outcome {
     let directory = tempfile::tempdir()?;
+    let socket = directory.path().join("mount.sock");
     let devices = Devices::default();
     // Children stop in reverse order, so the observations end before their devices do.
     let tree = Supervisor::new("telescope")
-        .child(mount(&devices.mount, directory.path().join("mount.sock"))?)
+        .child(mount(&devices.mount, socket.clone())?)
         .child(camera(&devices.camera))
         .child(Supervisor::new("observations"));
 
@@ -93,6 +96,9 @@ async fn run_controller() -> Outcome {
     // However the night ends, the tree stops in order, and a device that fails to stop is an error.
     let result = running.finish_after(observe_all(&control, &devices)).await;
     log.await?;
+    if park_switch(&socket).exists() {
+        println!("the mount is parked");
+    }
     Ok(result?)
 }
 
@@ -141,7 +147,7 @@ fn observation(target: Target, devices: Devices) -> Job<u32> {
 async fn observe(target: Target, Devices { mount, camera }: Devices) -> Result<u32, ActorError> {
     // A slew is safe to repeat. The handle waits for the restarted actor.
     loop {
-        match mount.call(|reply| MountMessage::Slew(target.name, reply), TIMEOUT).await {
+        match mount.call(|reply| MountMessage::Slew(target.name, reply), LONGEST_SLEW + TIMEOUT).await {
             Err(ActorError::NoReply) => println!("the slew to {} failed, trying again", target.name),
             result => break result?,
         }
@@ -298,14 +304,22 @@ fn run_sensor(
 // ---- The mount: an actor in front of a process ----
 
 fn mount(handle: &ActorHandle<MountMessage>, socket: PathBuf) -> io::Result<Supervisor> {
-    let driver = Service::program("driver", std::env::current_exe()?)
+    let program = std::env::current_exe()?;
+    let park = vec![program.display().to_string(), "park".to_owned(), socket.display().to_string()];
+
+    // The actor's `post_stop` would not run after an error, a panic or a timeout, so the driver's
+    // stop command parks. It may have to wait for a slew, and parking is another slew.
+    let driver = Service::program("driver", program)
         .arg("driver")
         .arg(&socket)
-        .ready(Probe::Unix(socket.clone()), TIMEOUT);
+        .ready(Probe::Unix(socket.clone()), TIMEOUT)
+        .plan(|plan| plan.stop.command = Some(park))
+        .shutdown(Shutdown::Time(2 * LONGEST_SLEW + TIMEOUT));
 
-    // A ping waits behind a slew, so it gets as much time as a slew does.
+    // A ping and a stop both wait behind a slew.
     let control = Task::actor("control", handle, move |_| (Mount, socket.clone()))
-        .health(handle.check(MountMessage::Ping).every(TIMEOUT).timeout(TIMEOUT));
+        .health(handle.check(MountMessage::Ping).every(TIMEOUT).timeout(LONGEST_SLEW + TIMEOUT))
+        .shutdown(Shutdown::Time(LONGEST_SLEW + TIMEOUT));
 
     Ok(device("mount").child(driver).child(control))
 }
@@ -346,12 +360,12 @@ impl Actor for Mount {
         let _ = reply.send(());
         Ok(())
     }
+}
 
-    async fn post_stop(&self, _: ActorRef<MountMessage>, driver: &mut Connection) -> Outcome {
-        driver.command("park").await?;
-        println!("the mount is parked");
-        Ok(())
-    }
+/// Tells the driver to park the mount, and waits until it has.
+fn park(socket: &Path) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async { Ok(Connection::open(socket).await?.command("park").await?) })
 }
 
 /// A connection to a driver, which answers each line with `ok`.
@@ -381,6 +395,11 @@ impl Connection {
     }
 }
 
+/// Returns the file that exists while the simulated mount is parked.
+fn park_switch(socket: &Path) -> PathBuf {
+    socket.with_file_name("parked")
+}
+
 fn simulate_driver(socket: &Path) -> io::Result<()> {
     // A driver that crashed has left its socket behind.
     let is_first_run = std::fs::remove_file(socket).is_err();
@@ -389,6 +408,11 @@ fn simulate_driver(socket: &Path) -> io::Result<()> {
         for line in io::BufReader::new(&client).lines().map_while(Result::ok) {
             if is_first_run && line == "slew M42" {
                 return Err(io::Error::other("the motor has stalled"));
+            }
+            if line == "park" {
+                std::fs::write(park_switch(socket), "")?;
+            } else if line.starts_with("slew") && park_switch(socket).exists() {
+                std::fs::remove_file(park_switch(socket))?;
             }
             // A client that has disconnected ends the loop at the next read.
             let _ = (&client).write_all(b"ok\n");

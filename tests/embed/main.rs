@@ -65,7 +65,7 @@ fn main() -> Outcome {
         harness::run_multi_thread(outliving::program(way));
         return Ok(());
     }
-    if let ["telescope"] | ["driver", _] = args[1..] {
+    if let ["telescope"] | ["driver" | "park", _] = args[1..] {
         return telescope::main().map_err(|error| error as _);
     }
     if let ["work", way] = args[1..] {
