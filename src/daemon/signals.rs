@@ -3,7 +3,7 @@
 //!
 //! | Signal | Effect |
 //! |---|---|
-//! | SIGTERM, SIGINT, SIGPWR, SIGRTMIN+3 | Starts an orderly shutdown. A second signal kills everything. |
+//! | SIGTERM, SIGINT, SIGPWR, SIGRTMIN+3 | Starts an orderly shutdown. A second request kills everything. |
 //! | SIGQUIT | Forwarded to the essential services that handle it. If none does, it acts like SIGTERM. |
 //! | SIGHUP | Forwarded to the essential services that handle it. Every tree file is applied again, unless the signal comes from a closed terminal. |
 //! | SIGTSTP, SIGTTIN, SIGTTOU, SIGCONT, a terminal's SIGWINCH | Ignored, because services have their own sessions and no controlling terminal. |
@@ -12,6 +12,8 @@
 //! If a forwarded signal kills an essential service or makes it exit successfully, the service is not
 //! restarted and everything else is stopped in order. Container images of nginx (SIGQUIT), httpd (SIGWINCH)
 //! and haproxy (SIGUSR1) are stopped that way.
+//!
+//! The keeper counts the requests, and reports the second one as SIGKILL.
 //!
 //! When woodward is not an init process, it handles only SIGTERM, SIGINT, SIGPWR and SIGHUP, and forwards
 //! none of them.
@@ -23,6 +25,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use sd_notify::NotifyState;
 use tokio::sync::mpsc::UnboundedReceiver;
 use woodward_engine::spec;
@@ -52,8 +56,8 @@ fn is_shutdown(signal: i32) -> bool {
 }
 
 /// Forwards a signal to the essential services. Returns `true` if it is a SIGQUIT that no service handles,
-/// which requests a shutdown.
-async fn forward(handle: &Handle, signal: i32) -> bool {
+/// which requests a shutdown. That signal is sent back to the keeper, which then counts it.
+async fn forward(handle: &Handle, os: &Os, signal: i32) -> bool {
     static REPORTED: AtomicBool = AtomicBool::new(false);
     if matches!(signal, libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU | libc::SIGCONT) {
         return false;
@@ -70,7 +74,13 @@ async fn forward(handle: &Handle, signal: i32) -> bool {
         handle.record().note("", 0, "signal", text);
         handle.record().keep();
     }
-    !reached && signal == libc::SIGQUIT
+
+    let is_stop_request = !reached && signal == libc::SIGQUIT;
+    if is_stop_request {
+        // If the keeper is already gone, this daemon exits anyway.
+        let _ = kill(Pid::from_raw(os.keeper()), Signal::SIGQUIT);
+    }
+    is_stop_request
 }
 
 /// Returns the paths of a tree's essential services.
@@ -91,7 +101,7 @@ fn essential_paths(tree: &spec::Tree) -> Vec<String> {
     paths
 }
 
-/// Handles the signals that the keeper forwards. The first stop signal makes the node leave its cluster and
+/// Handles the signals that the keeper forwards. The first stop request makes the node leave its cluster and
 /// starts an orderly shutdown; the second kills everything. Returns when the keeper has exited.
 pub(super) async fn handle_signals(
     handle: Handle,
@@ -107,8 +117,11 @@ pub(super) async fn handle_signals(
         handle.record().log_activity(Level::Warn, &line);
     };
 
+    let mut kill_requested = false;
     let first = loop {
         match signals.recv().await {
+            // A stop signal follows in the same report.
+            Some(libc::SIGKILL) => kill_requested = true,
             Some(signal) if is_shutdown(signal) => break signal,
             Some(libc::SIGUSR2) if handle.program_groups().drop_in_tree().is_some() => {
                 handle.record().look_at_files()
@@ -120,11 +133,11 @@ pub(super) async fn handle_signals(
                     continue;
                 }
                 if init {
-                    forward(&handle, libc::SIGHUP).await;
+                    forward(&handle, &os, libc::SIGHUP).await;
                 }
                 drop(spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone(), terminal.clone())));
             }
-            Some(signal) if forward(&handle, signal).await => break signal,
+            Some(signal) if forward(&handle, &os, signal).await => break signal,
             Some(_) => {}
             None => return,
         }
@@ -134,33 +147,30 @@ pub(super) async fn handle_signals(
         handle.update_directory(crate::runtime::hosts::directory::Update::ShutdownRequested);
     }
 
-    // A `shutdown` command arrives as a signal too. It does not count, because Kubernetes sends its one
-    // SIGTERM after the `preStop` hook that has run the command.
     let is_drop_in = handle.program_groups().drop_in_tree().is_some();
-    let mut received = 1;
-    let mut is_repeated = || {
-        received += 1;
-        !is_drop_in && received > handle.own_stop_signals() + 1
+    kill_requested &= !is_drop_in;
+    // Handles a signal during the shutdown, and returns whether it requests a kill.
+    let is_kill_request = async |signal: i32| {
+        if signal == libc::SIGKILL {
+            return !is_drop_in;
+        }
+        if signal != libc::SIGHUP && !is_shutdown(signal) {
+            forward(&handle, &os, signal).await;
+        }
+        false
     };
 
     os.notify(&[NotifyState::Stopping]);
-    let mut kill_requested = false;
     if let Some(mut leave) = leave {
-        kill_requested = loop {
+        while !kill_requested {
             tokio::select! {
-                () = &mut leave => break false,
+                () = &mut leave => break,
                 signal = signals.recv() => match signal {
-                    Some(libc::SIGHUP) => {}
-                    Some(signal) if is_shutdown(signal) || forward(&handle, signal).await => {
-                        if is_repeated() {
-                            break true;
-                        }
-                    }
-                    Some(_) => {}
+                    Some(signal) => kill_requested = is_kill_request(signal).await,
                     None => return,
                 },
             }
-        };
+        }
     }
 
     handle.shut_down(Who { by: "a signal".to_owned(), text: None });
@@ -174,12 +184,7 @@ pub(super) async fn handle_signals(
     loop {
         tokio::select! {
             signal = signals.recv() => match signal {
-                Some(libc::SIGHUP) => {}
-                Some(signal) if is_shutdown(signal) || forward(&handle, signal).await => {
-                    if is_repeated() {
-                        handle.kill_all();
-                    }
-                }
+                Some(signal) if is_kill_request(signal).await => handle.kill_all(),
                 Some(_) => {}
                 None => return,
             },
@@ -189,7 +194,9 @@ pub(super) async fn handle_signals(
                 if notice_printed && is_drop_in {
                     handle.record().log_activity(Level::Info, &format!("waiting for {waited_for} to die"));
                 } else if notice_printed {
-                    let how = if handle.own_stop_signals() == 0 { "the signal again" } else { "SIGTERM twice" };
+                    // woodward's own requests do not count. Beside a command, the init may have sent one.
+                    let was_signalled = handle.own_stop_signals() == 0 && (!init || os.keeper() == 1);
+                    let how = if was_signalled { "the signal again" } else { "SIGTERM twice, a second apart," };
                     print_stderr(format_args!("waiting for {waited_for}; send {how} to kill the services immediately"));
                 }
                 // Try again later, in case no service was stopping or the view did not show it yet.

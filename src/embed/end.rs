@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use woodward_engine::effect::TreeEnd;
+use woodward_engine::{Exit, Reason};
 
 use super::last_output::with_output;
 use super::stops::Role;
@@ -240,7 +241,6 @@ impl Running {
     }
 
     /// Like [`Running::wait`], but also stops the tree in order at SIGTERM or SIGINT, and returns `Ok` then.
-    /// A second signal kills whatever is still running.
     ///
     /// Prefer [`Running::finish`] with [`Builder::handle_signals`](super::Builder::handle_signals), which also
     /// covers the start of the tree. This method installs the same signal handlers.
@@ -275,7 +275,7 @@ async fn sleep(control: &Control, time: Duration) -> bool {
 }
 
 /// Reports a possible loss that no result can carry, even if the program has no `tracing` subscriber.
-fn warn(text: impl fmt::Display) {
+pub(super) fn warn(text: impl fmt::Display) {
     if tracing::enabled!(tracing::Level::WARN) {
         tracing::warn!("{text}");
     } else {
@@ -294,7 +294,14 @@ fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {
         (TreeEnd::Stopped | TreeEnd::Shutdown, _) | (TreeEnd::Essential(_), None) => return Ok(()),
         (_, cause) => cause,
     };
-    let text = cause.as_ref().and_then(Cause::give_up_text).unwrap_or_else(|| "a child failed".to_owned());
+    let mut text =
+        cause.as_ref().and_then(Cause::give_up_text).unwrap_or_else(|| "a child failed".to_owned());
+    if cause.as_ref().is_some_and(|cause| *cause.innermost() == Cause::of_exit(Exit::Reason(Reason::Normal)))
+    {
+        text.push_str(
+            "; a task that returns `Ok` is restarted, so await `stopped()` in it or change its `restart`",
+        );
+    }
     let lines = cause.as_ref().and_then(Cause::culprit).map(|(path, _)| control.last_output(path));
 
     let cause = with_output(text, &lines.unwrap_or_default());

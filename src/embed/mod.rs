@@ -679,20 +679,20 @@ impl Builder {
         self
     }
 
-    /// Stops the tree in order at SIGTERM or SIGINT, from the start of its first child on. A second signal
-    /// kills whatever is still running. A signal reaches every tree of the program that handles signals.
+    /// Stops the tree in order at SIGTERM or SIGINT, from the start of its first child on. Signals
+    /// within a second of the first are one request, and a later signal kills whatever is still
+    /// running. A signal reaches every tree of the program that handles signals.
     ///
-    /// SIGHUP stops the tree too, unless the program ignores or handles it. It never counts as the second
-    /// signal, and neither does the next signal within a second of it, because systemd sends SIGTERM and
-    /// SIGHUP together to a login session. The program's own handlers, such as those of `tokio::signal`,
-    /// still get their signals. A signal to a forked process affects only that process.
+    /// SIGHUP stops the tree too, unless the program ignores or handles it, but it never kills.
+    /// The program's own handlers, such as those of `tokio::signal`, still get their signals. A
+    /// signal to a forked process affects only that process.
     ///
     /// The handlers stay installed. So that a blocked thread cannot make the program unstoppable, the program
     /// exits with status 143 if it is still running five seconds after one of these:
     ///
     /// * a signal that arrives when the tree has already terminated, and that the program does not handle;
-    /// * the end of a tree that has received two signals;
-    /// * the end of a tree that has received one signal, if an async task still blocks the runtime.
+    /// * the end of a tree that has received two requests;
+    /// * the end of a tree that has received one request, if an async task still blocks the runtime.
     ///
     /// # Examples
     /// ```

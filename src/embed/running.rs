@@ -671,7 +671,7 @@ impl Running {
     }
 
     /// Waits until the tree terminates on its own or this program receives SIGTERM or SIGINT, and then
-    /// [stops](Running::stop) the tree. A second signal kills whatever is still running.
+    /// [stops](Running::stop) the tree.
     ///
     /// This installs signal handlers, as described for [`Builder::handle_signals`]. Use that method to cover
     /// the start of the tree too.

@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Control;
+use super::end::warn;
 use super::events::supervision_ended;
 use crate::os::own_process::library_thread::spawn_library_thread;
 use crate::os::own_process::stop_signals::{self, StopSignal, StopSignals};
@@ -20,8 +21,8 @@ use crate::util::task::boxed;
 
 /// How long a program has to exit by itself once signals have no tree left to stop.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A stop signal that follows a SIGHUP within this time is part of the same request. systemd stops a login
-/// session with SIGTERM and SIGHUP, which can arrive in either order.
+/// Signals within this time of the first are one request. A start script passes on a signal that
+/// the terminal sends too, and systemd stops a login session with both SIGTERM and SIGHUP.
 const SAME_REQUEST: Duration = Duration::from_secs(1);
 
 /// The process in which the thread has been started, and the channel to it. A forked process has no thread.
@@ -67,7 +68,7 @@ async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<
     let count = watch::Sender::new(0_u64);
     let mut heeded = 0;
     let mut is_stopping = false;
-    let mut hung_up_at = None;
+    let mut requested_at: Option<Instant> = None;
     let mut trees = JoinSet::new();
     // Dropping these timers cancels the exit.
     let mut exits = JoinSet::new();
@@ -78,6 +79,10 @@ async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<
             Some(control) = new_trees.recv() => {
                 exits = JoinSet::new();
                 is_stopping = heeded != *count.borrow();
+                if !is_stopping {
+                    // The next signal is the first for this tree, however soon it arrives.
+                    requested_at = None;
+                }
                 trees.spawn(boxed(stop_at_signals(control, count.subscribe(), heeded)));
                 heeded = *count.borrow();
             }
@@ -92,10 +97,10 @@ async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<
                 if std::mem::replace(&mut is_stopping, true) && signal == StopSignal::Hangup {
                     continue;
                 }
-                if hung_up_at.take().is_some_and(|at: Instant| at.elapsed() < SAME_REQUEST) {
+                if requested_at.is_some_and(|at| at.elapsed() < SAME_REQUEST) {
                     continue;
                 }
-                hung_up_at = (signal == StopSignal::Hangup).then(Instant::now);
+                requested_at = Some(Instant::now());
 
                 count.send_modify(|count| *count += 1);
                 if !trees.is_empty() {
@@ -110,12 +115,12 @@ async fn relay(mut signals: StopSignals, mut new_trees: mpsc::UnboundedReceiver<
 
 /// A tree that has ended.
 struct Ended {
-    /// How many signals it has received.
+    /// How many stop requests it has received.
     signals: u64,
     tasks: Tasks,
 }
 
-/// Stops a tree at the first signal after number `before`, and kills it at the second.
+/// Stops a tree at the first request after number `before`, and kills it at the second.
 async fn stop_at_signals(control: Control, mut count: watch::Receiver<u64>, before: u64) -> Ended {
     loop {
         let signals = *count.borrow_and_update() - before;
@@ -123,8 +128,15 @@ async fn stop_at_signals(control: Control, mut count: watch::Receiver<u64>, befo
             control.shut_down();
         }
         if signals > 1 {
-            control.stops.is_killed.store(true, Ordering::Relaxed);
+            let was_killed = control.stops.is_killed.swap(true, Ordering::Relaxed);
+            let has_tasks = control.stops.tasks.has_futures();
             control.handle.kill_all();
+            if has_tasks && !was_killed {
+                let root = &control.root;
+                warn(format_args!(
+                    "{root}: a second stop signal drops its tasks and actors without their cleanup"
+                ));
+            }
         }
 
         tokio::select! {

@@ -72,6 +72,7 @@ impl Builder {
 }
 
 async fn run(task: Context, body: Arc<impl Fn(Context) -> Outcome + Send + Sync + 'static>) -> Outcome {
+    task.clean_up_on_thread();
     let context = task.clone();
     task.blocking(move || body(context)).await?
 }

@@ -33,6 +33,7 @@ use crate::children::{ORPHAN_REAP_DELAY, reap_blocking, try_wait};
 use crate::keeper::{DAEMON_EVENT, Keeper, LOG_TAKEOVER_DELAY, LogMonitor, SlotOwner};
 use crate::log::log_line;
 use crate::start::{Failure, ImageSource, StartRequest};
+use crate::stop_requests::{InitRequest, Request};
 use crate::table::EntryState;
 use crate::wire::{MARK, Status};
 use crate::{descendants, sweep, sys};
@@ -80,9 +81,10 @@ pub(crate) enum DaemonState {
 }
 
 /// The progress of a shutdown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ShutdownStage {
     /// No shutdown has been requested.
+    #[default]
     NotRequested,
     /// The stop signal was forwarded to the daemon. `silent` counts the seconds since its last message, and
     /// `deaths` how often it has exited since the signal.
@@ -402,15 +404,47 @@ impl Keeper {
             }
 
             let bit = 1 << (signal - 1);
-            self.daemon.pending_signals |= bit;
             let is_from_daemon =
                 matches!(self.daemon.state, DaemonState::Alive { pid, .. } if pid == info.ssi_pid as i32);
-            self.shutdown.is_by_command |= is_from_daemon && STOP_SIGNALS & bit != 0;
-            if STOP_SIGNALS & bit != 0 && self.shutdown.stage == ShutdownStage::NotRequested {
-                self.shutdown.stage = ShutdownStage::Forwarded { silent: 0, deaths: 0 };
-                self.shutdown.next_tick = Some(now + SECOND);
-                self.ping_daemon(now);
+            if signal == libc::SIGQUIT && is_from_daemon {
+                // No service handles the SIGQUIT that was forwarded, so it was a stop signal.
+                self.count_stop_request(self.shutdown.quit_at);
+                self.begin_shutdown(now);
+                continue;
             }
+
+            self.daemon.pending_signals |= bit;
+            if signal == libc::SIGQUIT {
+                self.shutdown.quit_at = now;
+            } else if STOP_SIGNALS & bit != 0 {
+                match InitRequest::of(&info) {
+                    Some(InitRequest::Stop) => {}
+                    Some(InitRequest::Kill) => self.request_kill(),
+                    None if is_from_daemon => self.shutdown.is_by_command = true,
+                    None => self.count_stop_request(now),
+                }
+                self.begin_shutdown(now);
+            }
+        }
+    }
+
+    fn count_stop_request(&mut self, at: u64) {
+        if self.shutdown.requests.count(at) == Request::Repeated {
+            self.request_kill();
+        }
+    }
+
+    /// Reports a repeated request to the daemon as SIGKILL, which the keeper can never receive.
+    fn request_kill(&mut self) {
+        self.shutdown.is_repeated = true;
+        self.daemon.pending_signals |= 1 << (libc::SIGKILL - 1);
+    }
+
+    fn begin_shutdown(&mut self, now: u64) {
+        if self.shutdown.stage == ShutdownStage::NotRequested {
+            self.shutdown.stage = ShutdownStage::Forwarded { silent: 0, deaths: 0 };
+            self.shutdown.next_tick = Some(now + SECOND);
+            self.ping_daemon(now);
         }
     }
 

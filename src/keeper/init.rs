@@ -17,7 +17,8 @@
 //! * With [`Reach::Process`], every signal goes only to the command, and the processes that it leaves behind
 //!   are not signalled.
 //!
-//! A [rewrite](Command::rewrite) is applied before these rules.
+//! A [rewrite](Command::rewrite) is applied before these rules. A SIGINT that only duplicates a stop
+//! request is forwarded too, but does not cut the grace period short.
 //!
 //! The command inherits the original signal mask and ignored signals. It gets its own process group, and the
 //! terminal if this process had it. There is no timeout for the command after SIGTERM; that is up to the
@@ -33,9 +34,11 @@ use std::io;
 use std::os::fd::RawFd;
 use std::time::Duration;
 
+use crate::daemon::STOP_SIGNALS;
 use crate::descendants::{self, Descendants};
 use crate::log::{log_line, write_line};
 use crate::memory::ReadOnlySegments;
+use crate::stop_requests::{Request, StopRequests};
 use crate::{first, sys};
 use beside::Tree;
 pub use beside::supervise_beside;
@@ -108,6 +111,7 @@ struct Init {
     next_kill: u64,
     segments: ReadOnlySegments,
     tree: Option<Tree>,
+    requests: StopRequests,
 }
 
 /// Runs the command until it and all its descendants have exited. Call this while the process has only one
@@ -162,8 +166,8 @@ fn supervise_with(command: Command, tree: Option<Tree>, may_start: &dyn Fn() -> 
 }
 
 /// Cleans up before an init exits: sends SIGTERM to all remaining processes, and SIGKILL after five seconds.
-/// Returns `code`.
-pub(crate) fn terminate_remaining(code: u8, is_by_command: bool) -> u8 {
+/// Returns `code`. `requests` are those that the keeper has received.
+pub(crate) fn terminate_remaining(code: u8, is_by_command: bool, requests: StopRequests) -> u8 {
     if is_by_command {
         descendants::await_entered();
     }
@@ -178,6 +182,7 @@ pub(crate) fn terminate_remaining(code: u8, is_by_command: bool) -> u8 {
         verbose: false,
     };
     let mut init = Init::new(command, 0, Terminal { fd: None, group: 0 });
+    init.requests = requests;
     init.handle_command_exit(code, None);
     init.run()
 }
@@ -201,6 +206,10 @@ pub(crate) fn leave_remaining(code: u8, is_by_command: bool) -> u8 {
     code
 }
 
+fn is_stop_signal(signal: i32) -> bool {
+    signal > 0 && STOP_SIGNALS >> (signal - 1) & 1 == 1
+}
+
 fn program_name(command: &Command) -> String {
     command.arguments.first().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
 }
@@ -210,7 +219,8 @@ impl Init {
         let state = State::Running;
         let descendants = Descendants::default();
         let segments = ReadOnlySegments::find();
-        Init { command, pid, state, descendants, terminal, next_kill: 0, segments, tree: None }
+        let requests = StopRequests::default();
+        Init { command, pid, state, descendants, terminal, next_kill: 0, segments, tree: None, requests }
     }
 
     fn run(mut self) -> u8 {
@@ -279,7 +289,11 @@ impl Init {
     }
 
     fn handle_command_exit(&mut self, code: u8, signal: Option<i32>) {
-        self.terminal.take_back(self.pid);
+        let had_terminal = self.terminal.take_back(self.pid);
+        if had_terminal && signal == Some(libc::SIGINT) {
+            // Ctrl-C has reached only the command, so the next one is the second request.
+            self.requests.count(sys::now());
+        }
         if self.tree.is_some() {
             self.report_exit_beside_tree(code, signal);
         } else if self.command.verbose {
@@ -315,14 +329,19 @@ impl Init {
         }
         let rewritten = self.command.rewrite.iter().find(|(from, _)| i32::from(*from) == signal);
         let signal = rewritten.map_or(signal, |(_, to)| i32::from(*to));
+        let request = is_stop_signal(signal).then(|| self.requests.count(sys::now()));
         match self.state {
             State::Running => {
                 self.note_stop_signal(signal);
                 self.forward_signal(signal);
             }
-            State::StoppingTree { .. } => self.forward_to_tree(signal),
-            State::Terminating { code, .. } if signal == libc::SIGINT => self.begin_killing(code, sys::now()),
-            State::Terminating { .. } | State::Killing { .. } => {}
+            State::StoppingTree { .. } if request == Some(Request::Repeated) => self.kill_tree(signal),
+            State::Terminating { code, .. }
+                if signal == libc::SIGINT && request != Some(Request::Duplicate) =>
+            {
+                self.begin_killing(code, sys::now())
+            }
+            State::StoppingTree { .. } | State::Terminating { .. } | State::Killing { .. } => {}
         }
     }
 

@@ -42,6 +42,7 @@ use crate::saved_table::TableFile;
 use crate::setup;
 use crate::start::{self, Starter};
 use crate::state_directory::StateDirectory;
+use crate::stop_requests::StopRequests;
 use crate::sys::{self, Epoll};
 use crate::systemd::{self, SystemdState};
 use crate::table::Table;
@@ -126,12 +127,18 @@ pub(crate) struct Daemon {
 }
 
 /// The state of the shutdown.
+#[derive(Default)]
 pub(crate) struct Shutdown {
     pub stage: ShutdownStage,
     /// When [`Keeper::shutdown_tick`] runs next.
     pub next_tick: Option<u64>,
     /// Whether the daemon has sent a stop signal, as it does for a shutdown command.
     pub is_by_command: bool,
+    pub requests: StopRequests,
+    /// Whether a second request has demanded that the services are killed.
+    pub is_repeated: bool,
+    /// When the latest SIGQUIT arrived. It counts as a request if the daemon sends it back.
+    pub quit_at: u64,
 }
 
 /// Bookkeeping for orphaned processes that were reparented to the keeper.
@@ -354,7 +361,7 @@ impl Keeper {
             reaped_pidfds: Vec::new(),
             start_count: 0,
             daemon,
-            shutdown: Shutdown { stage: ShutdownStage::NotRequested, next_tick: None, is_by_command: false },
+            shutdown: Shutdown::default(),
             orphans: Orphans::default(),
             held: HeldDescriptors::default(),
             logs,

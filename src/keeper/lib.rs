@@ -80,6 +80,7 @@ mod setup;
 mod signal;
 mod start;
 mod state_directory;
+mod stop_requests;
 mod sweep;
 mod sys;
 mod systemd;
@@ -178,10 +179,11 @@ fn run_keeper(config: &Config, lock: File, handed: Option<Handover>) -> u8 {
             let code = keeper.run();
             let spares_leftovers = keeper.daemon.spares_leftovers;
             let is_by_command = keeper.shutdown.is_by_command;
+            let requests = keeper.shutdown.requests;
             drop(keeper);
 
             match (config.init, spares_leftovers) {
-                (true, false) => init::terminate_remaining(code, is_by_command),
+                (true, false) => init::terminate_remaining(code, is_by_command, requests),
                 (true, true) => init::leave_remaining(code, is_by_command),
                 (false, _) => code,
             }

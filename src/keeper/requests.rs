@@ -9,7 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 use crate::channel::{Channel, Closed, Phase, receive};
 use crate::children::QueuedStart;
-use crate::daemon::{DaemonState, SECOND, STOP_SIGNALS, ShutdownStage};
+use crate::daemon::{DaemonState, SECOND, ShutdownStage};
 use crate::hosted::StandIn;
 use crate::keeper::{CHANNEL_EVENT, Disconnect, Keeper, LogMonitor};
 use crate::log::log_line;
@@ -28,9 +28,8 @@ impl Keeper {
         self.epoll.add(fd.as_raw_fd(), libc::EPOLLIN, CHANNEL_EVENT)?;
         let stops = self.shutdown.stage != ShutdownStage::NotRequested;
         if stops {
-            // Forward only one stop signal, because the daemon would kill the services on a second one.
-            self.daemon.pending_signals =
-                self.daemon.pending_signals & !STOP_SIGNALS | 1 << (libc::SIGTERM - 1);
+            // The new daemon continues the shutdown.
+            self.daemon.pending_signals |= 1 << (libc::SIGTERM - 1);
         }
         self.daemon.channel = Some(Channel {
             fd,

@@ -16,6 +16,8 @@ tests![
     ending_makes_later_calls_return,
     ending_by_a_signal_during_the_start_cleans_up_every_tree,
     ending_by_an_early_return_lets_a_thread_clean_up,
+    ending_by_an_early_return_warns_about_a_dropped_task,
+    ending_because_a_task_keeps_returning_suggests_a_remedy,
     ending_leaves_a_program_with_a_hung_call_stoppable,
     ending_by_a_crash_keeps_the_stop_settings_and_delays_the_next_run,
     ending_together_with_the_keeper_makes_the_next_run_kill_the_services,
@@ -56,6 +58,17 @@ pub async fn program(way: &str) -> Outcome {
             let running = Builder::new(homing).start().await?;
             crate::harness::row_when(&running, "t/mount", |row| row.status_text.is_some()).await;
             Err("an early return on purpose".into())
+        }
+        "dropped" => {
+            let dome = Task::new("dome", |task| async move {
+                task.status("open");
+                std::future::pending().await
+            });
+            let running = Builder::new(Supervisor::new("t").child(dome).child(homing)).start().await?;
+            for path in ["t/dome", "t/t/mount"] {
+                crate::harness::row_when(&running, path, |row| row.status_text.is_some()).await;
+            }
+            Ok(())
         }
         "hung" => {
             let running = Builder::new(Supervisor::new("t")).start().await?;
@@ -142,6 +155,26 @@ async fn ending_names_each_child_that_did_not_stop_cleanly() {
             ("t/failing", StopFailure::Crashed("exit 3".to_owned())),
         ]
     );
+}
+
+async fn ending_by_an_early_return_warns_about_a_dropped_task() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new(std::env::current_exe().expect("this program"));
+    let output = command.args(["ending", "dropped"]).current_dir(&directory).output().expect("it runs");
+
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(errors.starts_with("warning: t/dome was dropped without its cleanup"), "{errors}");
+    assert_eq!(errors.lines().count(), 1, "a thread cleans up: {errors}");
+    assert_eq!(log(&directory), "open park");
+}
+
+async fn ending_because_a_task_keeps_returning_suggests_a_remedy() {
+    let once = Task::new("once", |_| async { Ok(()) });
+    let tree = Supervisor::new("t").intensity(1, crate::harness::HOUR).child(once);
+    let running = Builder::new(tree).start().await.expect("started");
+
+    let error = running.finish().await.expect_err("the tree gives up").to_string();
+    assert!(error.contains("`stopped()`") && error.contains("`restart`"), "{error}");
 }
 
 async fn ending_makes_later_calls_return() {

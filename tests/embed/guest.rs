@@ -23,6 +23,7 @@ multi_thread_tests![
     a_signal_to_a_forked_process_terminates_only_that_process,
     sighup_stops_the_tree_unless_the_program_has_a_use_for_it,
     the_two_signals_that_end_a_login_session_stop_the_tree_in_order,
+    a_doubled_signal_stops_the_tree_in_order,
     services_do_not_inherit_what_is_addressed_to_the_program,
     tasks_and_destructors_share_the_programs_directory_and_umask,
     the_run_state_survives_cleaners_of_the_temporary_directory,
@@ -191,6 +192,17 @@ async fn the_two_signals_that_end_a_login_session_stop_the_tree_in_order() {
         signals.into_iter().for_each(|signal| kill(pid, signal).expect("it is not reaped"));
         assert_eq!((program.exit_code(), log(&directory).as_str()), (Some(0), RUN), "{signals:?}");
     }
+}
+
+async fn a_doubled_signal_stops_the_tree_in_order() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut program = spawn_until_ready(command("plain", &directory), &directory);
+    let pid = Pid::from_raw(program.0.id().cast_signed());
+
+    for signal in [Signal::SIGINT, Signal::SIGTERM] {
+        kill(pid, signal).expect("it is not reaped");
+    }
+    assert_eq!((program.exit_code(), log(&directory).as_str()), (Some(0), RUN));
 }
 
 async fn services_do_not_inherit_what_is_addressed_to_the_program() {

@@ -232,3 +232,33 @@ fn the_example_outlasts_a_crashing_service_and_stops_within_the_time_of_docker()
     let longest = woodward::tree::outline::longest_stop(&plan).expect("the stop has a limit");
     assert!(woodward_keeper::init::GRACE + longest < std::time::Duration::from_secs(10));
 }
+
+/// A tree whose service finishes its stop when the file `go` exists.
+const SLOW_TREE: &str = r#"id = 'box'
+shutdown = '20m'
+[[child]]
+id = 'side'
+ready.log = 'ready'
+shutdown = '10m'
+command = ['sh', '-c', "trap 'echo stopping' TERM; echo ready; until [ -e go ]; do sleep 0.01; done; echo parked >log"]
+"#;
+
+#[test]
+fn the_exit_of_the_command_is_not_a_stop_request_but_a_later_second_signal_kills() {
+    for is_repeated in [false, true] {
+        let mut init = run(InitMode::Process, SLOW_TREE, &[], "true");
+        init.wait_for_output("side: stopping");
+        wait::outlast_stop_request();
+        init.signal(libc::SIGTERM);
+        init.signal(libc::SIGINT);
+        wait::outlast_stop_request();
+
+        if is_repeated {
+            init.signal(libc::SIGTERM);
+        } else {
+            init.write("go", "");
+        }
+        assert_eq!(init.exit_code(), 0, "{}", init.output());
+        assert_eq!(init.read("log"), if is_repeated { "" } else { "parked\n" });
+    }
+}

@@ -324,8 +324,22 @@ fn a_second_sigint_ends_the_grace_period() {
     let command = children(init.pid())[0];
     init.signal(libc::SIGINT);
     until("the command to end", || state(command).is_none().then_some(()));
+    wait::outlast_stop_request();
     init.signal(libc::SIGINT);
     assert_eq!(init.exit_code(), 4);
+}
+
+#[test]
+fn a_doubled_sigint_kills_no_leftovers() {
+    // The leftover sends the duplicate itself, as soon as the grace period has begun.
+    let script = "trap 'exit 4' INT
+        setsid sh -c \"trap 'kill -INT $PPID; sleep 0.5; echo cleaned; exit' TERM; echo up; while :; do sleep 0.01; done\" &
+        while :; do sleep 0.01; done";
+    let mut init = Init::script(InitMode::Process, &["--grace=1h"], script);
+    init.wait_for_output("up");
+    init.signal(libc::SIGINT);
+    assert_eq!(init.exit_code(), 4);
+    assert!(init.output().contains("cleaned"), "{}", init.output());
 }
 
 /// Ten processes that ignore SIGTERM and keep changing their PID by forking and exiting.

@@ -8,5 +8,6 @@ mod environment;
 mod keeper_death;
 mod keeper_kills;
 mod kills;
+mod stop_requests;
 mod survival;
 mod upgrade;

@@ -187,6 +187,7 @@ async fn a_second_signal_ends_a_program_whose_task_blocks_its_thread() {
     });
     kill(pid.cast_signed(), libc::SIGTERM);
     wait::until("the task to block", || bed.read("blocked") == "yes");
+    wait::outlast_stop_request();
     kill(pid.cast_signed(), libc::SIGTERM);
     assert_eq!(host.exit_code(), Some(143));
 }

@@ -95,3 +95,8 @@ pub fn outlast_lease(tree: &str) {
         Duration::from_secs(seconds.expect("the tree sets `hold` in seconds")) + Duration::from_secs(2),
     );
 }
+
+/// Waits until a stop signal no longer belongs to the request that woodward has already acted on.
+pub fn outlast_stop_request() {
+    std::thread::sleep(Duration::from_millis(1100));
+}

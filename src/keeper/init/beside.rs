@@ -11,9 +11,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Command, Init, Reach, State, program_name, supervise_with};
-use crate::daemon::STOP_SIGNALS;
+use super::{Command, Init, Reach, State, is_stop_signal, program_name, supervise_with};
 use crate::log::{log_line, write_line};
+use crate::stop_requests::InitRequest;
 use crate::{Config, sys};
 
 /// The tree beside the command.
@@ -110,15 +110,11 @@ fn describe_signal(signal: i32) -> String {
     }
 }
 
-fn is_stop_signal(signal: i32) -> bool {
-    signal > 0 && STOP_SIGNALS >> (signal - 1) & 1 == 1
-}
-
 impl Tree {
     fn stop(&mut self) {
         self.deadline = None;
         if let Some(keeper) = self.keeper.filter(|_| !self.is_stopping) {
-            sys::kill(keeper, libc::SIGTERM, false);
+            InitRequest::Stop.send(keeper, libc::SIGTERM);
             self.is_stopping = true;
         }
     }
@@ -182,10 +178,10 @@ impl Init {
         tree.keeper.is_none().then_some(tree.failure.unwrap_or(code))
     }
 
-    /// Passes on a stop signal while the tree is stopping, which makes the daemon kill the services.
-    pub(super) fn forward_to_tree(&self, signal: i32) {
-        if let Some(keeper) = self.keeper().filter(|_| is_stop_signal(signal)) {
-            sys::kill(keeper, signal, false);
+    /// Passes on a repeated stop request, which makes the daemon kill the services.
+    pub(super) fn kill_tree(&self, signal: i32) {
+        if let Some(keeper) = self.keeper() {
+            InitRequest::Kill.send(keeper, signal);
         }
     }
 

@@ -299,7 +299,7 @@ pub enum Report<'a> {
         /// The total number so far.
         count: u64,
     },
-    /// The keeper has received a signal.
+    /// The keeper has received a signal. SIGKILL stands for a repeated request to stop.
     Signalled {
         /// The signal number.
         signal: u8,

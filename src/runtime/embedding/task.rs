@@ -318,6 +318,11 @@ impl Context {
         self.run.change(|state| state.defers_abort = true);
     }
 
+    /// Notes that a thread does the task's cleanup, so that dropping its future loses nothing.
+    pub(crate) fn clean_up_on_thread(&self) {
+        self.run.change(|state| state.cleans_up_on_thread = true);
+    }
+
     /// Returns whether the task has been killed.
     pub(crate) fn is_aborted(&self) -> bool {
         self.run.state().abort

@@ -10,6 +10,7 @@ use tokio::task::AbortHandle;
 
 use super::polling::Polls;
 use super::{Body, Context, Notifier, TaskIdentity, Tasks, error_chain};
+use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
 use crate::util::task::{boxed, spawn};
 
@@ -30,6 +31,8 @@ pub(super) struct RunState {
     pub(super) abort: bool,
     /// Set by [`Context::defer_abort`].
     pub(super) defers_abort: bool,
+    /// Set by [`Context::clean_up_on_thread`].
+    pub(super) cleans_up_on_thread: bool,
     pub(super) has_future: bool,
     /// The number of threads and subtasks.
     helpers: usize,
@@ -106,6 +109,34 @@ pub(super) struct RunGuard {
 impl Drop for RunGuard {
     fn drop(&mut self) {
         self.run.change(self.change);
+    }
+}
+
+/// Warns if the program's runtime drops a task that has not returned. The warning does not go
+/// through the tree's events, because the program is about to exit.
+struct WarnOnDrop<'a> {
+    task: &'a Context,
+    has_returned: bool,
+}
+
+impl Drop for WarnOnDrop<'_> {
+    fn drop(&mut self) {
+        let state = self.task.run.state();
+        // The tree reports the kills that it has requested.
+        if self.has_returned || state.abort || state.cleans_up_on_thread {
+            return;
+        }
+
+        let path = self.task.path();
+        let text = format!(
+            "{path} was dropped without its cleanup, because the async runtime has shut down; \
+             await `finish` before `main` returns"
+        );
+        if tracing::enabled!(target: "woodward::task", tracing::Level::WARN) {
+            tracing::warn!(target: "woodward::task", path, "{text}");
+        } else {
+            print_stderr(format_args!("warning: {text}"));
+        }
     }
 }
 
@@ -217,7 +248,10 @@ pub(in crate::runtime) fn start(
         let context = Context { identity, run: future_guard.run.clone(), notifier, span, runtime, host };
 
         let own = context.clone();
-        context.supervise(async move { body(own).await.map_err(|error| error_chain(&*error)) }).await
+        let mut warning = WarnOnDrop { task: &context, has_returned: false };
+        let result = context.supervise(async move { body(own).await.map_err(|error| error_chain(&*error)) }).await;
+        warning.has_returned = true;
+        result
     }));
     let handle = TaskHandle { run: run.clone(), abort: task.abort_handle() };
 
