@@ -308,6 +308,7 @@ async fn supervise(
 
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));
     let signal_handler = handle_signals(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
+    spawn(report_takeover(handle.clone(), os.clone()));
     spawn(trim_memory_after_changes(handle.clone()));
     let notifier = args.notified.then(|| spawn(notify_service_manager(handle.clone(), os.clone())));
 
@@ -346,6 +347,12 @@ async fn supervise(
     #[cfg(feature = "full")]
     own_unit.stop().await;
     Ok(if has_no_tree { no_tree_code.number() } else { code })
+}
+
+/// Reports to the keeper when the dispatcher's first turn, which takes over the services, is done.
+async fn report_takeover(handle: runtime::Handle, os: Os) {
+    handle.wait_for_new_view(0).await;
+    os.report_takeover();
 }
 
 fn cannot(what: &str, error: std::io::Error) -> Failure {

@@ -14,8 +14,10 @@
 //! Seconds of silence are counted in timer wake-ups instead of being read from the clock, so that suspending
 //! the whole machine does not look like a hung daemon.
 //!
-//! A stop signal (SIGTERM, SIGINT) is forwarded to the daemon, which stops the services. If the daemon is
-//! silent or down for five seconds, or keeps crashing, the keeper stops them itself:
+//! A stop signal (SIGTERM, SIGINT) is forwarded to the daemon, which stops the services. A daemon
+//! that stalls meanwhile is replaced, and the new one continues the stop. The keeper stops the
+//! services itself after five crashes or a minute without an answer. As an init or after a second
+//! request, it waits for only five seconds:
 //!
 //! 1. It sends SIGTERM to all services, in reverse start order.
 //! 2. After ten seconds it sends SIGKILL.
@@ -42,9 +44,14 @@ use crate::{descendants, sweep, sys};
 pub(crate) const SECOND: u64 = 1_000_000_000;
 /// The seconds without an answer after which the keeper takes over the log pipes.
 pub(crate) const MAX_MISSED_PONGS: u32 = 1;
-/// The seconds without an answer after which the daemon counts as hung and gets SIGABRT. Also the number of
-/// daemon restarts that are allowed during a shutdown.
+/// The seconds without an answer after which the daemon counts as hung and gets SIGABRT.
 pub(crate) const HUNG_AFTER: u32 = 5;
+/// The seconds of a shutdown without an answer from any daemon after which the keeper stops the
+/// services itself. It covers the start of a new daemon on an overloaded host.
+const MAX_SHUTDOWN_SILENCE: u32 = 60;
+/// The number of daemon crashes during a shutdown after which the keeper stops the services itself.
+/// A daemon that was killed for its silence counts, because it may hang at the same step each time.
+const MAX_SHUTDOWN_CRASHES: u32 = 5;
 /// The time between SIGTERM and SIGKILL when the keeper stops the services itself.
 pub(crate) const STOP_GRACE: u64 = 10 * SECOND;
 
@@ -189,6 +196,8 @@ impl Keeper {
             Ok(mut child) => {
                 self.move_above_windows(&mut child.pidfd);
                 self.owners[child.slot] = SlotOwner::Daemon;
+                self.daemon.has_taken_over = false;
+                self.daemon.is_finishing = false;
                 let _ = self.epoll.add(child.pidfd.as_raw_fd(), libc::EPOLLIN, DAEMON_EVENT);
                 self.table.save_daemon(&ProcessIdentity::for_child(&child, born));
                 self.daemon.state = DaemonState::Alive {
@@ -319,7 +328,7 @@ impl Keeper {
             }
             // A daemon that keeps crashing will never finish the shutdown, even if it sends messages in
             // between.
-            (None, ShutdownStage::Forwarded { deaths, .. }) if deaths >= HUNG_AFTER => {
+            (None, ShutdownStage::Forwarded { deaths, .. }) if deaths + 1 >= MAX_SHUTDOWN_CRASHES => {
                 self.terminate_services(now)
             }
             (None, ShutdownStage::Forwarded { silent, deaths }) => {
@@ -352,7 +361,7 @@ impl Keeper {
 
         self.kill_daemon_without_main_thread(now);
         let DaemonState::Alive { pid, .. } = self.daemon.state else { return };
-        if self.shutdown.stage != ShutdownStage::NotRequested || self.daemon.abandon_at.is_some() {
+        if !self.replaces_silent_daemon() || self.daemon.abandon_at.is_some() {
             return;
         }
         if seconds == HUNG_AFTER {
@@ -363,7 +372,26 @@ impl Keeper {
         }
     }
 
+    fn replaces_silent_daemon(&self) -> bool {
+        match self.shutdown.stage {
+            ShutdownStage::NotRequested => true,
+            // On an overloaded host, the next daemon would start no faster than this one.
+            ShutdownStage::Forwarded { .. } => {
+                self.daemon.has_taken_over && !self.daemon.is_finishing && !self.is_shutdown_urgent()
+            }
+            ShutdownStage::Terminated { .. } | ShutdownStage::Killed => false,
+        }
+    }
+
     // ---- signals and shutdown ----
+
+    /// Returns whether there is no time for a new daemon, because a second request has arrived or
+    /// a container runtime is about to kill everything.
+    fn is_shutdown_urgent(&self) -> bool {
+        // The replacement for supervisord, which spares leftovers, is an init outside containers too.
+        let is_container_init = std::process::id() == 1 || self.init && !self.daemon.spares_leftovers;
+        self.shutdown.is_repeated || is_container_init
+    }
 
     pub fn handle_signals(&mut self, now: u64) {
         let Some(fd) = self.signals.as_ref().map(AsRawFd::as_raw_fd) else { return };
@@ -459,11 +487,12 @@ impl Keeper {
             }
             return;
         }
+        let max_silence = if self.is_shutdown_urgent() { HUNG_AFTER } else { MAX_SHUTDOWN_SILENCE };
         match &mut self.shutdown.stage {
             ShutdownStage::NotRequested => self.shutdown.next_tick = None,
             ShutdownStage::Forwarded { silent, .. } => {
                 *silent += 1;
-                if *silent > HUNG_AFTER { self.terminate_services(now) } else { self.ping_daemon(now) }
+                if *silent > max_silence { self.terminate_services(now) } else { self.ping_daemon(now) }
             }
             ShutdownStage::Terminated { until } if now >= *until => self.kill_all(now),
             ShutdownStage::Terminated { .. } => {}

@@ -4,7 +4,7 @@
 //!
 //! | Event | Daemon running | Daemon in backoff | Host program |
 //! |---|---|---|---|
-//! | Stop signal | Forward it; stop the services after 5 s of silence | The same | Stop the services if no program is connected |
+//! | Stop signal | Forward it; stop the services if no daemon answers ([`crate::daemon`]) | The same | Stop the services if no program is connected |
 //! | A process exits, or the daemon's deadline passes | Ping the daemon 1 s later | | |
 //! | No answer for 1 s | Take over the log pipes | | Take over the log pipes |
 //! | No answer for 5 s | Kill the daemon | | |
@@ -119,6 +119,10 @@ pub(crate) struct Daemon {
     pub exit_code: Option<u8>,
     /// Whether the daemon has requested that an init leaves the remaining processes alone at the exit.
     pub spares_leftovers: bool,
+    /// Whether the current daemon has finished its start.
+    pub has_taken_over: bool,
+    /// Whether its trees have ended. It then discards their state, so a new daemon would start them.
+    pub is_finishing: bool,
     /// The signals to forward, with bit n-1 for signal n. If the daemon dies first, the next daemon receives
     /// them.
     pub pending_signals: u64,
@@ -348,6 +352,8 @@ impl Keeper {
             abandon_at: None,
             exit_code: None,
             spares_leftovers: false,
+            has_taken_over: false,
+            is_finishing: false,
             pending_signals: 0,
             unconfirmed_signals: 0,
         };

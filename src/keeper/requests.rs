@@ -130,6 +130,8 @@ impl Keeper {
             }
         }
         self.daemon.spares_leftovers |= records.spares_leftovers;
+        self.daemon.has_taken_over |= records.has_taken_over;
+        self.daemon.is_finishing |= records.is_finishing;
         if let Some(milliseconds) = records.deadline {
             self.set_daemon_deadline(milliseconds, now);
         }

@@ -256,6 +256,16 @@ impl Os {
         self.client.signal_process_group(path, generation, signal);
     }
 
+    /// Tells the keeper that this daemon has finished its start, so that silence now means a stall.
+    pub(crate) fn report_takeover(&self) {
+        self.client.report_takeover();
+    }
+
+    /// Tells the keeper that all trees have ended, so that a new daemon would have no stop to continue.
+    pub(crate) fn report_finishing(&self) {
+        self.client.report_finishing();
+    }
+
     /// Tells the keeper not to signal the processes that remain when it exits.
     pub(crate) fn spare_leftovers_at_exit(&self) {
         self.client.spare_leftovers_at_exit();

@@ -1,5 +1,9 @@
 //! How the keeper counts stop requests, and what it does if the daemon stalls during a stop.
 
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
 use crate::support::wait;
@@ -71,8 +75,7 @@ fn a_shutdown_command_and_a_doubled_signal_kill_nothing() {
 #[test]
 fn a_later_signal_kills_even_if_the_daemon_reads_both_at_once() {
     let mut bed = Bed::up(TREE);
-    let daemon = daemon_pid(&bed).expect("a daemon runs");
-    kill(daemon, libc::SIGSTOP);
+    let daemon = freeze_the_daemon(&bed);
     kill(bed.keeper_pid(), libc::SIGTERM);
     wait::outlast_stop_request();
     wait::outlast_stop_request();
@@ -97,4 +100,90 @@ fn an_unhandled_sigquit_counts_like_a_stop_signal() {
     kill(bed.keeper_pid(), libc::SIGQUIT);
     bed.wait_for_exit();
     assert!(!bed.read("log").contains("app"));
+}
+
+/// Freezes the daemon, and returns its PID.
+fn freeze_the_daemon(bed: &Bed) -> i32 {
+    let daemon = daemon_pid(bed).expect("a daemon runs");
+    kill(daemon, libc::SIGSTOP);
+    daemon
+}
+
+fn check_stopped_by_the_keeper(mut bed: Bed) {
+    bed.wait_within(wait::long_timeout(), "the keeper's own stop", |bed| {
+        bed.output().contains("the keeper is stopping the services")
+    });
+    bed.write("go", "");
+    assert_eq!(bed.wait_for_exit().code(), Some(75), "{}", bed.output());
+    assert_eq!(bed.leftovers(), [] as [String; 0]);
+}
+
+#[test]
+fn a_daemon_that_stalls_before_or_during_a_stop_is_replaced_and_the_order_holds() {
+    let bed = Bed::up(TREE);
+    freeze_the_daemon(&bed);
+    send_doubled_request(&bed);
+
+    let second = freeze_the_daemon(&bed);
+    bed.wait("a third daemon", |bed| daemon_pid(bed).is_some_and(|pid| pid != second));
+    check_orderly_stop(bed);
+}
+
+#[test]
+fn a_daemon_that_stalls_after_the_last_stop_is_not_replaced() {
+    let bed = Bed::up(TREE);
+    let daemon = daemon_pid(&bed).expect("a daemon runs");
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    wait_for_the_stop(&bed);
+    bed.write("go", "");
+
+    // No pause, because the daemon exits soon after it has removed its socket.
+    let deadline = wait::Deadline::normal();
+    while bed.socket().exists() {
+        assert!(!deadline.has_passed(), "{}", bed.output());
+    }
+    let signal = |signal| nix::sys::signal::kill(nix::unistd::Pid::from_raw(daemon), signal);
+    if signal(Signal::SIGSTOP).is_ok() {
+        wait::outlast_daemon_stall();
+        let _ = signal(Signal::SIGCONT);
+    }
+    assert!(!bed.output().contains("killing the daemon"), "{}", bed.output());
+    check_orderly_stop(bed);
+}
+
+#[test]
+fn an_init_does_not_wait_for_a_stalled_daemon() {
+    let bed = as_init();
+    freeze_the_daemon(&bed);
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    check_stopped_by_the_keeper(bed);
+}
+
+#[test]
+fn a_second_request_does_not_wait_for_a_stalled_daemon() {
+    let bed = Bed::up(TREE);
+    freeze_the_daemon(&bed);
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    wait::outlast_stop_request();
+    wait::outlast_stop_request();
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    check_stopped_by_the_keeper(bed);
+}
+
+#[test]
+fn a_shutdown_ends_after_a_minute_if_no_daemon_can_answer() {
+    let bed = Bed::up(TREE);
+    let first = freeze_the_daemon(&bed);
+    kill(bed.keeper_pid(), libc::SIGTERM);
+
+    // No pause, because the next daemon must be frozen before it has taken over.
+    let deadline = wait::Deadline::normal();
+    while daemon_pid(&bed).is_none_or(|pid| pid == first) {
+        assert!(!deadline.has_passed(), "{}", bed.output());
+    }
+    freeze_the_daemon(&bed);
+
+    bed.wait_within(wait::scaled(Duration::from_secs(90)), "SIGTERM", |bed| !bed.read("log").is_empty());
+    assert_eq!(bed.output().matches("killing the daemon").count(), 1, "{}", bed.output());
+    check_stopped_by_the_keeper(bed);
 }

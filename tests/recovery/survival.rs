@@ -504,13 +504,6 @@ fn check_stopped_by_the_keeper(mut bed: Bed) {
 }
 
 #[test]
-fn sigterm_stops_everything_while_the_daemon_is_frozen() {
-    let bed = Bed::up(&three_services());
-    kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGSTOP);
-    check_stopped_by_the_keeper(bed);
-}
-
-#[test]
 fn sigterm_stops_everything_while_the_daemon_is_crash_looping() {
     let bed = Bed::up(&three_services());
     // The applied configuration is lost, and the tree file on disk is invalid.

@@ -100,3 +100,8 @@ pub fn outlast_lease(tree: &str) {
 pub fn outlast_stop_request() {
     std::thread::sleep(Duration::from_millis(1100));
 }
+
+/// Waits until the keeper would have replaced a daemon that has just stalled.
+pub fn outlast_daemon_stall() {
+    std::thread::sleep(Duration::from_secs(8));
+}

@@ -21,6 +21,10 @@ pub const VERSION: u8 = 1;
 const DEADLINE: u8 = 25;
 /// The kind of the record that [`Message::spare_leftovers`] writes.
 const SPARE_LEFTOVERS: u8 = 26;
+/// The kind of the record that [`Message::taken_over`] writes.
+const TAKEN_OVER: u8 = 27;
+/// The kind of the record that [`Message::finishing`] writes.
+const FINISHING: u8 = 28;
 /// The maximum size of a message in bytes.
 pub const MESSAGE: usize = 64 << 10;
 /// The maximum number of descriptors in one message.

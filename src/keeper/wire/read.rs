@@ -2,8 +2,8 @@
 
 use super::lease::{self, Standing};
 use super::{
-    DEADLINE, EXTRAS, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS, SPARE_LEFTOVERS, State,
-    Status, Targets, VERSION,
+    DEADLINE, EXTRAS, FINISHING, HEADER_SIZE, LOGS, Malformed, NAME, Order, Report, SLOTS, SPARE_LEFTOVERS,
+    State, Status, TAKEN_OVER, Targets, VERSION,
 };
 
 /// A reader for the records of one message.
@@ -13,6 +13,10 @@ pub struct Records<'a> {
     pub(crate) deadline: Option<u64>,
     /// Whether it has passed a record of [`super::Message::spare_leftovers`].
     pub(crate) spares_leftovers: bool,
+    /// Whether it has passed a record of [`super::Message::taken_over`].
+    pub(crate) has_taken_over: bool,
+    /// Whether it has passed a record of [`super::Message::finishing`].
+    pub(crate) is_finishing: bool,
 }
 
 struct Record<'a> {
@@ -27,9 +31,13 @@ impl<'a> Records<'a> {
     /// Checks the message header and returns a reader for the records.
     pub fn of(message: &'a [u8]) -> Result<Records<'a>, Malformed> {
         match message {
-            [VERSION, _, _, _, _, _, _, _, rest @ ..] => {
-                Ok(Records { rest, deadline: None, spares_leftovers: false })
-            }
+            [VERSION, _, _, _, _, _, _, _, rest @ ..] => Ok(Records {
+                rest,
+                deadline: None,
+                spares_leftovers: false,
+                has_taken_over: false,
+                is_finishing: false,
+            }),
             _ => Err(Malformed),
         }
     }
@@ -41,6 +49,8 @@ impl<'a> Records<'a> {
             match self.next_record()? {
                 Some(r) if r.kind == DEADLINE => self.deadline = Some(r.generation),
                 Some(r) if r.kind == SPARE_LEFTOVERS => self.spares_leftovers = true,
+                Some(r) if r.kind == TAKEN_OVER => self.has_taken_over = true,
+                Some(r) if r.kind == FINISHING => self.is_finishing = true,
                 Some(r) => break r,
                 None => return Ok(None),
             }

@@ -70,6 +70,17 @@ impl Message {
         self.push_record(super::SPARE_LEFTOVERS, 0, 0, 0, &[]);
     }
 
+    /// Appends the notice that the daemon has finished its start. A host program must not send it,
+    /// because its keeper may be of an earlier release.
+    pub fn taken_over(&mut self) {
+        self.push_record(super::TAKEN_OVER, 0, 0, 0, &[]);
+    }
+
+    /// Appends the notice that all trees have ended. A host program must not send it either.
+    pub fn finishing(&mut self) {
+        self.push_record(super::FINISHING, 0, 0, 0, &[]);
+    }
+
     /// Appends a request. The caller must attach its descriptors and keep the message within [`MESSAGE`]
     /// bytes.
     pub fn order(&mut self, order: &Order) {

@@ -777,6 +777,22 @@ impl Client {
         self.send_batch(table);
     }
 
+    /// See [`crate::os::Os::report_takeover`].
+    pub(crate) fn report_takeover(&self) {
+        let table = &mut *self.lock();
+        self.send_batch(table);
+        table.message.taken_over();
+        self.send_batch(table);
+    }
+
+    /// See [`crate::os::Os::report_finishing`].
+    pub(crate) fn report_finishing(&self) {
+        let table = &mut *self.lock();
+        self.send_batch(table);
+        table.message.finishing();
+        self.send_batch(table);
+    }
+
     /// See [`crate::os::Os::notify`].
     pub fn notify(&self, text: &str) {
         let text = &text.as_bytes()[..text.len().min(wire::MESSAGE / 2)];

@@ -107,8 +107,12 @@ impl Dispatcher {
         if self.should_exit()
             && let Some(end) = self.trees.end.take()
         {
-            // The send below fails only if the daemon has stopped waiting.
+            let is_daemon = self.tasks.directory().is_none();
+            if is_daemon {
+                self.context.os.report_finishing();
+            }
             self.persistence.state_log.remove();
+            // This fails only if the daemon has stopped waiting.
             let _ = end.send(std::mem::take(&mut self.trees.ends));
         }
     }
