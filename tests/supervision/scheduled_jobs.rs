@@ -342,3 +342,33 @@ fn an_interval_goes_on_in_the_repeated_hour_and_utc_needs_no_database() {
     bed.write("Other", &"x".repeat(100));
     assert!(plan("\"03:00 Etc/UTC\"", bed.path()).contains("03:00:00 UTC"));
 }
+
+#[test]
+fn a_job_follows_a_change_of_the_hosts_time_zone() {
+    let mut bed = Bed::new();
+    let link = bed.path().join("localtime");
+    let set_zone = |name: &str| {
+        let new = link.with_extension("new");
+        std::os::unix::fs::symlink(format!("/usr/share/zoneinfo/{name}"), &new).expect("a link");
+        std::fs::rename(new, &link).expect("renamed");
+    };
+    let is_due_at =
+        |bed: &Bed, time: &str| bed.row("t/job")["next"].as_str().is_some_and(|next| next.contains(time));
+
+    set_zone("UTC");
+    bed.write(
+        "tree.toml",
+        &format!("id = \"t\"\n{}{}", service("a"), job("job", "\"2199-01-01 12:00\"", "true")),
+    );
+    bed.run_with(&["tree.toml"], |command| command.env("TZ", format!(":{}", link.display())));
+    bed.wait_until_up();
+    bed.wait("the due time in UTC", |bed| is_due_at(bed, "T12:00"));
+
+    set_zone("Asia/Tokyo");
+    bed.client_ok(&["apply", "tree.toml"]);
+    bed.wait("the due time in Tokyo", |bed| is_due_at(bed, "T03:00"));
+
+    set_zone("Asia/Kolkata");
+    bed.wait("the due time in Kolkata, without an apply", |bed| is_due_at(bed, "T06:30"));
+    bed.stop();
+}

@@ -42,6 +42,8 @@ impl Zone {
 
     /// Loads the zone that `TZ` or `/etc/localtime` names. A host that has neither uses UTC.
     pub(crate) fn of_host() -> Result<Zone, String> {
+        // jiff would return the previous zone for up to five minutes after a change.
+        jiff::tz::reset_system_time_zone_cache();
         let named = std::env::var("TZ").ok().filter(|name| !name.is_empty() && !is_utc(name));
         match (TimeZone::try_system(), named) {
             (Ok(rules), _) => Ok(Zone { rules, name: None }),

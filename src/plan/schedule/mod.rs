@@ -106,6 +106,20 @@ impl Schedule {
         self.offset.checked_sub(offset)
     }
 
+    /// Returns the host's zone as it was when the schedule was read, if any calendar uses it.
+    pub(crate) fn host_zone(&self) -> Option<&Zone> {
+        let Times::At(calendars) = &self.times else { return None };
+        calendars.iter().map(|calendar| &calendar.zone).find(|zone| zone.name.is_none())
+    }
+
+    /// Replaces the zone of the calendars that use the host's.
+    pub(crate) fn set_host_zone(&mut self, zone: &Zone) {
+        let Times::At(calendars) = &mut self.times else { return };
+        for calendar in calendars.iter_mut().filter(|calendar| calendar.zone.name.is_none()) {
+            calendar.zone = zone.clone();
+        }
+    }
+
     /// Formats an instant in the schedule's time zone, such as `Sun 2026-09-06 01:00:00 -03`.
     pub(crate) fn show(&self, instant: i64) -> String {
         match &self.times {

@@ -26,8 +26,8 @@ use super::hosts::groups::Groups;
 use super::plans::running_plan::RunningPlan;
 use super::status::compact_view::CompactRow;
 use crate::plan::ChildPath;
-use crate::plan::schedule::Schedule;
 use crate::plan::schedule::ledger::{Availability, Decision, JobLedger};
+use crate::plan::schedule::{Schedule, Zone};
 use crate::record::Record;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed;
@@ -39,7 +39,7 @@ use result::LostRun;
 use saved::{JobFiles, SavedJob};
 
 /// The longest sleep, in milliseconds. Timers follow the monotonic clock, so this is how soon a change of the
-/// wall clock or the end of a suspend is noticed.
+/// wall clock or the host's time zone, or the end of a suspend, is noticed.
 const MAX_SLEEP: u64 = 10_000;
 /// A job is frequent if its next run is due within this many seconds.
 const FREQUENT: i64 = 300;
@@ -206,9 +206,21 @@ impl Jobs {
 
         let mut wake_at = if looks_at_all { now + MAX_SLEEP } else { self.quiet.end };
         self.is_waiting = false;
+        let host_zone = std::cell::LazyCell::new(Zone::of_host);
         for (path, job) in &mut self.by_path {
             if !looks_at_all && !job.is_waiting(seconds(now)) {
                 continue;
+            }
+
+            // A due time that is open belongs to the previous zone, so the change waits for it.
+            if let Some(zone) = job.schedule.host_zone()
+                && !job.is_waiting(seconds(now))
+                && let Ok(current) = &*host_zone
+                && zone != current
+            {
+                Arc::make_mut(&mut job.schedule).set_host_zone(current);
+                // The earlier due times in the new zone were never promised.
+                job.skip_to(seconds(now));
             }
 
             let id = context.engine.find(path);
@@ -401,9 +413,16 @@ impl Job {
     /// offset that has changed with the host's name leaves the due times the same, so their progress moves
     /// with it.
     fn set_schedule(&mut self, schedule: &Arc<Schedule>, now: i64) {
-        let is_applied = std::mem::replace(&mut self.schedule, schedule.clone()).offset != schedule.offset;
+        let previous = std::mem::replace(&mut self.schedule, schedule.clone());
+        let is_applied = previous.offset != schedule.offset;
         let text = schedule.to_string();
         if self.saved.schedule == text {
+            // Only `poll` changes the host's zone of a job, because it also moves the progress.
+            if let Some(zone) = previous.host_zone()
+                && schedule.host_zone() != Some(zone)
+            {
+                Arc::make_mut(&mut self.schedule).set_host_zone(zone);
+            }
             return;
         }
         let shift = schedule.shift_from(&self.saved.schedule);
