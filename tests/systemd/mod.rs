@@ -268,6 +268,17 @@ fn an_upgrade_under_systemd_keeps_the_main_pid() {
 }
 
 #[test]
+fn a_missing_program_is_retried_slowly_until_it_returns() {
+    let bed = Systemd::up(&two_service_tree(), |_, text| text.replace("/usr/bin/woodward", "/run/program"));
+    bed.sh("date +%s >/run/began; systemctl start --no-block woodward@t");
+    bed.wait("[ $(systemctl show -P NRestarts woodward@t) -ge 2 ]");
+    bed.sh("[ $(systemctl show -P NRestarts woodward@t) -le $(($(date +%s) - $(cat /run/began))) ]");
+
+    bed.sh("ln -s /usr/bin/woodward /run/program");
+    bed.wait("systemctl is-active woodward@t && woodward is-up");
+}
+
+#[test]
 fn the_shipped_units_pass_the_verifier() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     for file in ["woodward.service", "woodward@.service"] {
