@@ -160,7 +160,7 @@ impl StopOrder {
             }
         }
         self.os.release_readiness();
-        stop_requests::follow(&self.os, &self.unit).await;
+        stop_requests::follow(&self.os, &self.unit, needs.has_stop_hooks).await;
     }
 
     async fn read_needs(&self, handle: &Handle) -> Needs {

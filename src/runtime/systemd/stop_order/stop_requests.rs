@@ -16,14 +16,18 @@ use crate::util::task::spawn_blocking;
 
 /// The time between two searches for processes.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// The same for trees without stop hooks, which have usually stopped by then. A service's own
+/// signal handler can run `systemctl` too, and must not wait until its `shutdown` timeout.
+const INTERVAL_WITHOUT_HOOKS: Duration = Duration::from_secs(3);
 /// The options of `systemctl` that have no value, and with which it still waits for a job of the system's manager.
 const NEUTRAL_OPTIONS: [&str; 8] =
     ["--", "-q", "--quiet", "--system", "--now", "--no-ask-password", "--no-pager", "--no-warn"];
 
 /// Releases the stop jobs that the processes of `own_unit` wait for, until the daemon exits.
-pub(super) async fn follow(os: &Os, own_unit: &str) {
+pub(super) async fn follow(os: &Os, own_unit: &str, has_stop_hooks: bool) {
+    let interval = if has_stop_hooks { INTERVAL } else { INTERVAL_WITHOUT_HOOKS };
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(interval).await;
         let unit = own_unit.to_owned();
         let requested = spawn_blocking(move || requested_in(&unit)).await.unwrap_or_default();
         for name in requested {
