@@ -42,7 +42,7 @@ const DAEMONS: &[Daemon] = &[
     daemon("exim4", &["-bd"], &[], "exim4 -bdf"),
     daemon("gunicorn", &["-D", "--daemon"], &[], "gunicorn without --daemon"),
     daemon("haproxy", &["-D"], &[], "haproxy -W without -D"),
-    daemon("httpd", &[], APACHE, "httpd -DFOREGROUND"),
+    daemon("httpd", &[], APACHE, "httpd -DFOREGROUND, or httpd -f with busybox"),
     daemon("keepalived", &[], &["-n", "--dont-fork"], "keepalived -n"),
     daemon("lighttpd", &[], &["-D", "-t"], "lighttpd -D"),
     daemon("memcached", &["-d", "--daemon"], &[], "memcached without -d"),
@@ -73,6 +73,7 @@ pub fn instead(command: &[String]) -> Option<&'static str> {
     }
     match name {
         "nginx" => return nginx_daemonizes(arguments).then_some("nginx -g 'daemon off;'"),
+        "httpd" if has_busybox_foreground_flag(arguments) => return None,
         "redis-server" | "valkey-server" => {
             return redis_daemonizes(arguments).then_some("the same command with --daemonize no");
         }
@@ -89,6 +90,14 @@ fn matches_argument(given: &str, word: &str) -> bool {
     let letters = given.strip_prefix('-').filter(|rest| rest.chars().all(|c| c.is_ascii_alphabetic()));
     given == word
         || letter.zip(letters).is_some_and(|(letter, letters)| letters.len() < 5 && letters.contains(letter))
+}
+
+/// Returns whether `httpd` has BusyBox's `-f`. Apache's `-f` is followed by a file.
+fn has_busybox_foreground_flag(arguments: &[String]) -> bool {
+    arguments.iter().enumerate().any(|(at, given)| {
+        let names_file = given == "-f" && arguments.get(at + 1).is_some_and(|next| !next.starts_with('-'));
+        matches_argument(given, "-f") && !names_file
+    })
 }
 
 /// Returns whether nginx would daemonize, which is its default. Its configuration may have `daemon off`,
@@ -135,6 +144,10 @@ mod tests {
         check("/usr/sbin/sshd -e", Some("sshd -D"));
         check("/usr/sbin/sshd -De", None);
         check("postfix start-fg", None);
+        for busybox in ["httpd -f", "httpd -f -p 80 -h /www", "httpd -p 80 -f", "httpd -fp 80"] {
+            check(busybox, None);
+        }
+        check("httpd -f site.conf", Some("httpd -DFOREGROUND, or httpd -f with busybox"));
         check("redis-server --daemonize yes", Some("the same command with --daemonize no"));
         check("redis-server --port 6379", None);
         check("nginx -c /no/such/file", None);

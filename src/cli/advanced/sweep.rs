@@ -54,7 +54,7 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
             os::make_room(&places.run);
         }
         print(
-            "nothing was stopped: the woodward unit failed, and woodward will take over the running services when it restarts\n",
+            "nothing was stopped, because the woodward unit has failed: if any services still run, they are left for its next start\n",
         );
         return Ok(());
     }
