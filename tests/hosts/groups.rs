@@ -94,6 +94,35 @@ fn a_site_is_operated_from_one_terminal() {
 }
 
 #[test]
+fn a_former_owner_is_up_as_a_standby_and_its_log_is_needed_for_an_audit() {
+    let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
+    let central = CENTRAL.replace("gate = false", "gate = false\nfailback = \"manual\"");
+    let mut gas01 = Bed::new();
+    gas01.settings(&format!("node = \"gas01\"\netcd = \"{}\"\n", etcd.url(0)));
+    let own = gas01.write("own.toml", "id = 'own'\n[[child]]\nid = 'agent'\ncommand = 'sleep 1000'\n");
+    gas01.run(&[gas01.write("acs.toml", &central), own]);
+    gas01.wait("the group to run", |host| host.client(&["is-up", "acs"]).status.success());
+    operator.add("gas01", &gas01);
+    let _gas02 = node(&operator, &etcd, "gas02", &central);
+    let wait = format!("{}s", wait::timeout().as_secs());
+    operator.run(0, &["is-up", "-H", "all", "--wait", &wait]);
+
+    gas01.wait("the move", |host| host.client(&["cluster", "move", "acs", "gas02"]).status.success());
+    operator.run(0, &["is-up", "-H", "all", "--wait", &wait]);
+    operator.run(0, &["is-up", "-H", "all"]);
+
+    gas01.client_ok(&["stop", "own/agent"]);
+    let ran = operator.run(1, &["is-up", "-H", "gas01", "--json"]);
+    let missing = ran.json()["hosts"][0]["missing"].to_string();
+    assert!(missing.contains("own/agent") && !missing.contains("acs"), "{missing}");
+    operator.run(1, &["is-up", "-H", "all", "--wait", "1s"]).shows("own/agent");
+
+    let log = gas01.write("log.json", &gas01.client_ok(&["events", "--since", "1h", "--json"]));
+    let audit = ["cluster", "audit", log.to_str().expect("UTF-8"), "-H", "gas01"];
+    operator.run(2, &audit).shows("the event log of gas02 is missing");
+}
+
+#[test]
 fn a_deploy_is_not_live_unchecked_after_a_daemon_crash() {
     let (operator, etcd) = (Operator::new(""), Etcd::with_members(1));
     let tree = CENTRAL.replace(r#""2s", hold = "15s", wait = "18s""#, r#""500ms", hold = "6s", wait = "7s""#);

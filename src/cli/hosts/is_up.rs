@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::groups;
 use super::site::{self, Running, Site, Surveyed, concurrently, exit_code};
-use crate::control::hosts::protocol::{Request, Survey};
+use crate::control::hosts::protocol::{Request, Survey, tree_of};
 use crate::control::message::{Problem, Up};
 use crate::record::analysis::condition::Condition;
 use crate::ui::page::clause;
@@ -103,7 +103,10 @@ fn check(
 ) -> Option<impl Future<Output = Checked> + Send + use<>> {
     let asked = &site.invocation.arguments;
     let group = host.survey().and_then(|survey| group_that_is_not_up(survey, asked.is_empty()));
-    let invocation = site.invocation.clone().with("wait", Some(format!("{}ms", wait.as_millis())));
+    let request = |paths: &[String], wait: Duration| {
+        let invocation = site.invocation.clone().with("wait", Some(format!("{}ms", wait.as_millis())));
+        Request::Run(site.command(invocation.words(paths)))
+    };
     let missing: Vec<String> = group.iter().map(|(name, _)| name.clone()).collect();
 
     let start = match (group, host.problem()) {
@@ -115,27 +118,66 @@ fn check(
         _ if host.survey().is_some_and(is_only_standby) => return None,
         _ => host.for_query(asked, false)?,
     };
-    let start = start.map(|(link, paths)| (link, Request::Run(site.command(invocation.words(&paths)))));
+
+    // A standby keeps the stopped tree of each group that it has run before, so a wait for the whole
+    // host would never end. The whole host is checked afterwards, for the trees that have no daemon.
+    let (own, elsewhere) = match host.survey() {
+        Some(survey) if asked.is_empty() && survey.problem.is_none() => split_trees(survey),
+        _ => (Vec::new(), Vec::new()),
+    };
+    let start = start.map(|(link, paths)| {
+        let requests = if elsewhere.is_empty() {
+            vec![request(&paths, wait)]
+        } else if own.is_empty() || wait.is_zero() {
+            vec![request(&[], Duration::ZERO)]
+        } else {
+            vec![request(&own, wait), request(&[], Duration::ZERO)]
+        };
+        (link, requests)
+    });
     let host = host.name.clone();
 
     Some(async move {
-        let (link, request) = match start {
+        let (link, requests) = match start {
             Ok(start) => start,
             Err(problem) => {
                 return Checked { host, missing, problem: Some(problem), is_worth_retrying: true };
             }
         };
 
-        let (text, mut problem) = Running::start(&host, &link, &request).await.finish().await;
-        let missing = serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
-        if let Some(problem) = problem.as_mut().filter(|_| !missing.is_empty()) {
-            problem.error = format!("not everything is up: {}", missing.join(", "));
-        }
+        for request in requests {
+            let (text, problem) = Running::start(&host, &link, &request).await.finish().await;
+            let Some(mut problem) = problem else { continue };
 
-        let is_worth_retrying =
-            problem.as_ref().is_some_and(|problem| problem.code == Code::TryAgain.number());
-        Checked { host, missing, problem, is_worth_retrying }
+            let mut missing = serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
+            if !missing.is_empty() {
+                missing.retain(|path| elsewhere.iter().all(|group| group != tree_of(path)));
+                if missing.is_empty() {
+                    continue;
+                }
+                problem.error = format!("not everything is up: {}", missing.join(", "));
+            }
+
+            let is_worth_retrying = problem.code == Code::TryAgain.number();
+            return Checked { host, missing, problem: Some(problem), is_worth_retrying };
+        }
+        Checked { host, missing, problem: None, is_worth_retrying: false }
     })
+}
+
+/// Returns the trees that a host should run, and the failover groups for which it stands by.
+fn split_trees(survey: &Survey) -> (Vec<String>, Vec<String>) {
+    let mut own = survey.trees.clone();
+    let mut elsewhere = Vec::new();
+
+    for group in &survey.groups {
+        if survey.owns(group) {
+            own.push(group.name.clone());
+        } else {
+            elsewhere.push(group.name.clone());
+        }
+    }
+    (own, elsewhere)
 }
 
 fn is_only_standby(survey: &Survey) -> bool {
