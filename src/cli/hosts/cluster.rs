@@ -14,8 +14,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let mut hosts = site.survey(&site.query(&[])).await?;
     if !site.invocation.has("watch") {
-        run_once(site, &hosts, &mut |line| report::print(line)).await?;
-        return Ok(Code::Done);
+        return run_once(site, &hosts, &mut |line| report::print(line)).await;
     }
     loop {
         let mut text = String::new();
@@ -31,7 +30,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     }
 }
 
-async fn run_once(site: &Site, hosts: &[Surveyed], print: &mut dyn FnMut(&str)) -> Result<(), Failure> {
+async fn run_once(site: &Site, hosts: &[Surveyed], print: &mut dyn FnMut(&str)) -> Result<Code, Failure> {
     let host = choose(site, hosts)?;
     let (link, _) = host.answer.as_ref().map_err(|problem| failure_of(&host.name, problem))?;
     let invocation = site.invocation.clone().keeping(|option| option != "watch");
@@ -45,7 +44,12 @@ async fn run_once(site: &Site, hosts: &[Surveyed], print: &mut dyn FnMut(&str)) 
     while let Some(line) = running.line().await {
         print(&format!("{}\n", printable(&line)));
     }
-    running.finish().await.1.map_or(Ok(()), |problem| Err(failure_of(&host.name, &problem)))
+    match running.finish().await.1 {
+        None => Ok(Code::Done),
+        // An audit has printed what it could not prove. As a failure, it would mean a split brain.
+        Some(problem) if problem.code == Code::Unproved.number() => Ok(Code::Unproved),
+        Some(problem) => Err(failure_of(&host.name, &problem)),
+    }
 }
 
 /// Returns the node to run the command on. Without any, it is a host that may use Pacemaker, or that can

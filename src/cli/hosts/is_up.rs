@@ -103,10 +103,10 @@ fn check(
 ) -> Option<impl Future<Output = Checked> + Send + use<>> {
     let asked = &site.invocation.arguments;
     let group = host.survey().and_then(|survey| group_that_is_not_up(survey, asked.is_empty()));
-    let request = |paths: &[String], wait: Duration| {
-        let invocation = site.invocation.clone().with("wait", Some(format!("{}ms", wait.as_millis())));
-        Request::Run(site.command(invocation.words(paths)))
-    };
+    let waiting = site.invocation.clone().with("wait", Some(format!("{}ms", wait.as_millis())));
+    let request = |paths: &[String]| Request::Run(site.command(waiting.words(paths)));
+    let listing = site.invocation.clone().keeping(|option| option != "wait").with("json", None);
+    let list_missing = Request::Run(site.command(listing.words(&[])));
     let missing: Vec<String> = group.iter().map(|(name, _)| name.clone()).collect();
 
     let start = match (group, host.problem()) {
@@ -127,15 +127,16 @@ fn check(
     };
     let start = start.map(|(link, paths)| {
         let requests = if elsewhere.is_empty() {
-            vec![request(&paths, wait)]
+            vec![request(&paths)]
         } else if own.is_empty() || wait.is_zero() {
-            vec![request(&[], Duration::ZERO)]
+            vec![list_missing]
         } else {
-            vec![request(&own, wait), request(&[], Duration::ZERO)]
+            vec![request(&own), list_missing]
         };
         (link, requests)
     });
     let host = host.name.clone();
+    let is_json = site.json;
 
     Some(async move {
         let (link, requests) = match start {
@@ -152,8 +153,9 @@ fn check(
             let mut missing = serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
             if !missing.is_empty() {
                 missing.retain(|path| elsewhere.iter().all(|group| group != tree_of(path)));
-                if missing.is_empty() {
-                    continue;
+                let Some(last) = missing.last() else { continue };
+                if !is_json {
+                    problem.hint = Some(format!("woodward why {last}"));
                 }
                 problem.error = format!("not everything is up: {}", missing.join(", "));
             }
