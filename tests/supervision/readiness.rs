@@ -129,3 +129,21 @@ fn an_exit_before_readiness_is_a_failed_start() {
     assert_eq!(bed.row("t/s")["reason"], "exit 42 before it was ready");
     bed.stop();
 }
+
+#[test]
+fn a_probe_that_is_just_starting_is_not_taken_for_a_background_process() {
+    let mut bed = Bed::new();
+    bed.write(
+        "tree.toml",
+        "id = 't'\n[[child]]\nid = 'a'\ncommand = ['true']\nready.exec = ['sh', '-c', 'sleep 100; false']\n\
+         backoff = false\nlimit = { intensity = 10, period = '1h', exhausted = 'park' }\n",
+    );
+    bed.run(&["tree.toml"]);
+    bed.wait("the restart limit", |bed| {
+        String::from_utf8_lossy(&bed.client(&["status"]).stdout).contains("is parked")
+    });
+
+    let events = bed.client_ok(&["events", "-n", "1000"]);
+    assert!(!events.contains("background processes"), "{events}");
+    bed.stop();
+}

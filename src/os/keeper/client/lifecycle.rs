@@ -73,14 +73,34 @@ fn running_helpers(table: &Table, path: &str, generation: u64) -> Vec<i32> {
     own.filter(|place| place.stage == SlotState::Running).map(|place| place.pid).collect()
 }
 
-/// Returns whether the service itself has left any of these processes, as opposed to its `helpers`.
-fn has_own_process(left: &ProcessSet, helpers: &[i32]) -> bool {
+/// Returns the number of helpers of a generation whose PIDs the keeper has not reported yet.
+fn starting_helpers(table: &Table, path: &str, generation: u64) -> usize {
+    let places = table.helpers.values().map(|&slot| &table.slots[slot as usize]);
+    let own = places.filter(|place| place.generation == generation && *place.path == *path);
+
+    own.filter(|place| place.stage == SlotState::Requested).count()
+}
+
+/// Returns the processes that the service itself has left, as opposed to its running `helpers` and
+/// to the number of helpers that are `starting`.
+fn own_processes(left: &ProcessSet, keeper: i32, helpers: &[i32], starting: usize) -> Vec<i32> {
     let pids = match left {
         ProcessSet::Group(group) => group.all_processes(),
         ProcessSet::ProcessTree(tree) => tree.members(),
     };
+    let mut members: Vec<(i32, i32)> =
+        pids.into_iter().map(|pid| (pid, process_tree::session(pid))).collect();
+    members.retain(|(_, session)| *session != 0 && !helpers.contains(session));
 
-    pids.into_iter().map(process_tree::session).any(|session| session != 0 && !helpers.contains(&session))
+    // A starting helper is still in the keeper's session, or has just begun its own.
+    let keepers = process_tree::session(keeper);
+    for _ in 0..starting {
+        let unborn = members.iter().find(|(_, session)| *session == keepers);
+        let newest = members.iter().filter(|(pid, session)| pid == session).max();
+        let Some(&(helper, _)) = unborn.or(newest) else { break };
+        members.retain(|&(pid, session)| pid != helper && session != helper);
+    }
+    members.into_iter().map(|(pid, _)| pid).collect()
 }
 
 impl Client {
@@ -316,6 +336,7 @@ impl Client {
             kill_helpers(&table, path, generation);
         }
         let helpers = running_helpers(&table, path, generation);
+        let starting = starting_helpers(&table, path, generation);
         drop(table);
 
         if let Some(stop) = stop {
@@ -325,8 +346,8 @@ impl Client {
             (stop.on_sent)();
         }
         if kill
-            && has_own_process(&left, &helpers)
-            && let Some(description) = left.describe()
+            && let Some(description) =
+                process_tree::describe(own_processes(&left, self.keeper, &helpers, starting))
         {
             let callback = self.leftovers.locked().clone();
             callback.inspect(|callback| callback(generation, description));

@@ -113,15 +113,6 @@ impl ProcessSet {
         }
     }
 
-    /// Describes the processes briefly, as in `nginx, pid 4711, and 3 more`. Returns `None` if they are
-    /// already exiting.
-    fn describe(&self) -> Option<String> {
-        process_tree::describe(match self {
-            ProcessSet::Group(group) => group.all_processes(),
-            ProcessSet::ProcessTree(process_tree) => process_tree.members(),
-        })
-    }
-
     /// Sends a signal to each process once.
     fn signal(&self, signal: i32) {
         match self {
