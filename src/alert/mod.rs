@@ -4,10 +4,12 @@
 //!   news.
 //! * `notification` is a message.
 //! * `transport` makes one attempt, and `health` keeps its result. `smtp` and `webhook` use the network.
+//! * `deliveries` follows the processes that sendmail leaves running.
 //! * `dead_man` calls a URL for as long as the daemon lives.
 
 mod address;
 mod dead_man;
+mod deliveries;
 mod health;
 pub(crate) mod monitor;
 mod notification;
@@ -25,6 +27,7 @@ use crate::os::{Os, clock};
 use crate::settings::WebhookFormat;
 use crate::util::task::{spawn, spawn_blocking};
 pub(crate) use dead_man::DeadMan;
+use deliveries::Deliveries;
 pub(crate) use health::ChannelStatus;
 use health::Health;
 use monitor::Monitor;
@@ -66,6 +69,7 @@ pub struct Settings {
 pub struct Alerter {
     settings: Arc<Settings>,
     channels: Arc<Vec<Channel>>,
+    deliveries: Deliveries,
 }
 
 /// A transport with the result of its last attempt.
@@ -190,13 +194,14 @@ impl Alerter {
         }
         let command = settings.command_arguments()?;
         let me = Arc::new(Settings { to: rejoin_addresses(&settings.to), ..settings });
+        let deliveries = Deliveries::default();
         let mut transports = Vec::new();
         match &me.smtp {
             _ if me.to.is_empty() => {}
             #[cfg(feature = "smtp")]
             Some(url) => transports.push(Transport::Smtp(smtp::Server::new(url, &me)?, me.clone())),
             _ if me.sendmail.is_empty() => {}
-            _ => transports.push(Transport::Sendmail(os.clone(), me.clone())),
+            _ => transports.push(Transport::Sendmail(os.clone(), me.clone(), deliveries.clone())),
         }
         if let Some(url) = &me.webhook {
             transports.push(Transport::Webhook(Arc::new(Webhook::new(url, &me)?)));
@@ -207,7 +212,7 @@ impl Alerter {
 
         let channels =
             transports.into_iter().map(|transport| Channel { transport, health: Health::default() });
-        Ok(Alerter { settings: me, channels: Arc::new(channels.collect()) })
+        Ok(Alerter { settings: me, channels: Arc::new(channels.collect()), deliveries })
     }
 
     /// Checks in the background that each channel has the files it needs, and calls `report` for each that

@@ -8,6 +8,9 @@ use crate::record::analysis::problems::Severity;
 use crate::record::format::rfc3339;
 use crate::util::terminal::inert;
 
+/// The longest line of an email in bytes, according to RFC 5322.
+const MAX_LINE: usize = 998;
+
 /// What is known about the end of an [`Alert`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Course {
@@ -100,8 +103,15 @@ impl Notification {
         }
         text += &format!("Subject: {}\n", encode_header(&one_line(&self.subject)));
         text += "Auto-Submitted: auto-generated\nMIME-Version: 1.0\n";
-        text += "Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n";
-        text + &self.text()
+        text += "Content-Type: text/plain; charset=utf-8\n";
+
+        // A relay need not accept other bytes than ASCII, or longer lines.
+        let body = self.text();
+        if body.is_ascii() && body.lines().all(|line| line.len() <= MAX_LINE) {
+            text + "Content-Transfer-Encoding: 7bit\n\n" + &body
+        } else {
+            text + "Content-Transfer-Encoding: quoted-printable\n\n" + &encode_body(&body)
+        }
     }
 
     /// Returns the body without the subject, and without control sequences.
@@ -182,9 +192,48 @@ fn encode_header(text: &str) -> String {
     words.join("\n ")
 }
 
+/// Encodes the body of an email as quoted-printable (RFC 2045).
+fn encode_body(text: &str) -> String {
+    // An encoded line has at most 76 bytes, including the `=` that continues it.
+    const MAX_PAYLOAD: usize = 75;
+    let mut encoded = String::new();
+
+    for line in text.lines() {
+        let mut column = 0;
+        for (at, byte) in line.bytes().enumerate() {
+            // A relay may remove the spaces at the end of a line.
+            let is_literal = byte.is_ascii_graphic() && byte != b'=' || byte == b' ' && at + 1 < line.len();
+            let piece = if is_literal { char::from(byte).to_string() } else { format!("={byte:02X}") };
+            if column + piece.len() > MAX_PAYLOAD {
+                encoded += "=\n";
+                column = 0;
+            }
+            encoded += &piece;
+            column += piece.len();
+        }
+        encoded.push('\n');
+    }
+    encoded
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_body_is_encoded_only_if_a_relay_could_refuse_it() {
+        let mail = |log: &str| {
+            Notification { rows: vec![("Log", log.to_owned())], ..Notification::default() }
+                .to_email(&[], None)
+        };
+
+        assert!(mail("t=21").ends_with("7bit\n\nLog:  t=21\n"));
+        assert!(mail("t=21 °C \nok").ends_with("quoted-printable\n\nLog:  t=3D21 =C2=B0C=20\n      ok\n"));
+
+        let long = mail(&"x".repeat(1000));
+        assert!(long.lines().all(|line| line.len() <= 76), "{long}");
+        assert!(long.replace("=\n", "").contains(&"x".repeat(1000)), "{long}");
+    }
 
     #[test]
     fn non_ascii_text_is_preserved_in_email_headers_and_webhooks() {

@@ -105,8 +105,10 @@ impl Server {
     /// Reads the password and the system's CA certificates, so it may block.
     pub(super) fn transport(&self) -> Result<AsyncSmtpTransport<Tokio1Executor>, String> {
         let parameters = || {
-            let builder = TlsParameters::builder(self.host.clone());
-            let builder = builder.dangerous_accept_invalid_certs(self.encryption == Encryption::Unverified);
+            let accepts_any = self.encryption == Encryption::Unverified;
+            let builder = TlsParameters::builder(self.host.clone())
+                .dangerous_accept_invalid_certs(accepts_any)
+                .dangerous_accept_invalid_hostnames(accepts_any);
             builder.build().map_err(|error| error.to_string())
         };
         let tls = match self.encryption {
@@ -150,7 +152,10 @@ impl Server {
                     .to_owned()
             }
             _ if why.contains("certificate") => {
-                format!("{why}; add the server's CA to the system's certificates, or name it in SSL_CERT_FILE")
+                format!(
+                    "{why}; use a host name that is in the certificate, and add the server's CA to the system's \
+                     certificates, or name it in SSL_CERT_FILE"
+                )
             }
             _ => why,
         }

@@ -12,11 +12,12 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Settings;
+use super::deliveries::Deliveries;
 use super::notification::{Notification, one_line};
 #[cfg(feature = "smtp")]
 use super::smtp;
 use super::webhook::Webhook;
-use crate::os::{ExitStatus, Os};
+use crate::os::{ChildrenBefore, ExitStatus, Os};
 use crate::runtime::command;
 use crate::util::task::spawn_blocking;
 
@@ -26,7 +27,7 @@ pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The mechanism that delivers a notification.
 #[derive(Clone)]
 pub(super) enum Transport {
-    Sendmail(Option<Os>, Arc<Settings>),
+    Sendmail(Option<Os>, Arc<Settings>, Deliveries),
     #[cfg(feature = "smtp")]
     Smtp(smtp::Server, Arc<Settings>),
     Webhook(Arc<Webhook>),
@@ -75,7 +76,7 @@ impl Transport {
             _ => Ok(()),
         };
         match self {
-            Transport::Sendmail(_, me) => exists(&me.sendmail, "; install a mail program or set smtp"),
+            Transport::Sendmail(_, me, _) => exists(&me.sendmail, "; install a mail program or set smtp"),
             #[cfg(feature = "smtp")]
             Transport::Smtp(server, _) => server.transport().map(drop),
             Transport::Webhook(webhook) | Transport::DeadMan(webhook) => webhook.read_files().map(drop),
@@ -118,11 +119,11 @@ impl Transport {
         reached: &mut Vec<String>,
     ) -> Result<Receipt, DeliveryError> {
         match self {
-            Transport::Sendmail(os, me) => {
+            Transport::Sendmail(os, me, deliveries) => {
                 let mut command = me.sendmail.clone();
                 command.extend(["-t".to_owned(), "-i".to_owned()]);
-                run(os.as_ref(), &command, &notification.to_email(&me.to, me.from.as_deref()), Vec::new())
-                    .await
+                let email = notification.to_email(&me.to, me.from.as_deref());
+                receipt(run_sendmail(os.as_ref(), &command, email, deliveries).await)
             }
             #[cfg(feature = "smtp")]
             Transport::Smtp(server, me) => in_time(smtp::send(server, me, notification, reached))
@@ -131,8 +132,7 @@ impl Transport {
             Transport::Webhook(webhook) => in_time(webhook.post(notification)).await,
             Transport::DeadMan(webhook) => in_time(webhook.ping()).await,
             Transport::Command(os, command) => {
-                run(os.as_ref(), command, &format!("{}\n", notification.to_json()), variables(notification))
-                    .await
+                receipt(run_alert_command(os.as_ref(), command, notification).await)
             }
         }
     }
@@ -145,25 +145,59 @@ async fn in_time(
     timeout(DELIVERY_TIMEOUT, attempt).await.map_err(late)?
 }
 
-/// Runs a program that delivers the message on its standard input. It is killed if it takes too long.
-async fn run(
+/// Returns a name for the keeper. Several channels and test alerts can run programs at the same
+/// time.
+fn unique_name() -> String {
+    static RUNS: AtomicU64 = AtomicU64::new(0);
+    format!("+alert-{}", RUNS.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Passes an email to sendmail, and adds the processes that it leaves behind to `deliveries`.
+///
+/// Delivery in the foreground (`-odi`) is no alternative. With a slow relay, sendmail would time
+/// out after it has queued the message, and each retry would queue another copy.
+async fn run_sendmail(
     os: Option<&Os>,
     arguments: &[String],
-    input: &str,
-    variables: Vec<(&'static str, String)>,
-) -> Result<Receipt, DeliveryError> {
-    // Several channels and test alerts can run programs at the same time, and each needs its own name.
-    static RUNS: AtomicU64 = AtomicU64::new(0);
-    let name = format!("+alert-{}", RUNS.fetch_add(1, Ordering::Relaxed));
-    let ended = match os {
+    email: String,
+    deliveries: &Deliveries,
+) -> Result<command::Completed, String> {
+    let (ended, leftovers) = match os {
         Some(os) => {
-            command::run_with(os, &name, arguments, input.as_bytes(), variables, DELIVERY_TIMEOUT).await
+            command::run_sparing(os, &unique_name(), arguments, email.as_bytes(), DELIVERY_TIMEOUT).await?
         }
-        None => run_without_keeper(arguments, input.to_owned(), variables)
-            .await
-            .map_err(|error| error.to_string()),
+        None => {
+            let before = ChildrenBefore::of_this_process();
+            let ended = run_without_keeper(arguments, email, Vec::new()).await;
+            (ended.map_err(|error| error.to_string())?, Some(before.leftovers()))
+        }
     };
 
+    if let Some(leftovers) = leftovers {
+        deliveries.add(leftovers);
+    }
+    Ok(ended)
+}
+
+async fn run_alert_command(
+    os: Option<&Os>,
+    arguments: &[String],
+    notification: &Notification,
+) -> Result<command::Completed, String> {
+    let input = format!("{}\n", notification.to_json());
+    let variables = variables(notification);
+
+    match os {
+        Some(os) => {
+            command::run_with(os, &unique_name(), arguments, input.as_bytes(), variables, DELIVERY_TIMEOUT)
+                .await
+        }
+        None => run_without_keeper(arguments, input, variables).await.map_err(|error| error.to_string()),
+    }
+}
+
+/// Converts the result of a program to the result of its delivery attempt.
+fn receipt(ended: Result<command::Completed, String>) -> Result<Receipt, DeliveryError> {
     let ended = ended.map_err(DeliveryError::Unreachable)?;
     match ended.status {
         ExitStatus::Code(0) => Ok(Receipt::Accepted(ended.describe())),

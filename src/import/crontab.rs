@@ -140,8 +140,8 @@ fn import_text(asked: &Asked, owner: Owner, session: Session, text: &str) -> Res
     if lines.iter().any(|line| matches!(line, Line::Job(entry) if entry.times != "@reboot")) {
         differences.extend([
             "cron starts a job even while its previous run is going; the tree skips that run (see `overlap`)",
-            "the tree kills the background processes of a scheduled job when the job exits; to let them run on, as \
-             cron does, set `stop.kill = \"process\"`",
+            "the tree kills the background processes of a scheduled job when the job exits, including the delivery \
+             that `mail` or `sendmail` may start; to let them run on, as cron does, set `stop.kill = \"process\"`",
         ]);
     }
     if !variables.contains_key("MAILTO") {

@@ -49,6 +49,8 @@ pub use failover::dead_man_timer;
 pub use failover::lease;
 #[cfg(feature = "full")]
 pub use failover::net;
+#[cfg(feature = "full")]
+pub(crate) use keeper::client::leftovers::{ChildrenBefore, Leftovers};
 pub(crate) use keeper::hooks::Hook;
 #[doc(hidden)]
 pub use keeper::hosted::{declare_c_host, keeper_main};

@@ -1,7 +1,7 @@
 //! Runs helper commands for woodward itself, such as apply hooks, fence agents and sendmail.
 //!
-//! The keeper starts each command in its own cgroup, which is emptied when the command exits. The command's
-//! output is returned to the caller and is not logged.
+//! The keeper starts each command in its own cgroup, which is emptied when the command exits,
+//! except with [`run_sparing`]. The command's output is returned to the caller and is not logged.
 
 use std::fs::File;
 use std::io::Write;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
-use tokio::sync::mpsc::unbounded_channel;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, clock};
@@ -103,6 +103,39 @@ pub(crate) async fn run_with(
     variables: Vec<(&'static str, String)>,
     within: Duration,
 ) -> Result<Completed, String> {
+    let (program, input) = with_input(name, command, input)?;
+    run_program(os, program, variables, vec![input], within).await
+}
+
+/// Runs a command like [`run`] does, but returns the processes that it leaves behind instead of
+/// killing them. A timeout still kills all of them.
+#[cfg(feature = "full")]
+pub(crate) async fn run_sparing(
+    os: &Os,
+    name: &str,
+    command: &[String],
+    input: &[u8],
+    within: Duration,
+) -> Result<(Completed, Option<crate::os::Leftovers>), String> {
+    let (program, input) = with_input(name, command, input)?;
+    let before = os.children_before();
+    let mut running = Running::start(os, program, Vec::new(), vec![input], KillMode::Process)?;
+
+    let ended = running.wait(within, MAX_OUTPUT).await;
+    let leftovers = os.leftovers(name, running.generation, before);
+    os.forget(name);
+
+    // A process that writes to a closed pipe would get SIGPIPE.
+    let mut output = running.output;
+    crate::util::task::spawn(async move { while let Ok(1..) = output.read(&mut [0; 512]).await {} });
+    Ok((ended?, leftovers))
+}
+
+/// A descriptor, with its number in the child.
+type Descriptor = (RawFd, Arc<OwnedFd>);
+
+/// Returns a program that runs `command`, and the descriptor from which it reads `input`.
+fn with_input(name: &str, command: &[String], input: &[u8]) -> Result<(Program, Descriptor), String> {
     let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
     let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(|error| cannot(&error))?;
     fcntl(&write, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| cannot(&error))?;
@@ -113,7 +146,7 @@ pub(crate) async fn run_with(
     // executes the command.
     let script = ["/bin/sh", "-c", "exec \"$@\" <&3 3<&-", "sh"].map(str::to_owned);
     let program = Program::plain(name, script.into_iter().chain(command.iter().cloned()).collect());
-    run_program(os, program, variables, vec![(3, Arc::new(read))], within).await
+    Ok((program, (3, Arc::new(read))))
 }
 
 /// Runs a program like [`run`] does, with additional variables and descriptors.
@@ -121,7 +154,7 @@ pub(crate) async fn run_program(
     os: &Os,
     program: Program,
     additions: Vec<(&'static str, String)>,
-    descriptors: Vec<(RawFd, Arc<OwnedFd>)>,
+    descriptors: Vec<Descriptor>,
     within: Duration,
 ) -> Result<Completed, String> {
     run_keeping(os, program, additions, descriptors, within, MAX_OUTPUT).await
@@ -132,82 +165,117 @@ pub(super) async fn run_keeping(
     os: &Os,
     program: Program,
     additions: Vec<(&'static str, String)>,
-    descriptors: Vec<(RawFd, Arc<OwnedFd>)>,
+    descriptors: Vec<Descriptor>,
     within: Duration,
     max_output: usize,
 ) -> Result<Completed, String> {
-    let until = Instant::now() + within;
-    let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
-    let (reader, writer) = std::io::pipe().map_err(|error| cannot(&error))?;
-    let mut output = pipe::Receiver::from_owned_fd(reader.into()).map_err(|error| cannot(&error))?;
+    let mut running = Running::start(os, program, additions, descriptors, KillMode::Group)?;
+    let ended = running.wait(within, max_output).await;
+    os.forget(&running.name);
 
-    let (sender, mut events) = unbounded_channel();
-    let generation = next_generation();
-    let name = &*program.path.clone();
-    os.launch(Launch {
-        program: Arc::new(program),
-        generation,
-        role: Role::Main,
-        additions,
-        output: Some(Arc::new(OwnedFd::from(writer))),
-        descriptors,
-        kill: KillMode::Group,
-        sink: Box::new(move |event| {
-            // The receiver is gone if the caller gave up.
-            let _ = sender.send(event);
-        }),
-    });
+    ended
+}
 
-    let mut kept = OutputTail { bytes: Vec::new(), max: max_output };
-    let mut piece = [0; 4096];
-    let mut open = true;
-    let mut status = None;
-    let end = loop {
-        let event = tokio::select! {
-            // An exit takes precedence over the timeout, even if both are noticed late.
-            biased;
-            event = events.recv() => event,
-            () = sleep_until(until) => match status {
-                Some(_) => break Ok(()),
-                None => break Err("it did not finish in time".to_owned()),
-            },
-            // Keep reading, so that a full pipe never blocks the command.
-            length = output.read(&mut piece), if open => {
-                open = kept.append(&piece, length);
-                continue;
-            }
-        };
+/// A command that the keeper has been asked to start.
+struct Running<'a> {
+    os: &'a Os,
+    name: Arc<str>,
+    generation: u64,
+    kill: KillMode,
+    events: UnboundedReceiver<ProcessEvent>,
+    output: pipe::Receiver,
+}
 
-        match event {
-            Some(ProcessEvent::Failed(error)) => {
-                os.forget(name);
-                return Err(error.to_string());
+impl<'a> Running<'a> {
+    fn start(
+        os: &'a Os,
+        program: Program,
+        additions: Vec<(&'static str, String)>,
+        descriptors: Vec<Descriptor>,
+        kill: KillMode,
+    ) -> Result<Running<'a>, String> {
+        let cannot = |error: &dyn std::fmt::Display| format!("cannot create a pipe: {error}");
+        let (reader, writer) = std::io::pipe().map_err(|error| cannot(&error))?;
+        let output = pipe::Receiver::from_owned_fd(reader.into()).map_err(|error| cannot(&error))?;
+
+        let (sender, events) = unbounded_channel();
+        let generation = next_generation();
+        let name = program.path.clone();
+        os.launch(Launch {
+            program: Arc::new(program),
+            generation,
+            role: Role::Main,
+            additions,
+            output: Some(Arc::new(OwnedFd::from(writer))),
+            descriptors,
+            kill,
+            sink: Box::new(move |event| {
+                // The receiver is gone if the caller gave up.
+                let _ = sender.send(event);
+            }),
+        });
+
+        Ok(Running { os, name, generation, kill, events, output })
+    }
+
+    /// Waits for the exit, and kills the command after the timeout `within`.
+    async fn wait(&mut self, within: Duration, max_output: usize) -> Result<Completed, String> {
+        let until = Instant::now() + within;
+        let mut kept = OutputTail { bytes: Vec::new(), max: max_output };
+        let mut piece = [0; 4096];
+        let mut open = true;
+        let mut status = None;
+
+        loop {
+            let event = tokio::select! {
+                // An exit takes precedence over the timeout, even if both are noticed late.
+                biased;
+                event = self.events.recv() => event,
+                () = sleep_until(until) => {
+                    if status.is_some() {
+                        break;
+                    }
+                    self.kill_all().await;
+                    return Err("it did not finish in time".to_owned());
+                }
+                // Keep reading, so that a full pipe never blocks the command.
+                length = self.output.read(&mut piece), if open => {
+                    open = kept.append(&piece, length);
+                    continue;
+                }
+            };
+
+            match event {
+                Some(ProcessEvent::Failed(error)) => return Err(error.to_string()),
+                Some(ProcessEvent::Exited(how)) => {
+                    status = Some(how);
+                    if self.kill != KillMode::Process {
+                        // Kill any processes that it left behind.
+                        self.os.kill(&self.name, self.generation);
+                    }
+                }
+                Some(ProcessEvent::Emptied) | None => break,
+                Some(ProcessEvent::Started { .. }) => {}
             }
-            Some(ProcessEvent::Exited(how)) => {
-                status = Some(how);
-                // Kill any processes that it left behind.
-                os.kill(name, generation);
-            }
-            Some(ProcessEvent::Emptied) | None => break Ok(()),
-            Some(ProcessEvent::Started { .. }) => {}
         }
-    };
 
-    if end.is_err() {
-        os.kill(name, generation);
-        let gone = async { while !matches!(events.recv().await, Some(ProcessEvent::Emptied) | None) {} };
+        // Read the pipe directly, because tokio may not have noticed the last output yet.
+        read_buffered(&self.output, |piece| {
+            kept.append(piece, Ok(piece.len()));
+        });
+        Ok(Completed { status: status.unwrap_or(ExitStatus::Unknown), output: kept.text() })
+    }
+
+    async fn kill_all(&mut self) {
+        if self.kill == KillMode::Process {
+            self.os.set_sparing(&self.name, self.generation, false);
+        }
+        self.os.kill(&self.name, self.generation);
+
+        let gone = async { while !matches!(self.events.recv().await, Some(ProcessEvent::Emptied) | None) {} };
         // A process in uninterruptible sleep is left to the keeper.
         let _ = timeout(KILL_TIMEOUT, gone).await;
     }
-    os.forget(name);
-
-    // Read the pipe directly, because tokio may not have noticed the last output yet.
-    let rest = output.into_nonblocking_fd().map_err(|error| cannot(&error))?;
-    read_buffered(&rest, |piece| {
-        kept.append(piece, Ok(piece.len()));
-    });
-    end?;
-    Ok(Completed { status: status.unwrap_or(ExitStatus::Unknown), output: kept.text() })
 }
 
 /// Passes the bytes that a non-blocking pipe contains now to `consume`.

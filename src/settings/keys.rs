@@ -244,7 +244,7 @@ pub const KEYS: &[Key] = &[
         "alert_flush_within",
         "20s",
         Takes::Time(Duration::from_secs(300)),
-        "How long an exiting daemon retries an alert about a new critical problem.",
+        "How long an exiting daemon retries an alert about a new critical problem, and then waits for sendmail's deliveries.",
     ),
     key(
         "alert_repeat_every",

@@ -113,7 +113,8 @@ pub struct Settings {
     pub webhook_proxy: String,
     /// The command that is run for each alert. Empty for none.
     pub alert_command: String,
-    /// How long an exiting daemon retries an alert about a new critical problem.
+    /// How long an exiting daemon retries an alert about a new critical problem, and then waits for
+    /// sendmail's deliveries.
     pub alert_flush_within: keys::Span,
     /// The interval at which a critical problem that stays open is announced again. Zero for never.
     pub alert_repeat_every: keys::Span,

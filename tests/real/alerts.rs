@@ -26,9 +26,13 @@ struct Servers {
 
 impl Servers {
     fn start(mode: &str) -> Servers {
+        Servers::with_certificates(mode, CERTIFICATES)
+    }
+
+    fn with_certificates(mode: &str, script: &str) -> Servers {
         let bed = Bed::new();
         let made =
-            Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(bed.path()).output().expect("sh runs");
+            Command::new("sh").args(["-ec", script]).current_dir(bed.path()).output().expect("sh runs");
         assert!(made.status.success(), "{made:?}");
         bed.write("tree.toml", TREE);
         bed.write("password", "from file\n");
@@ -92,6 +96,15 @@ fn starttls_is_used_when_it_is_offered() {
         "",
         "the certificate is not trusted"
     );
+}
+
+#[test]
+fn the_name_in_a_certificate_matters_only_if_the_certificate_is_verified() {
+    let for_another_host = CERTIFICATES.replace("DNS:localhost,IP:127.0.0.1", "DNS:mail.site.test");
+    let mut servers = Servers::with_certificates("starttls", &for_another_host);
+
+    assert_eq!(servers.mail("smtp://localhost:PORT", "other.pem"), "tls mail\n");
+    assert_eq!(servers.mail("smtp://localhost:PORT?tls=required", "ca.pem"), "");
 }
 
 #[test]

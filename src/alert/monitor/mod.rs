@@ -53,7 +53,8 @@ pub(crate) struct Options {
     pub host: Option<(Handle, PathBuf)>,
     /// The interval at which a critical problem is repeated, or zero.
     pub repeat_every: Duration,
-    /// How long an alert about a new critical problem is retried at exit.
+    /// How long an alert about a new critical problem is retried at exit, and how long the exit
+    /// then waits for the deliveries that sendmail has left running.
     pub flush_within: Duration,
     /// What the messages of a monitor without trees quote.
     pub attachment: Attachment,

@@ -68,6 +68,7 @@ struct Task {
 
 /// Continues with the problems that earlier daemons have stored, until the inputs end.
 pub(super) async fn run(post: Alerter, options: Options, Unstarted { mut inputs, is_empty }: Unstarted) {
+    let deliveries = post.deliveries.clone();
     let mut task = Task::new(post, &options).await;
     let timer = sleep_until(Instant::now());
     tokio::pin!(timer);
@@ -106,6 +107,7 @@ pub(super) async fn run(post: Alerter, options: Options, Unstarted { mut inputs,
 
     drop(inputs);
     task.finish(options.flush_within).await;
+    deliveries.wait(options.flush_within).await;
 }
 
 /// Returns the next event, or `None` if some were missed.

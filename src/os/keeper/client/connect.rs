@@ -178,7 +178,10 @@ async fn remove_stale_cgroups(
     }
     drop((themselves, above));
 
-    let any_alone = !alone.is_empty();
+    // What a helper command has left behind, such as a mail delivery, does not continue a run.
+    let is_of_helper =
+        |group: &Group| cgroups.relative_path(group.directory()).is_some_and(|place| place.starts_with('+'));
+    let any_alone = !alone.iter().all(is_of_helper);
     alone.into_iter().for_each(Group::retire);
     (kept, any_alone)
 }

@@ -10,6 +10,8 @@
 //! ```
 
 mod connect;
+#[cfg(feature = "full")]
+pub(crate) mod leftovers;
 mod lifecycle;
 mod reader;
 mod sparing;

@@ -74,7 +74,26 @@ pub(crate) fn run(args: &AlertArgs) -> Result<Code, Failure> {
     let runtime =
         runtime.map_err(|error| Failure::new(Code::TryAgain, format!("cannot send an alert: {error}")))?;
 
-    Ok(runtime.block_on(follow(args, &settings, channels)))
+    // systemd kills what sendmail has left behind when this process exits. Only a subreaper sees
+    // those processes, and can wait for them.
+    if let Err(error) = nix::sys::prctl::set_child_subreaper(true) {
+        print_stderr(format_args!("cannot wait for mail deliveries in the background: {error}"));
+    }
+
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    loop {
+        let (finding, attachment) = describe(&supervisor, args);
+        let code = runtime.block_on(follow(args, &settings, channels.clone(), &finding, attachment));
+
+        // A failure during the last delivery has started no other unit, because this one has the
+        // name.
+        if args.once
+            || code != Code::Done
+            || supervisor.survey(&args.unit, &finding) != Some(Condition::Failed)
+        {
+            return Ok(code);
+        }
+    }
 }
 
 /// Returns the settings and their channels, if there are any. The environment is the service's, so only the
@@ -92,9 +111,14 @@ fn load_channels() -> Option<(Settings, Alerter)> {
 }
 
 /// Announces the problem, and then its end.
-async fn follow(args: &AlertArgs, settings: &Settings, channels: Alerter) -> Code {
+async fn follow(
+    args: &AlertArgs,
+    settings: &Settings,
+    channels: Alerter,
+    finding: &Finding,
+    attachment: Attachment,
+) -> Code {
     let supervisor = Supervisor::from_state_dir(&args.state);
-    let (finding, attachment) = describe(&supervisor, args);
 
     let (monitor, task) = Monitor::prepare();
     let tester = channels.tester(None, Vec::new(), monitor.clone());
@@ -113,13 +137,12 @@ async fn follow(args: &AlertArgs, settings: &Settings, channels: Alerter) -> Cod
         warnings = current;
     };
 
-    let mut condition = Condition::Failed;
-    let mut exists = true;
+    let mut condition = Some(Condition::Failed);
     loop {
         monitor.report_cluster(Survey {
-            faults: (condition == Condition::Failed).then(|| finding.clone()).into_iter().collect(),
+            faults: (condition == Some(Condition::Failed)).then(|| finding.clone()).into_iter().collect(),
             // A path without a condition is announced as removed.
-            conditions: exists.then(|| (finding.path.clone(), condition)).into_iter().collect(),
+            conditions: condition.map(|condition| (finding.path.clone(), condition)).into_iter().collect(),
             ..Survey::default()
         });
         if monitor.list().await.is_none_or(|list| list.problems.is_empty()) || args.once {
@@ -128,12 +151,7 @@ async fn follow(args: &AlertArgs, settings: &Settings, channels: Alerter) -> Cod
 
         tokio::time::sleep(SURVEY_INTERVAL).await;
         report_channels();
-        exists = supervisor.property_of(&args.unit, "LoadState") != "not-found";
-        condition = match finding.kind {
-            _ if !exists => Condition::Stopped,
-            ProblemKind::JobFailed => supervisor.condition_of_job(&args.unit),
-            _ => supervisor.condition_of(&args.unit),
-        };
+        condition = supervisor.survey(&args.unit, finding);
     }
 
     monitor.finish();
@@ -236,6 +254,18 @@ impl Supervisor {
         command.arg(this_program()).args(["units", "alert"]).arg(&self.state_dir).arg(unit);
         command.arg(format!("--reason={reason}")).args(once.then_some("--once"));
         self.run(&mut command);
+    }
+
+    /// Returns the condition of the unit that has this problem, or `None` if it was removed.
+    fn survey(&self, unit: &str, problem: &Finding) -> Option<Condition> {
+        if self.property_of(unit, "LoadState") == "not-found" {
+            return None;
+        }
+
+        Some(match problem.kind {
+            ProblemKind::JobFailed => self.condition_of_job(unit),
+            _ => self.condition_of(unit),
+        })
     }
 
     /// Returns the condition of a job whose run has failed. It stays failed until a run succeeds.
