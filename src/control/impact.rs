@@ -18,6 +18,9 @@ use crate::plan::ChildPath;
 use crate::record::format::parent;
 use crate::record::state::ChildState;
 use crate::record::view::{self, Kind};
+use crate::record::work::WorkAtRisk;
+use crate::runtime::Handle;
+use crate::runtime::probes::busy::{Operation, WaitPreview};
 
 const STOP: Verb = Verb::Stop { with_dependents: false };
 const RESTART: Verb = Verb::Restart { only: false };
@@ -53,6 +56,9 @@ pub(crate) struct StopImpact {
     /// The running services at or below `stays_up` that are drained until the child is up again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stays_drained: Vec<String>,
+    /// The work that the stop would wait for or cut short.
+    #[serde(default, skip_serializing_if = "WorkAtRisk::is_empty")]
+    pub work: WorkAtRisk,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -69,6 +75,12 @@ pub(crate) struct RestartImpact {
     /// The other running services that the same `each` has declared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replicas: Vec<String>,
+    /// The work that the restart would wait for or cut short.
+    #[serde(default, skip_serializing_if = "WorkAtRisk::is_empty")]
+    pub work: WorkAtRisk,
+    /// The same for a restart with `only`.
+    #[serde(default, skip_serializing_if = "WorkAtRisk::is_empty")]
+    pub work_with_only: WorkAtRisk,
 }
 
 /// `GET /v1/impact?path=`.
@@ -99,7 +111,10 @@ pub(super) async fn impact<H: DaemonApi>(
     let mut stays_drained = running_below(&children, &stop.stays_up);
     stays_drained.retain(|path| !stops.is_empty() && drainable.contains(path.as_str()));
 
-    let stop = StopImpact { stays_drained, stops, stays_up: stop.stays_up, siblings: stop.stops };
+    let runtime = server.daemon.handle().ok();
+    let runtime = runtime.as_ref();
+    let work = work_at_risk(runtime, Operation::Stop { save: false }, &path, &children).await;
+    let stop = StopImpact { work, stays_drained, stops, stays_up: stop.stays_up, siblings: stop.stops };
     let (restarts, stops) = match &after_restart {
         Some(forecast) if restart.refusal.is_none() => {
             (services(forecast, Change::Restarts), services(forecast, Change::Stops))
@@ -115,12 +130,27 @@ pub(super) async fn impact<H: DaemonApi>(
         replicas: running_below(&children, &siblings::replicas(plan.as_deref(), &path)),
         siblings,
         with_only: server.daemon.returning_siblings(&path, true).await,
+        work: work_at_risk(runtime, Operation::Restart { only: false }, &path, &children).await,
+        work_with_only: work_at_risk(runtime, Operation::Restart { only: true }, &path, &children).await,
     };
     let crash = after_crash.map(|forecast| CrashImpact {
         restarts: [services(&forecast, Change::Restarts), services(&forecast, Change::Starts)].concat(),
         stops: services(&forecast, Change::Stops),
     });
     Ok(json(StatusCode::OK, &Impact { path, stop, restart, crash }))
+}
+
+/// Returns the work that an operation on `path` would wait for, or cut short among `children`.
+async fn work_at_risk(
+    runtime: Option<&Handle>,
+    operation: Operation,
+    path: &str,
+    children: &[ChildState],
+) -> WorkAtRisk {
+    let Some(runtime) = runtime else { return WorkAtRisk::default() };
+    let WaitPreview { stops, awaited } = runtime.preview_wait(operation, path).await;
+
+    WorkAtRisk { awaited, ..WorkAtRisk::find(children, &stops.iter().map(String::as_str).collect(), true) }
 }
 
 /// Plays a stop, a restart and a crash.

@@ -315,8 +315,21 @@ impl<H: DaemonApi> Relay<H> {
 
         let tree = forecast.tree.clone();
         let stops = forecast.paths.iter().filter(|it| matches!(it.what, What::Restart | What::Stop));
+        // A rolling restart keeps serving the dependents of its pool.
+        let at_once = stops.clone().filter(|it| !it.in_turn).map(|it| it.path.clone()).collect();
         let stops = stops.map(|it| it.path.as_str()).collect();
-        let work = WorkAtRisk::find(&self.daemon.states_around(&tree), &stops, !terms.now);
+        let mut work = WorkAtRisk::find(&self.daemon.states_around(&tree), &stops, !terms.now);
+        if let Ok(runtime) = self.daemon.handle()
+            && !terms.now
+        {
+            let apply = crate::runtime::probes::busy::Operation::Apply {
+                stops: at_once,
+                change: None,
+                trees: Vec::new(),
+                not_awaited: Vec::new(),
+            };
+            work.add_awaited(runtime.preview_wait(apply, &tree).await.awaited);
+        }
 
         self.send(&WithCutWork { step: &Step::Forecast(forecast), cut: work.cut_if_any() }).await;
         for line in work.describe() {

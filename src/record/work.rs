@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
+use serde::{Deserialize, Serialize};
+
 use super::events::fact::FactLine;
 use super::events::kinds::EventKind;
 use super::events::typed::Event;
@@ -12,8 +14,9 @@ use super::view::State;
 use crate::plan::ChildPath;
 use crate::util::sync::Locked;
 
-/// The work that is under way in the children that a command would stop.
-#[derive(Default)]
+/// The work that is under way in the children that a command would stop, and in their dependents.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct WorkAtRisk {
     /// The paths that the command would wait for.
     pub awaited: Vec<String>,
@@ -36,6 +39,18 @@ impl WorkAtRisk {
             }
         }
         work
+    }
+
+    /// Adds the services that the daemon would wait for. The rows do not show which of them rely on
+    /// a child that is stopped.
+    pub(crate) fn add_awaited(&mut self, paths: Vec<String>) {
+        let known: BTreeSet<&String> = self.awaited.iter().collect();
+        let missing: Vec<String> = paths.into_iter().filter(|path| !known.contains(path)).collect();
+        self.awaited.extend(missing);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.awaited.is_empty() && self.cut.is_empty()
     }
 
     pub(crate) fn cut_if_any(&self) -> Option<Vec<String>> {

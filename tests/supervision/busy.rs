@@ -107,6 +107,34 @@ fn a_restart_of_a_dependency_waits_until_the_service_is_idle() {
 }
 
 #[test]
+fn a_preview_names_a_busy_dependent_that_keeps_running() {
+    let tree = |release: u32| {
+        format!(
+            "id = 't'\norder = 'dependencies'\n[[child]]\nid = 'cooler'\ncommand = 'sleep 100{release}'\n\
+             [[child]]\nid = 'camera'\ncommand = 'sleep 2000'\nafter = ['cooler']\n{BY_FILE}\n"
+        )
+    };
+    let bed = Bed::up(&tree(1));
+    bed.write("exposing", "");
+    wait_for_no_delay(&bed);
+    bed.write("tree.toml", &tree(2));
+
+    let commands: [&[&str]; 4] =
+        [&["restart", "cooler"], &["restart", "--only", "cooler"], &["stop", "cooler"], &["apply"]];
+    for command in commands {
+        let preview = |flags: &[&str]| bed.client_ok(&[command, flags].concat());
+        assert!(preview(&["--dry-run"]).contains("would wait for the work of: t/camera"), "{command:?}");
+        assert!(!preview(&["--dry-run", "--now"]).contains("would wait"), "{command:?}");
+    }
+
+    end_exposure(&bed);
+    bed.wait("the end of the work", |bed| {
+        !bed.client_ok(&["stop", "cooler", "--dry-run"]).contains("would wait")
+    });
+    bed.stop();
+}
+
+#[test]
 fn an_exposure_that_began_after_the_last_probe_is_noticed_and_max_is_recorded() {
     let bed = exposing(r#"busy = { exec = "test -e exposing", every = "1h", timeout = "1m" }"#);
     bed.client_ok(&["stop", "--no-wait", "camera"]);

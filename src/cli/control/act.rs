@@ -163,13 +163,21 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
             dropped.retain(|service| interrupted.contains(service));
         }
         let stops = goes_along.iter().chain(&dropped).chain([&path]).map(String::as_str).collect();
-        let work = WorkAtRisk::find(&rows, &stops, !has_flag("now"));
+        let mut work = WorkAtRisk::find(&rows, &stops, !has_flag("now"));
+        if !has_flag("now") {
+            let field = if is_only { "work_with_only" } else { "work" };
+            let list = format!("/{}/{field}/awaited", request.command);
+            work.add_awaited(followers(&client, endpoint, &path, &list));
+        }
 
         if args.json {
             let step = &Step::Plan { path, goes_along, stays_up };
             let mut plan = serde_json::json!(WithCutWork { step, cut: work.cut_if_any() });
             if !dropped.is_empty() {
                 plan["stops"] = serde_json::json!(dropped);
+            }
+            if !work.awaited.is_empty() {
+                plan["awaited"] = serde_json::json!(work.awaited);
             }
             report::print(&format!("{plan}\n"));
             continue;

@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 /// The JSON fields that hold a full path or a list of full paths.
-const PATH_FIELDS: [&str; 19] = [
+const PATH_FIELDS: [&str; 22] = [
     "root",
     "path",
     "paths",
@@ -21,6 +21,9 @@ const PATH_FIELDS: [&str; 19] = [
     "stays_drained",
     "with_only",
     "affected",
+    "still_running",
+    "awaited",
+    "cut",
     "down",
     "siblings",
     "restarts",

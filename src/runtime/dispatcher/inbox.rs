@@ -34,6 +34,11 @@ pub(in crate::runtime) enum Input {
     Request { path: Box<str>, verb: Verb, who: Who, answer: oneshot::Sender<Reply> },
     /// A question about the children that a request would affect.
     Impact { path: Box<str>, verb: Verb, answer: oneshot::Sender<crate::runtime::Impact> },
+    /// A question about the busy services that an operation would wait for.
+    PreviewWait(
+        Box<crate::runtime::probes::busy::Interruption>,
+        oneshot::Sender<crate::runtime::probes::busy::WaitPreview>,
+    ),
     /// Asks for a copy of the engine, on which a forecast is played.
     CopyEngine(oneshot::Sender<Box<woodward_engine::Engine>>),
     /// A request to add a child that is in no plan.

@@ -523,6 +523,10 @@ impl Dispatcher {
             Input::Impact { path, verb, answer } => {
                 drop(answer.send(super::Impact::of(&self.engine, &path, &verb)))
             }
+            Input::PreviewWait(interruption, answer) => {
+                // The client may have gone away.
+                let _ = answer.send(self.preview_wait(*interruption));
+            }
             Input::AddChild(addition) => self.add_child(*addition),
             Input::RemoveChild { supervisor, child, who, answer } => {
                 self.requests.requester = Some(who);

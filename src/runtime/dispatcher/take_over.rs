@@ -564,7 +564,9 @@ impl CurrentInput {
                 CurrentInput::WorkerEvent(*generation)
             }
             Input::WorkerFailed { .. } => CurrentInput::Other("the failure of a worker"),
-            Input::Impact { .. } | Input::CopyEngine(_) => CurrentInput::Other("a preview"),
+            Input::Impact { .. } | Input::PreviewWait(..) | Input::CopyEngine(_) => {
+                CurrentInput::Other("a preview")
+            }
             Input::FindService { .. } => CurrentInput::Other("an attach or an exec"),
             Input::ServiceAction { .. } | Input::ForwardSignal { .. } => {
                 CurrentInput::Other("a signal to a child")

@@ -20,7 +20,9 @@ use crate::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
 use crate::runtime::Impact;
 use crate::runtime::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
 use crate::runtime::probes::busy::wait::{Service, Step};
-use crate::runtime::probes::busy::{Cancellation, Interruption, Operation, Proceeding, Update, cancelled};
+use crate::runtime::probes::busy::{
+    Cancellation, Interruption, Operation, Proceeding, Update, WaitPreview, cancelled,
+};
 use crate::util::task::spawn;
 
 /// How often a restart that waits for its pool is examined. No event marks the end of a minimum uptime.
@@ -145,13 +147,7 @@ impl Dispatcher {
             _ => {}
         }
 
-        // A restart that the engine refuses interrupts nothing, so no service is drained or awaited for it.
-        let is_refused = self.is_refused(&planned.interruption);
-        planned.stops = if is_refused { Vec::new() } else { self.stopped_by(&planned.interruption) };
-        planned.stops.retain(|path| self.is_in_state(path, &[State::Starting, State::Up, State::Stopping]));
-        planned.protected = self.interrupted_by(planned);
-        planned.is_assessed = true;
-
+        self.assess(planned);
         if planned.is_hurried {
             // Nothing is drained for `--now`, but a drained service must not begin work right before its
             // stop.
@@ -165,6 +161,25 @@ impl Dispatcher {
 
         let is_owned_here = matches!(planned.owner, Owner::Task(_) | Owner::Dispatcher);
         is_owned_here && planned.awaited.is_empty() && planned.remote.is_empty()
+    }
+
+    /// Finds what an operation would stop now, and whose work it would interrupt.
+    fn assess(&self, planned: &mut Planned) {
+        // A restart that the engine refuses interrupts nothing, so no service is drained or awaited for it.
+        let is_refused = self.is_refused(&planned.interruption);
+        planned.stops = if is_refused { Vec::new() } else { self.stopped_by(&planned.interruption) };
+        planned.stops.retain(|path| self.is_in_state(path, &[State::Starting, State::Up, State::Stopping]));
+        planned.protected = self.interrupted_by(planned);
+        planned.is_assessed = true;
+    }
+
+    /// Assesses an operation without requesting it.
+    pub(in crate::runtime::dispatcher) fn preview_wait(&self, interruption: Interruption) -> WaitPreview {
+        let mut planned = Planned::new(Some(String::new()), interruption, Owner::Dispatcher);
+        self.assess(&mut planned);
+
+        let busy = self.services_of(&planned).into_iter().filter(|service| service.is_busy);
+        WaitPreview { awaited: busy.map(|service| service.path.to_string()).collect(), stops: planned.stops }
     }
 
     fn is_refused(&self, interruption: &Interruption) -> bool {

@@ -81,6 +81,27 @@ pub(crate) struct Interruption {
     pub who: Who,
 }
 
+/// What an operation would do if it were requested now.
+#[derive(Default)]
+pub(crate) struct WaitPreview {
+    /// The running children that it would stop.
+    pub stops: Vec<String>,
+    /// The busy services of this host that it would wait for.
+    pub awaited: Vec<String>,
+}
+
+impl Handle {
+    /// Returns what an operation on `path` would stop and wait for. It changes nothing.
+    pub(crate) async fn preview_wait(&self, operation: Operation, path: &str) -> WaitPreview {
+        let (answer, answered) = oneshot::channel();
+        let interruption = Interruption { operation, path: path.to_owned(), who: Who::default() };
+        self.inbox.post(Input::PreviewWait(Box::new(interruption), answer));
+
+        // A dispatcher that has exited waits for nothing.
+        answered.await.unwrap_or_default()
+    }
+}
+
 impl Operation {
     /// Returns whether the work of a generation may delay the operation.
     pub(crate) fn awaits(&self, generation: u64) -> bool {
