@@ -232,6 +232,8 @@ pub(crate) async fn start_with_saved(
 
 #[cfg(feature = "full")]
 type ConditionByPath = std::collections::HashMap<String, crate::record::analysis::condition::Condition>;
+#[cfg(feature = "full")]
+type RootByPath = std::collections::HashMap<String, crate::record::state::RootCause>;
 
 impl Handle {
     /// Returns the latest published view, without waiting.
@@ -259,13 +261,13 @@ impl Handle {
         )
     }
 
-    /// Returns the current faults, the conditions of the `wanted` paths, and which of those paths are held.
-    /// Returns `None` before the first view.
+    /// Returns the current faults, the conditions of the `wanted` paths, and the root causes of
+    /// those that are down on purpose or held. Returns `None` before the first view.
     #[cfg(feature = "full")]
     pub(crate) fn faults_and_conditions(
         &self,
         wanted: impl Fn(&str) -> bool,
-    ) -> Option<(Vec<crate::record::analysis::condition::RowFault>, ConditionByPath, Vec<String>)> {
+    ) -> Option<(Vec<crate::record::analysis::condition::RowFault>, ConditionByPath, RootByPath)> {
         use crate::record::analysis::condition::{Condition, Conditions};
         let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
         let (conditions, faults) =
@@ -276,10 +278,14 @@ impl Handle {
             (path.to_owned(), condition)
         };
         let paths: Vec<&str> = view.all_paths().filter(|path| wanted(path)).collect();
-        let held = paths.iter().filter(|path| conditions.at(path).is_some_and(|it| it.is_held(path)));
-        let held = held.map(|path| path.to_string()).collect();
+        let with_planned_root = |path: &&str| {
+            let verdict =
+                conditions.at(path).filter(|it| it.condition == Condition::Stopped || it.is_held(path))?;
+            Some((path.to_string(), verdict.root.as_deref()?.clone()))
+        };
+        let planned_roots = paths.iter().filter_map(with_planned_root).collect();
 
-        Some((faults, paths.into_iter().map(with_condition).collect(), held))
+        Some((faults, paths.into_iter().map(with_condition).collect(), planned_roots))
     }
 
     /// Returns whether the daemon stops its trees in order to exit.

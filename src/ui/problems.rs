@@ -2,8 +2,9 @@
 
 use super::page::clause;
 use super::style::{Colour, Style, wrap};
-use crate::record::analysis::problems::{OpenProblem, ProblemList, Severity, Silence};
+use crate::record::analysis::problems::{OpenProblem, ProblemList, Severity, Silence, name_first};
 use crate::record::format::printable;
+use crate::util::sort::StableSort;
 use crate::util::values::durations::{compact, remaining};
 
 /// The most problems that a page lists, unless all are requested.
@@ -45,19 +46,30 @@ pub(crate) fn escalation(problem: &OpenProblem) -> Option<String> {
     (!levels.is_empty()).then(|| levels.join(", then "))
 }
 
+/// Returns the number of problems for a title, which leaves out those that are recovering.
+pub(crate) fn count_current(problems: &[OpenProblem]) -> usize {
+    problems.iter().filter(|problem| !problem.recovering).count()
+}
+
 /// Formats a list, or returns `None` if it is empty. `host` names the host among several.
 pub(crate) fn format(list: &ProblemList, host: Option<&str>, layout: Layout) -> Option<String> {
     let place = host.map(|host| format!(" on {host}")).unwrap_or_default();
     let count = list.problems.len();
     let shown = if layout.show_all { count } else { count.min(MAX_PROBLEMS) };
 
-    let mut text = match count {
+    let mut ranked: Vec<&OpenProblem> = list.problems.iter().collect();
+    ranked.stable_sort_by_key(|problem| problem.rank());
+    let current = count_current(&list.problems);
+
+    let mut text = match current {
         0 => String::new(),
-        _ if list.problems.iter().all(|problem| problem.recovering) => format!("recently{place}:\n"),
         1 => format!("1 problem{place}:\n"),
-        _ => format!("{count} problems{place}:\n"),
+        _ => format!("{current} problems{place}:\n"),
     };
-    for problem in &list.problems[..shown] {
+    for (at, problem) in ranked[..shown].iter().enumerate() {
+        if at == current {
+            text += &format!("recently{place}:\n");
+        }
         text += &entry(problem, layout);
     }
     if shown < count {
@@ -88,10 +100,11 @@ fn entry(problem: &OpenProblem, layout: Layout) -> String {
         lines.push(layout.paragraph("      > ", line));
     }
     lines.extend(escalation(problem).map(|way| layout.paragraph("    escalation: ", &way)));
-    if !problem.affected.is_empty() {
-        let (named, others) = problem.affected.split_at(problem.affected.len().min(MAX_AFFECTED));
-        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        lines.push(layout.paragraph("    also down: ", &(named.join(", ") + &more)));
+    if let Some(paths) = name_first(&problem.also_down(), MAX_AFFECTED) {
+        lines.push(layout.paragraph("    also down: ", &paths));
+    }
+    if let Some(paths) = name_first(&problem.still_running, MAX_AFFECTED) {
+        lines.push(layout.paragraph("    running, but not working: ", &paths));
     }
     // A command is not wrapped, so that it can be copied.
     lines.push(format!("    next: {}", printable(&problem.next_step)));
@@ -120,6 +133,25 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recovering_problems_neither_hide_a_current_one_nor_count() {
+        let problem = |summary: &str, severity, recovering| OpenProblem {
+            summary: summary.to_owned(),
+            severity,
+            recovering,
+            ..OpenProblem::default()
+        };
+        let mut problems = vec![problem("old", Severity::Critical, true); MAX_PROBLEMS];
+        problems.push(problem("live", Severity::Warning, false));
+        let list = ProblemList::merge([ProblemList { problems, silences: Vec::new() }]);
+        assert_eq!(list.problems[0].summary, "live");
+
+        let layout =
+            Layout { now: 0, columns: 80, style: Style { unicode: false, colour: false }, show_all: false };
+        let text = format(&list, None, layout).expect("a list");
+        assert!(text.starts_with("1 problem:\n  live") && text.contains("\nrecently:\n  old"), "{text}");
+    }
     use crate::record::analysis::condition::{ProblemKind, RowFault};
 
     #[test]

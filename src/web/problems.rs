@@ -2,8 +2,6 @@
 //!
 //! No list is kept for a tree without a daemon, so the daemon's rules are applied to its last status.
 
-use std::cmp::Reverse;
-
 use serde::Serialize;
 
 use super::is_unsupported;
@@ -81,8 +79,7 @@ impl FromIterator<AllProblems> for AllProblems {
             all.silences.extend(list.silences);
         }
 
-        all.problems
-            .stable_sort_by_key(|InTree { entry, .. }| (entry.silence.is_some(), Reverse(entry.severity)));
+        all.problems.stable_sort_by_key(|problem| problem.entry.rank());
         all
     }
 }

@@ -368,6 +368,71 @@ fn a_tree_that_keeps_giving_up_is_announced_once_even_after_an_outage_of_the_cha
 }
 
 #[test]
+fn the_stop_of_a_dependency_ends_a_crash_loop_and_the_repair_sends_no_alert() {
+    let hook = Hook::start();
+    let tree = r#"id = "t"
+order = "dependencies"
+[[child]]
+id = "timing"
+command = "sleep 1000"
+[[child]]
+id = "mount"
+after = ["timing"]
+intensity = 1000
+[[child.child]]
+id = "axis"
+backoff = { immediate = 0, first = "2s", max = "2s" }
+command = ["sh", "-c", "[ ! -e fault ] && exec sleep 1000; sleep 0.2; exit 1"]
+"#;
+    let mut bed = hook.bed("", tree);
+    bed.write("fault", "");
+    bed.run(&["tree.toml"]);
+    hook.message("t/mount/axis keeps crashing");
+    bed.wait("a backoff", |bed| bed.state("t/mount/axis") == "backoff");
+    bed.client_ok(&["stop", "timing"]);
+
+    let end = hook.message("t/mount/axis stays down because t/timing was stopped");
+    assert!(end["kind"] == "stopped_by_hand" && end["problems"][0]["resolved"] == true, "{end}");
+
+    std::fs::remove_file(bed.path().join("fault")).expect("the file exists");
+    bed.client_ok(&["start", "timing"]);
+    bed.wait("the start", |bed| bed.state("t/mount/axis") == "up");
+    assert_eq!(bed.row("t/mount/axis")["condition"], "healthy");
+    assert!(!bed.client_ok(&["status"]).contains("problem"));
+    bed.stop();
+    assert_eq!(hook.bodies.try_iter().collect::<Vec<_>>(), [""; 0]);
+}
+
+/// Like Exim, it delivers from a process that has its own session and environment. That process
+/// waits for the file `relay`, and then prints a line.
+const BACKGROUND_SENDMAIL: &str = r#"#!/bin/sh
+cd "$(dirname "$0")" && cat >queued
+env -i setsid /bin/sh -c 'while [ -e queued ] && [ ! -e relay ]; do /bin/sleep 0.05; done; echo sent; /bin/mv queued delivered' &
+"#;
+
+#[test]
+fn the_exit_waits_for_a_delivery_that_sendmail_has_left_running() {
+    let mut bed = Bed::new();
+    let sendmail = bed.path().join("sendmail");
+    write_program(&sendmail, BACKGROUND_SENDMAIL);
+    bed.settings(&format!("mail_to = 'o@s'\nsendmail = '{}'\nalert_flush_within = '5m'", sendmail.display()));
+    bed.write("tree.toml", TREE);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    assert!(bed.client_ok(&["test-alert"]).contains("accepted"));
+
+    let daemon = format!("/proc/{}", crate::support::daemon::daemon_pid(&bed).expect("a daemon"));
+    let mut shutdown = super::busy::in_background(&bed, &["shutdown"]);
+    bed.wait("the tree to stop", |bed| !bed.client(&["is-up"]).status.success());
+    assert!(std::path::Path::new(&daemon).exists() && !bed.path().join("delivered").exists());
+
+    bed.write("relay", "");
+    assert!(bed.wait_for_exit().success());
+    assert!(bed.read("delivered").contains("test alert"));
+    shutdown.wait().expect("the client exits");
+}
+
+#[test]
 fn a_crash_loop_is_critical_while_its_restart_waits_for_a_slow_sibling() {
     let hook = Hook::start();
     let tree = "id = 't'\nintensity = 1000\nstrategy = 'one_for_all'\n\

@@ -14,6 +14,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::meaning::Meaning;
 use crate::record::events::typed::{Event, External, RevisionCause, RevisionState};
 use crate::record::format::{is_within, range_within};
+use crate::record::state::STEADY_AFTER;
 
 /// A service may exit successfully in order to be restarted, but not more often than this.
 const RECYCLE_EVERY: u64 = 60_000;
@@ -30,6 +31,8 @@ struct Notes {
     /// Whether woodward itself requests the next restart, because of the memory mark.
     is_over_mark: bool,
     last_restart: Option<u64>,
+    /// The time of the event of its last failure, unless an operator has repaired it since.
+    failed_at: Option<u64>,
 }
 
 #[derive(Default)]
@@ -53,7 +56,7 @@ pub(super) struct EventReader {
     cut_runs: Vec<Finding>,
     /// The applied revision of each tree, unless it has become live.
     deploys: BTreeMap<String, u64>,
-    /// The paths that those revisions add or change.
+    /// The paths that those revisions add or change, except for those that were failing already.
     changed: BTreeSet<String>,
     /// Those of the paths that have been started since. Until then, a child runs the
     /// previous revision, for example while the apply waits for it because it is busy.
@@ -72,7 +75,7 @@ impl EventReader {
 
         let kind = event.event_kind();
         // This comes first, because a start resets the notes about the previous run.
-        self.read_change(kind, event, tracker);
+        self.read_change(kind, event, now, tracker);
         self.read_run(kind, event, now, tracker);
         self.read_job(kind, event, now, tracker);
         self.read_host(kind, event);
@@ -87,12 +90,34 @@ impl EventReader {
         range_within(&self.services, top).any(|(path, notes)| is_within(path, top) && notes.failure.is_some())
     }
 
+    /// Returns whether a failure at or below `top` began before the event of a `change`, and is not
+    /// over.
+    fn has_failed_before(&self, top: &str, change: &FactLine, now: u64, tracker: &Tracker) -> bool {
+        let is_recent = |at: u64| change.at < at + STEADY_AFTER.as_millis() as u64;
+        let mut below = range_within(&self.services, top).filter(|(path, _)| is_within(path, top));
+
+        below.any(|(_, notes)| notes.failure.is_some() || notes.failed_at.is_some_and(is_recent))
+            || tracker.has_trouble_within(top, now)
+    }
+
+    /// Notes that an operator has started, restarted or changed `path`.
+    fn note_repair(&mut self, path: &str, tracker: &mut Tracker) {
+        tracker.note_repair(path);
+        if let Some(notes) = self.services.get_mut(path) {
+            notes.failed_at = None;
+        }
+    }
+
     fn read_run(&mut self, kind: EventKind, event: &FactLine, now: u64, tracker: &mut Tracker) {
         let path = &event.path;
 
         match (kind, self.services.get_mut(path)) {
             (EventKind::Starting, Some(notes)) => {
-                *notes = Notes { last_restart: notes.last_restart, ..Notes::default() };
+                *notes = Notes {
+                    last_restart: notes.last_restart,
+                    failed_at: notes.failed_at,
+                    ..Notes::default()
+                };
             }
             (EventKind::DependencyDown, Some(notes)) if !notes.is_excused => {
                 notes.is_excused = true;
@@ -175,7 +200,7 @@ impl EventReader {
         }
     }
 
-    fn read_change(&mut self, kind: EventKind, event: &FactLine, tracker: &mut Tracker) {
+    fn read_change(&mut self, kind: EventKind, event: &FactLine, now: u64, tracker: &mut Tracker) {
         let path = &event.path;
 
         match kind {
@@ -185,12 +210,17 @@ impl EventReader {
                     self.services.remove(&stopped);
                 }
             }
-            EventKind::StartedByHand => tracker.note_repair(path),
+            EventKind::StartedByHand => self.note_repair(path, tracker),
             EventKind::Restart if self.services.get(path).is_some_and(|notes| notes.is_over_mark) => {}
-            EventKind::Restart if !is_unplanned(event) => tracker.note_repair(path),
+            EventKind::Restart if !is_unplanned(event) => self.note_repair(path, tracker),
             EventKind::StartedByApply | EventKind::RestartedByApply => {
-                tracker.note_repair(path);
-                self.changed.insert(path.clone());
+                self.deployed.remove(path);
+                if self.has_failed_before(path, event, now, tracker) {
+                    self.changed.remove(path);
+                } else {
+                    self.changed.insert(path.clone());
+                }
+                self.note_repair(path, tracker);
             }
             // A child that was failing before it got the new revision would fail after a rollback too.
             EventKind::Starting if self.changed.contains(path) && !self.is_failing(path) => {
@@ -199,6 +229,15 @@ impl EventReader {
             EventKind::Applied => match event.event() {
                 Event::Applied { revision: Some(number), cause: Some(RevisionCause::Apply), .. } => {
                     self.deploys.insert(path.clone(), number);
+
+                    // The failures of an earlier revision must not pass to this one, which may be
+                    // the fix.
+                    let earlier = self.deployed.iter().filter(|it| is_within(it, path));
+                    let failing = earlier.filter(|it| self.has_failed_before(it, event, now, tracker));
+                    for failing in failing.cloned().collect::<Vec<String>>() {
+                        self.changed.remove(&failing);
+                        self.deployed.remove(&failing);
+                    }
                 }
                 _ => _ = self.deploys.remove(path),
             },
@@ -337,6 +376,7 @@ impl EventReader {
 impl Notes {
     fn fail(&mut self, event: &FactLine) {
         self.failure = Some(event.outcome().to_owned());
+        self.failed_at = Some(event.at);
         self.is_remote = event.part::<External<'_>>().provider.is_some();
     }
 
@@ -408,20 +448,27 @@ mod tests {
         let start = || Event::Starting { supervisor: false };
         let crash = || Event::Ended { end: End { exit: Some(Exit::Code(1)), ..End::default() } };
 
+        let pause = || Event::Plain(EventKind::Released);
+
         for (events, is_blamed) in [
             (vec![changed(), start(), crash()], true),
             (vec![changed(), start(), crash(), start(), crash()], true),
             (vec![changed(), crash()], false),
             (vec![crash(), changed(), start(), crash()], false),
-            (vec![crash(), start(), changed(), start(), crash()], true),
+            (vec![crash(), start(), changed(), start(), crash()], false),
+            (vec![crash(), start(), pause(), changed(), start(), crash()], true),
+            (vec![changed(), start(), crash(), start(), applied()], false),
+            (vec![changed(), start(), crash(), applied(), changed(), start(), crash()], false),
+            (vec![changed(), start(), applied(), changed(), start(), crash()], true),
         ] {
             let mut reader = EventReader::default();
-            for (path, event) in
-                [("t", applied())].into_iter().chain(events.iter().map(|it| ("t/a", it.clone())))
-            {
+            let mut at = 0;
+            for event in std::iter::once(applied()).chain(events.iter().cloned()) {
+                let path = if event == applied() { "t" } else { "t/a" };
+                at += if event == pause() { 60_000 } else { 1 };
                 let line = FactLine {
                     seq: reader.last_seq + 1,
-                    ..FactLine::new(0, 1, path, 1, event, String::new())
+                    ..FactLine::new(at, 1, path, 1, event, String::new())
                 };
                 reader.read(&line, 0, &mut Tracker::default());
             }

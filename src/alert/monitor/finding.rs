@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::analysis::condition::{Condition, ProblemKind, RowFault};
 use crate::record::analysis::problems::{OpenProblem, summary};
 use crate::record::format::is_within;
+use crate::record::state::{Cause, RootCause};
 
 /// A fault, with what the rules for rows cannot know about it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -112,12 +113,11 @@ pub(crate) struct Survey {
     pub elsewhere: Vec<String>,
     /// The failover groups that have given up on this node.
     pub given_up: Vec<String>,
-    /// The running services that do no work under a hold.
-    pub held: Vec<String>,
+    /// The root causes of the children that are down on purpose, or do no work under a hold, by
+    /// path.
+    pub planned_roots: HashMap<String, RootCause>,
     /// The root causes of open problems that have not shown yet that they work.
     pub unproven: HashSet<String>,
-    /// The services that keep failing and wait for their turn to start, so that their rows show no fault.
-    pub waiting_in_loop: HashSet<String>,
     /// Whether nothing is known about the cluster, because this node has not looked yet or is leaving.
     pub is_cluster_unknown: bool,
     /// Whether the daemon is shutting down, so that the rows do not show which services would work.
@@ -125,13 +125,33 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
+    /// Returns whether a child does no work because it is held itself.
+    pub(super) fn is_held(&self, path: &str) -> bool {
+        let root = self.planned_roots.get(path);
+        root.is_some_and(|root| root.path == path && matches!(root.cause, Some(Cause::Held { .. })))
+    }
+
+    /// Returns a clause such as `site/db was stopped`, if a child is down only because its
+    /// dependency is down on purpose.
+    pub(super) fn planned_outage_behind(&self, path: &str) -> Option<String> {
+        let root = self.planned_roots.get(path).filter(|root| !is_within(path, &root.path))?;
+        let what = match root.cause {
+            Some(Cause::Held { .. }) => "was put on hold",
+            Some(Cause::Manual) => "has not been started",
+            Some(Cause::Exited { .. } | Cause::Ended { .. }) => "has exited",
+            _ => "was stopped",
+        };
+
+        Some(format!("{} {what}", root.path))
+    }
+
     /// Returns the condition of what had this fault, or `None` if it was removed.
     pub(super) fn condition_after(&self, fault: &Finding) -> Option<Condition> {
         if fault.cluster.is_some() && self.is_cluster_unknown {
             return Some(Condition::Unknown);
         }
 
-        if self.held.contains(&fault.key()) {
+        if self.is_held(&fault.key()) {
             return Some(Condition::Stopped);
         }
 

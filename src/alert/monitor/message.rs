@@ -7,7 +7,7 @@ use super::ledger::{Item, Occasion};
 use super::tracker::{Label, Phase};
 use crate::alert::notification::{Alert, Course, Notification, clip, one_line};
 use crate::record::analysis::condition::{Condition, ProblemKind};
-use crate::record::analysis::problems::Severity;
+use crate::record::analysis::problems::{Severity, name_first};
 use crate::record::events::kinds::EventKind;
 use crate::record::format::rfc3339;
 use crate::record::state::Cause;
@@ -63,7 +63,10 @@ fn headline(item: &Item, context: &Context<'_>) -> (String, String) {
             let what = if was_invalid { "can be loaded again" } else { "has moved to another node" };
             (what, EventKind::StoppedByHand)
         }
-        (Some(Condition::Stopped), _) => ("was stopped", EventKind::StoppedByHand),
+        (Some(Condition::Stopped), _) => match problem.describe_planned_outage() {
+            Some(headline) => return (headline, EventKind::StoppedByHand.name().to_owned()),
+            None => ("was stopped", EventKind::StoppedByHand),
+        },
         (Some(_), Some(details)) => return (details.recovery.clone(), details.recovery_kind.clone()),
         _ if fault.path.is_empty() => {
             return (format!("Resolved: {}", fault.summary()), kind.host_recovery().name().to_owned());
@@ -116,10 +119,11 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
         let route = fault.cluster.iter().flat_map(|details| details.route.clone()).flatten();
         rows.extend(["From", "To"].into_iter().zip(route));
         rows.push(("Why", cause.to_string()));
-        match entry.affected.len() - affected.len() {
-            _ if affected.is_empty() => {}
-            0 => rows.push(("Down", affected.join(", "))),
-            more => rows.push(("Down", format!("{} and {more} more", affected.join(", ")))),
+        if let Some(paths) = name_first(&entry.also_down(), MAX_AFFECTED) {
+            rows.push(("Down", paths));
+        }
+        if let Some(paths) = name_first(&entry.still_running, MAX_AFFECTED) {
+            rows.push(("Note", format!("running, but not working: {paths}")));
         }
         rows.extend([("Seen", time), ("See", entry.next_step.clone())]);
         rows.extend(runbook.iter().map(|link| ("Help", link.clone())));

@@ -1,7 +1,6 @@
 //! Everything that the monitor stores, and the list of problems that follows from it. There is no I/O here.
 
 use std::borrow::Cow;
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -131,8 +130,7 @@ impl State {
         }
 
         let mut problems: Vec<OpenProblem> = entries.into_values().collect();
-        problems
-            .stable_sort_by_key(|entry| (entry.recovering, Reverse(entry.severity), entry.silence.is_some()));
+        problems.stable_sort_by_key(OpenProblem::rank);
 
         ProblemList { problems, silences: self.silences.all() }
     }

@@ -242,10 +242,10 @@ impl Task {
         let found = runtime.faults_and_conditions(|path| tracker.follows(path) || self.events.knows(path));
         // A node that has only ever been a standby has no rows, and never publishes a view.
         let is_standby = !self.cluster.groups.is_empty() && self.started.0.elapsed() >= TICK;
-        let (faults, conditions, held) = found.or_else(|| is_standby.then(Default::default))?;
+        let (faults, conditions, planned_roots) = found.or_else(|| is_standby.then(Default::default))?;
 
         let faults = faults.into_iter().map(Finding::from).collect();
-        let mut survey = Survey { faults, conditions, held, ..self.cluster.clone() };
+        let mut survey = Survey { faults, conditions, planned_roots, ..self.cluster.clone() };
         survey.is_shutting_down = runtime.is_shutting_down();
         let view = runtime.states();
         tracker.add_proofs(&mut survey, |path| view.row(path), Moment::now());

@@ -138,6 +138,9 @@ pub(super) struct Problem {
     /// Whether the fault is gone only because the service is held.
     #[serde(default)]
     pub is_held: bool,
+    /// What became of a dependency, if the fault is gone only because that keeps the service down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    planned_outage: Option<String>,
     /// Whether this is a warning that another node has had the time to announce. A critical problem is taken
     /// over instead, because it needs reminders.
     #[serde(default)]
@@ -168,6 +171,7 @@ impl Problem {
             has_group_given_up: false,
             is_elsewhere: false,
             is_held: false,
+            planned_outage: None,
             was_announced_elsewhere: false,
         }
     }
@@ -194,11 +198,18 @@ impl Problem {
             Phase::Recovering => match self.condition {
                 _ if self.is_held => format!("{} is held", self.fault.path),
                 Some(Condition::Starting) => format!("{} is not up yet", self.fault.path),
-                Some(Condition::Stopped) if !self.is_elsewhere => format!("{} is stopped", self.fault.path),
+                Some(Condition::Stopped) if !self.is_elsewhere => self
+                    .describe_planned_outage()
+                    .unwrap_or_else(|| format!("{} is stopped", self.fault.path)),
                 _ => format!("{} is recovering", self.fault.path),
             },
             _ => self.name(),
         }
+    }
+
+    /// Returns the headline of a problem that the planned outage of a dependency has ended.
+    pub(super) fn describe_planned_outage(&self) -> Option<String> {
+        Some(format!("{} stays down because {}", self.fault.path, self.planned_outage.as_ref()?))
     }
 
     /// Returns the headline that the problem keeps until woodward gives up.
@@ -219,6 +230,7 @@ impl Problem {
         if let Some(siblings) = &self.left_down {
             entry.cause = format!("{} is not back. {}", siblings.path, siblings.cause);
             entry.affected = std::iter::once(&siblings.path).chain(&siblings.affected).cloned().collect();
+            entry.still_running.clear();
             entry.next_step.clone_from(&siblings.next_step);
         }
 
@@ -426,6 +438,19 @@ impl Tracker {
         self.problems.get(path).is_some_and(Problem::is_open)
     }
 
+    /// Returns whether something at or below `top` has a fault, or has not outlived its crashes
+    /// yet.
+    pub(super) fn has_trouble_within(&self, top: &str, now: u64) -> bool {
+        let mut below = range_within(&self.signs, top).filter(|(key, _)| is_within(key, top));
+
+        below.any(|(key, signs)| {
+            let problem = self.problems.get(key);
+            signs.active_since.is_some()
+                || signs.crashes.len() > 1 && now < signs.outlived_at()
+                || problem.is_some_and(|problem| problem.is_open() && problem.calm_since.is_none())
+        })
+    }
+
     /// Returns the single events with their keys, oldest first.
     pub(super) fn events(&self) -> impl Iterator<Item = (&String, &Problem)> {
         self.problems.iter().take_while(|(_, problem)| problem.is_event)
@@ -520,8 +545,8 @@ impl Tracker {
         self.signs.values_mut().for_each(|signs| signs.active_since = None);
     }
 
-    /// Adds to a survey whether the root causes of the open problems work again, and which reported crash loops
-    /// go on during a wait. `row` finds a child's record.
+    /// Adds to a survey whether the root causes of the open problems work again. `row` finds a
+    /// child's record.
     pub(super) fn add_proofs<'a>(
         &self,
         survey: &mut Survey,
@@ -541,11 +566,6 @@ impl Tracker {
                 *condition = Condition::Healthy;
             }
         }
-
-        let reported = self.signs.values().filter_map(|signs| Some(&signs.reported.as_ref()?.0));
-        let loops = reported.filter(|it| it.kind == ProblemKind::CrashLoop).filter_map(|it| row(&it.path));
-        let waiting = loops.filter(|row| row.state == State::Waiting && row.keeps_failing(now));
-        survey.waiting_in_loop.extend(waiting.map(|row| row.path.clone()));
     }
 
     /// Returns the faults of a survey by key, together with those that events have reported. It leaves out the
@@ -575,7 +595,7 @@ impl Tracker {
 
             if let Some((reported, _)) = &signs.reported {
                 let found = faults.entry(key.clone()).or_insert_with(|| reported.clone());
-                found.fault.is_failure |= reported.is_failure || survey.waiting_in_loop.contains(key);
+                found.fault.is_failure |= reported.is_failure;
             }
         }
 
@@ -644,7 +664,8 @@ impl Tracker {
                     || problem.label.kind == ProblemKind::CrashLoop && explained.contains(key);
                 problem.has_group_given_up = survey.given_up.iter().any(|group| is_within(key, group));
                 problem.is_elsewhere = survey.elsewhere.iter().any(|group| is_within(key, group));
-                problem.is_held = survey.held.contains(key);
+                problem.is_held = survey.is_held(key);
+                problem.planned_outage = survey.planned_outage_behind(key);
                 let is_looping = problem.fault.kind == ProblemKind::CrashLoop
                     || problem.label.kind == ProblemKind::CrashLoop;
                 let is_in_doubt = survey.unproven.contains(&problem.fault.culprit)

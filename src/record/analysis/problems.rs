@@ -4,6 +4,9 @@
 // The small build has no alerts, and derives the list from the status.
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
+use std::cmp::Reverse;
+use std::collections::HashSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::record::analysis::condition::{ProblemKind, Report, RowFault};
@@ -50,7 +53,7 @@ impl ProblemList {
         ProblemList::merge([ProblemList { problems: report.problems(now), silences: Vec::new() }])
     }
 
-    /// Joins the lists of several daemons, with the worst problems first.
+    /// Joins the lists of several daemons, with the most urgent problems first.
     pub(crate) fn merge(lists: impl IntoIterator<Item = ProblemList>) -> ProblemList {
         let mut all = ProblemList::default();
         for list in lists {
@@ -58,7 +61,7 @@ impl ProblemList {
             all.silences.extend(list.silences);
         }
 
-        all.problems.stable_sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        all.problems.stable_sort_by_key(OpenProblem::rank);
         all
     }
 
@@ -133,6 +136,9 @@ pub(crate) struct OpenProblem {
     pub last_lines: Vec<String>,
     /// The other paths that are down because of this problem.
     pub affected: Vec<String>,
+    /// Those of `affected` that are running, but are drained or fail their health checks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub still_running: Vec<String>,
     /// The time of the first sign of trouble, in milliseconds since 1970.
     pub since: u64,
     /// The number of failed runs since then.
@@ -150,6 +156,18 @@ pub(crate) struct OpenProblem {
 }
 
 impl OpenProblem {
+    /// Returns the key by which every list is sorted before it is cut. The problems that need
+    /// attention come first, then the silenced ones, and then those that are recovering.
+    pub(crate) fn rank(&self) -> (bool, bool, Reverse<Severity>) {
+        (self.recovering, self.silence.is_some(), Reverse(self.severity))
+    }
+
+    /// Returns those of the affected paths that are not running.
+    pub(crate) fn also_down(&self) -> Vec<String> {
+        let running: HashSet<&String> = self.still_running.iter().collect();
+        self.affected.iter().filter(|path| !running.contains(path)).cloned().collect()
+    }
+
     /// Returns the problem for a fault that began at `since`. A client uses this where no daemon keeps a
     /// list.
     pub(crate) fn of(fault: &RowFault, since: u64) -> OpenProblem {
@@ -162,6 +180,7 @@ impl OpenProblem {
             cause: fault.cause.clone(),
             root_cause: fault.root_cause.clone(),
             affected: fault.affected.clone(),
+            still_running: fault.still_running.clone(),
             since,
             next_step: match fault.path.as_str() {
                 _ if !fault.next_step.is_empty() => fault.next_step.clone(),
@@ -171,6 +190,18 @@ impl OpenProblem {
             needs_rollback: fault.needs_rollback,
             ..OpenProblem::default()
         }
+    }
+}
+
+/// Names the first paths and counts the others, as in `a, b and 3 more`. Returns `None` without
+/// paths.
+pub(crate) fn name_first(paths: &[String], most: usize) -> Option<String> {
+    let (named, others) = paths.split_at(paths.len().min(most));
+
+    match others.len() {
+        _ if named.is_empty() => None,
+        0 => Some(named.join(", ")),
+        more => Some(format!("{} and {more} more", named.join(", "))),
     }
 }
 

@@ -66,8 +66,10 @@ fn read_reason(child: &mut ChildState, mut text: &str) {
 }
 
 fn delayed(clause: &str) -> Option<Delayed> {
-    let (_, rest) = clause.strip_suffix(" at the latest")?.split_once(", delaying ")?;
-    let (operation, until) = rest.rsplit_once(" until ")?;
+    let rest = clause.strip_prefix("busy, delaying ").or(clause.strip_prefix("being probed, delaying "))?;
+    // Earlier releases have added the time.
+    let with_time = rest.strip_suffix(" at the latest").and_then(|rest| rest.rsplit_once(" until "));
+    let (operation, until) = with_time.unwrap_or((rest, ""));
 
     Some(Delayed { operation: operation.to_owned(), until: until.to_owned() })
 }
@@ -272,6 +274,7 @@ mod tests {
 
         child.set_cause(child.cause().cloned());
         child.complete_text();
-        assert_eq!(child.reason.as_deref(), Some(reason));
+        assert_eq!(child.reason.as_deref(), Some("exit 1; busy, delaying a restart; restart pending"));
+        assert!(read(child.row).delayed.is_some_and(|delayed| delayed.operation == "a restart"));
     }
 }

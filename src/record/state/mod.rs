@@ -53,6 +53,9 @@ pub(crate) struct ChildState {
     pub has_failed_by_itself: bool,
     /// Whether a dependency excuses its last failure, whatever its `cause` says. Only its own daemon knows this.
     pub is_excused: bool,
+    /// Whether an operator has stopped or started what it relies on since it last failed. Only its
+    /// own daemon knows this.
+    pub is_repaired: bool,
     /// The last change of a child whose `cause` is the dependency that it waits for. Only its own daemon knows
     /// this.
     pub earlier_cause: Option<Box<Cause>>,
@@ -193,6 +196,7 @@ impl ChildState {
             proof: None,
             has_failed_by_itself: false,
             is_excused: false,
+            is_repaired: false,
             earlier_cause: None,
             stopped_for: None,
             job: None,

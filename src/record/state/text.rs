@@ -142,7 +142,7 @@ impl ChildState {
         let delayed = self.delayed.as_ref()?;
         let state = if self.is_busy { "busy" } else { "being probed" };
 
-        Some(format!("{state}, delaying {} until {} at the latest", delayed.operation, delayed.until))
+        Some(format!("{state}, delaying {}", delayed.operation))
     }
 
     /// Adds the job, the busy state and a pending restart to the row's text, once the record is complete.

@@ -294,7 +294,7 @@ impl Dispatcher {
         let circumstances = Circumstances { extras: &extras, engine, now: *now, budget, detail, run };
         self.annotations.update(&line.path, fact, &circumstances);
         if line.is_planned_exit() {
-            self.annotations.excuse_exit(&line.path);
+            self.annotations.excuse_exit(&line.path, *now);
         }
         self.dynamic.observe(&line, fact, &self.annotations, *now);
 
@@ -365,7 +365,7 @@ impl Dispatcher {
     pub(super) fn publish(&mut self) {
         self.context.supervisord.follow_plans();
         let applied = self.follow_applied();
-        for path in self.annotations.take_stale() {
+        for path in self.annotations.take_stale(&self.engine) {
             self.publisher.touch(self.engine.find(&path));
         }
 

@@ -41,6 +41,10 @@ pub(in crate::runtime) struct Annotations {
     siblings: StoppedSiblings,
     /// The paths whose rows are out of date because of a fact about another path.
     stale: Vec<Box<str>>,
+    /// The latest `planned_at` of any path.
+    planned_at: Time,
+    /// Whether that has changed since the failed children were last examined.
+    has_new_plan: bool,
 }
 
 #[derive(Default)]
@@ -63,6 +67,12 @@ pub(in crate::runtime) struct Annotation {
     pub(in crate::runtime) is_excused: bool,
     /// When it last exited, and when it was ready again. They are equal until then.
     absence: (Time, Time),
+    /// When an operator last stopped, started or released it, or stopped its provider.
+    planned_at: Time,
+    /// When its last run or start failed, unless it has been started or repaired since.
+    failed_at: Option<Time>,
+    /// Whether an operator has stopped or started what it relies on since it last failed.
+    pub(in crate::runtime) is_repaired: bool,
     /// Whether the main process exited successfully and its background processes were killed.
     daemonized: bool,
     /// The operator who stopped the child.
@@ -133,6 +143,7 @@ fn run_end(what: What, known: &Circumstances<'_>) -> Option<RunEnd> {
 impl Annotations {
     /// Updates the annotation of `path` for a fact.
     pub(in crate::runtime) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+        self.follow_repairs(path, fact, known);
         self.follow_runs(path, fact, known);
         self.follow_outage(path, fact, known);
         self.follow_absence(path, fact.what, known.now);
@@ -239,8 +250,64 @@ impl Annotations {
     }
 
     /// Notes that the exit of an external child is due to a planned stop of its provider.
-    pub(in crate::runtime) fn excuse_exit(&mut self, path: &str) {
+    pub(in crate::runtime) fn excuse_exit(&mut self, path: &str, now: Time) {
         self.get_or_insert(path).is_excused = true;
+        self.note_plan(path, now);
+    }
+
+    fn note_plan(&mut self, path: &str, now: Time) {
+        self.get_or_insert(path).planned_at = now;
+        self.planned_at = now;
+        self.has_new_plan = true;
+    }
+
+    /// Notes the failures and the operators' commands from which a repair follows.
+    fn follow_repairs(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+        let is_job = known.extras.worker.is_some_and(|plan| plan.schedule.is_some());
+
+        match fact.what {
+            // Nothing waits for the run of a job, and each run has its own result.
+            _ if is_job => {}
+            What::StoppedByHand | What::StartedByHand | What::Released => self.note_plan(path, known.now),
+            What::Starting => {
+                self.forget_failures_if_repaired(path, known.engine);
+                if let Some(annotation) = self.by_path.get_mut(path) {
+                    annotation.failed_at = None;
+                }
+            }
+            what if run_end(what, known).is_some() => {
+                let annotation = self.get_or_insert(path);
+                annotation.failed_at = Some(known.now);
+                annotation.is_repaired = false;
+            }
+            _ => {}
+        }
+    }
+
+    /// Treats a failed child as if an operator had started it, if one has stopped or started its
+    /// supervisor or its dependency since the failure. Its next start is then a first attempt.
+    fn forget_failures_if_repaired(&mut self, path: &str, engine: &Engine) {
+        let failed_at = self.get(path).and_then(|annotation| annotation.failed_at);
+        let Some(failed_at) = failed_at.filter(|at| *at < self.planned_at) else { return };
+        let Some(id) = engine.find(path) else { return };
+
+        let is_planned = |other: &str| self.get(other).is_some_and(|it| it.planned_at > failed_at);
+        let is_repaired = ChildPath::new(path).with_ancestors().any(is_planned)
+            || engine.relies_on(id).into_iter().any(|other| is_planned(&engine.path(other)));
+        // A child that an earlier daemon has started may be running already.
+        if !is_repaired || engine.row(id).is_some_and(|row| row.state == State::Up) {
+            return;
+        }
+
+        let annotation = self.get_or_insert(path);
+        annotation.failed_at = None;
+        annotation.is_repaired = true;
+        annotation.outage = None;
+        if let Some(runs) = &mut annotation.failed_runs {
+            **runs = runs.after_repair();
+        }
+        self.changed.push(path.into());
+        self.stale.push(path.into());
     }
 
     fn follow_absence(&mut self, path: &str, what: What, now: Time) {
@@ -322,7 +389,15 @@ impl Annotations {
     }
 
     /// Returns the paths whose rows have changed since the last call without a fact of their own.
-    pub(in crate::runtime) fn take_stale(&mut self) -> Vec<Box<str>> {
+    pub(in crate::runtime) fn take_stale(&mut self, engine: &Engine) -> Vec<Box<str>> {
+        // A repair must show before the next start, or the wait for it would count as a crash loop.
+        if std::mem::take(&mut self.has_new_plan) {
+            let failed = self.by_path.iter().filter(|(_, annotation)| annotation.failed_at.is_some());
+            for path in failed.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
+                self.forget_failures_if_repaired(&path, engine);
+            }
+        }
+
         std::mem::take(&mut self.stale)
     }
 
@@ -698,6 +773,7 @@ impl Annotations {
         let has_relapsed = failed_runs.is_some_and(|runs| runs.were_useless());
         restored.outage =
             outage.map(|outage| Box::new(if has_relapsed { outage.relapsed() } else { outage }));
+        restored.failed_at = failing_since.map(Time);
         restored.failed_runs = failed_runs.map(Box::new);
         restored.has_failed_by_itself = has_failed_by_itself;
         restored.holder = holder.or_else(|| hand.clone().map(Box::new));

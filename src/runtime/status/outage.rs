@@ -79,6 +79,9 @@ pub(in crate::runtime) enum RunEnd {
 pub(in crate::runtime) struct FailedRuns {
     /// Their number since an operator last started or changed the service.
     count: u32,
+    /// How many of those came before the latest failure that ended a run of a minute or more.
+    #[serde(skip_serializing_if = "is_zero")]
+    before_long_run: u32,
     /// When the first of those failed, or began if it was short or never worked, on the monotonic clock.
     since: u64,
     /// The longest time for which one of them has worked.
@@ -98,6 +101,10 @@ pub(in crate::runtime) struct FailedRuns {
     /// Whether the latest one has stopped writing its file soon after its start.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     has_stalled: bool,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl FailedRuns {
@@ -137,6 +144,7 @@ impl FailedRuns {
 
         FailedRuns {
             count: earlier.count.saturating_add(u32::from(is_failure)),
+            before_long_run: if is_failure && !is_short { earlier.count } else { earlier.before_long_run },
             since: if earlier.count == 0 {
                 now.0.saturating_sub(lost.as_millis() as u64)
             } else {
@@ -195,12 +203,13 @@ impl FailedRuns {
     pub(in crate::runtime) fn proof(&self, needs_check: bool) -> Proof {
         // A check that has not foreseen repeated crashes cannot show that they are over.
         let is_check_enough = needs_check && !self.needs_work() && (self.count < 2 || self.has_never_worked);
+        let in_quick_succession = self.count.saturating_sub(self.before_long_run);
 
         Proof {
             needs_check,
             uptime: if is_check_enough { Duration::ZERO } else { self.uptime_to_outlive() },
             needs_work: self.needs_work(),
-            is_looping: self.count >= LOOP_RUNS && self.longest < PROBLEM_AFTER || self.keeps_hanging(),
+            is_looping: in_quick_succession >= LOOP_RUNS && self.last < PROBLEM_AFTER || self.keeps_hanging(),
         }
     }
 }
@@ -331,6 +340,21 @@ mod tests {
             let runs = (1..=3).fold(FailedRuns::default(), |runs, n| runs.add(n, Time(0), length, end));
             assert_eq!(runs.proof(false).is_looping, expected, "{length:?} {end:?}");
         }
+    }
+
+    #[test]
+    fn the_length_of_the_run_before_a_loop_does_not_matter() {
+        let is_looping = |lengths: &[u64]| {
+            let add = |runs: FailedRuns, length: &u64| {
+                runs.add(0, Time(0), Duration::from_secs(*length), RunEnd::Crash)
+            };
+            lengths.iter().fold(FailedRuns::default(), add).proof(false).is_looping
+        };
+
+        for before in [1, 75, 299, 86_400] {
+            assert!(is_looping(&[before, 1, 1]) && !is_looping(&[before, 1]), "{before}");
+        }
+        assert!(!is_looping(&[75, 75, 1]) && !is_looping(&[75, 1, 75, 1]));
     }
 
     #[test]

@@ -234,6 +234,7 @@ impl Annotations {
             earlier_cause,
             stopped_for,
             has_failed_by_itself: annotation.is_some_and(|annotation| annotation.has_failed_by_itself),
+            is_repaired: annotation.is_some_and(|annotation| annotation.is_repaired),
             // The loss of a provider is what a request for an external child has to report.
             is_excused: external.is_none() && annotation.is_some_and(|annotation| annotation.is_excused),
             ..ChildState::new(whole)

@@ -116,7 +116,7 @@ fn a_child_that_waits_for_a_busy_instance_names_that_as_the_reason() {
     web.waits_for = Some("t/worker".to_owned());
 
     let verdict = look(&mut judge("t/web", Retries::None, Phase::Switching), 0, &[&worker, &web]);
-    assert_eq!(verdict, "t/worker, which is busy, delaying an apply until 04:00 at the latest");
+    assert_eq!(verdict, "t/worker, which is busy, delaying an apply");
 }
 
 #[test]

@@ -32,7 +32,7 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
     let [head, body, foot_area] =
         Layout::vertical([Constraint::Length(1), Constraint::Min(1), Constraint::Length(foot.len() as u16)])
             .areas(frame.area());
-    frame.render_widget(Paragraph::new(summary(board, board.problems.len())), head);
+    frame.render_widget(Paragraph::new(summary(board)), head);
     frame.render_widget(Paragraph::new(foot), foot_area);
 
     if let Mode::Reading(from) = board.mode {
@@ -85,8 +85,8 @@ fn reason(board: &Board, child: &ChildRow) -> String {
 /// Returns a heading and two lines for each of the `most` urgent problems, or nothing if there are none.
 /// Their details are added as long as the lines take at most half of `area`.
 fn pinned(board: &Board, most: usize, area: Rect) -> Vec<Line<'static>> {
-    let title = match board.problems.len() {
-        all if all.min(most) == 0 => return Vec::new(),
+    let title = match problems::count_current(&board.problems) {
+        _ if board.problems.len().min(most) == 0 => return Vec::new(),
         all if all <= most => "problems".to_owned(),
         all => format!("{most} of {all} problems; p lists their services"),
     };
@@ -164,7 +164,7 @@ fn split_at_width(text: &str, width: usize) -> Vec<String> {
 }
 
 /// Returns the first line: `degraded, 13 of 14 up   3% CPU   64.2M`.
-fn summary(board: &Board, problems: usize) -> Line<'static> {
+fn summary(board: &Board) -> Line<'static> {
     if let Some(why) = &board.daemon_error {
         return Line::from(format!("{why}; showing its last known state")).red().bold();
     }
@@ -176,11 +176,15 @@ fn summary(board: &Board, problems: usize) -> Line<'static> {
     // The sum of no values is -0.0, and adding 0.0 removes the sign.
     let cpu = services().filter_map(|child| child.cpu).sum::<f64>() + 0.0;
     let memory: u64 = services().filter_map(|child| child.memory).sum();
-    let problems = match problems {
+    let current = problems::count_current(&board.problems);
+    let mut problems = match current {
         0 => String::new(),
         1 => ", 1 problem".to_owned(),
         several => format!(", {several} problems"),
     };
+    if board.problems.len() > current {
+        problems += &format!(", {} recovering", board.problems.len() - current);
+    }
     let only = if board.problems_only { "   [problems only]" } else { "" };
     let filter =
         if board.filter.is_empty() { String::new() } else { format!("   [filter: {}]", board.filter) };
@@ -330,7 +334,7 @@ mod tests {
             }],
             None,
         );
-        assert!(summary(&board, 0).to_string().contains(" 0% CPU"), "{}", summary(&board, 0));
+        assert!(summary(&board).to_string().contains(" 0% CPU"), "{}", summary(&board));
     }
 
     fn screen(board: &Board, width: u16, height: u16) -> String {

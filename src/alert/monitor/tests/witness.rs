@@ -230,7 +230,9 @@ impl World {
             survey.unproven.extend((!service.row().works(now)).then(|| path.to_owned()));
             let verdict = conditions.at(path);
             survey.conditions.insert(path.to_owned(), verdict.map_or(Condition::Healthy, |it| it.condition));
-            survey.held.extend(verdict.filter(|it| it.is_held(path)).map(|_| path.to_owned()));
+            if let Some(root) = verdict.filter(|it| it.is_held(path)).and_then(|it| it.root.as_deref()) {
+                survey.planned_roots.insert(path.to_owned(), root.clone());
+            }
         }
         survey
     }

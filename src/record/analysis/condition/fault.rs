@@ -46,6 +46,9 @@ pub(crate) struct RowFault {
     pub root_cause: Option<Cause>,
     /// The other services that are down because of it.
     pub affected: Vec<String>,
+    /// Those of `affected` that are running, but are drained or fail their health checks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub still_running: Vec<String>,
     /// The command that an operator should run next. If it is empty, that is `woodward why`.
     pub next_step: String,
     /// Whether a deploy has caused it, so that a rollback is the repair.
@@ -111,6 +114,7 @@ pub(super) struct Suspect<'a> {
     /// Its condition without regard to its children.
     condition: Condition,
     restarts_often: bool,
+    keeps_failing: bool,
     is_overdue: bool,
 }
 
@@ -160,6 +164,7 @@ impl Suspect<'_> {
             (State::Backoff, _) => true,
             (State::Stopping, Some(Cause::GaveUp { .. })) => self.condition == Degraded,
             (State::Stopping, Some(Cause::Unhealthy { .. })) => self.restarts_often,
+            (State::Stopping | State::Waiting, _) => self.keeps_failing,
             (State::Up | State::Starting, _) => self.restarts_often,
             _ => false,
         }
@@ -325,6 +330,7 @@ impl Forest<'_> {
             child,
             condition: verdict.condition,
             restarts_often: self.frequent_restarts(at).is_some(),
+            keeps_failing: child.keeps_failing(self.now),
             is_overdue: self.time_overdue(child).is_some(),
         };
         let is_troubled = matches!(verdict.condition, Failed | Degraded);
@@ -350,12 +356,14 @@ impl Forest<'_> {
         let is_culprits_outage =
             verdict.condition != Failed && self.time_culprit_down(at) >= Some(PROBLEM_AFTER);
         let is_affected = |other: &&&ChildState| other.kind != Kind::Supervisor && other.path != root.path;
+        let running = followers.iter().filter(is_affected).filter(|other| other.state == State::Up);
         Some(RowFault {
             path: if is_culprits_outage { root.path.clone() } else { child.path.clone() },
             kind,
-            is_failure: has_failed || child.keeps_failing(self.now) || shared >= CRITICAL_AFTER,
+            is_failure: has_failed || suspect.keeps_failing || shared >= CRITICAL_AFTER,
             cause: verdict.reason.to_string(),
             affected: followers.iter().filter(is_affected).map(|other| other.path.clone()).collect(),
+            still_running: running.map(|other| other.path.clone()).collect(),
             next_step: next_step(child, verdict.condition, &root.path),
             lasted: down.as_millis().try_into().unwrap_or(u64::MAX),
             uptime_needed: proof.map_or(0, |proof| proof.uptime.as_millis() as u64),
@@ -398,6 +406,7 @@ impl Forest<'_> {
             // Nothing explains these states, but a change of a neighbour shows that an operation makes
             // progress.
             State::Starting | State::Stopping if is_supervisor => Some(age.min(node.quiet_for)),
+            State::Waiting if child.keeps_failing(self.now) => failing,
             State::Waiting | State::Stopped
                 if !child.cause().is_some_and(Cause::is_failure) || child.state == State::Waiting =>
             {

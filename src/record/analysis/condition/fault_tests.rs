@@ -6,7 +6,7 @@ use woodward_engine::Time;
 
 use super::fault::{Rule, SPECIFIC_RULES};
 use super::rules::Forest;
-use super::{Certainty, Condition, Conditions, Report, RowFault};
+use super::{Certainty, Condition, Conditions, ProblemKind, Report, RowFault};
 use crate::record::state::{
     Cause, ChildState, Delayed, JobState, LastRun, Moment, Proof, RootCause, StoppedFor, Wanted,
 };
@@ -351,6 +351,7 @@ fn a_service_that_is_kept_drained_is_part_of_the_problem_of_its_dependency() {
     for cause in [(Parked, CRASH), (Stopped, Cause::Exited { code: 0 })] {
         let [fault] = &faults(because("t/mount", cause.0, cause.1))[..] else { panic!("there is one fault") };
         assert_eq!(fault.affected, ["t/camera"]);
+        assert_eq!(fault.still_running, ["t/camera"]);
     }
     assert_eq!(faults(stopped("t/mount", Stopped)), []);
 }
@@ -409,6 +410,23 @@ fn a_crash_loop_is_critical_until_a_run_has_shown_that_it_works() {
     assert_eq!(found(&checked, DAY), [true]);
     record.count_check(true);
     assert!(found(&checked, DAY).is_empty());
+}
+
+#[test]
+fn a_crash_loop_stays_critical_while_it_waits_for_its_siblings() {
+    let proof = Some(Proof { is_looping: true, ..Proof::default() });
+    let looping = |row: ChildState| ChildState { proof, failing_since: Some(Time(0)), ..row };
+    let found = |other: ChildState, a: ChildState| -> Vec<(String, ProblemKind, bool)> {
+        let faults = faults(&[child("t/", Up), other, looping(a)], 5);
+        let own = faults.into_iter().filter(|fault| fault.stopped_for.is_none());
+        own.map(|fault| (fault.path, fault.kind, fault.is_failure)).collect()
+    };
+    let critical = [("t/a".to_owned(), ProblemKind::CrashLoop, true)];
+
+    assert_eq!(found(stopped_for("t/a", child("t/b", Stopping)), child("t/a", Waiting)), critical);
+    assert_eq!(found(stopped_for("t/a", child("t/b", Starting)), waits("t/a", "t/b")), critical);
+    assert_eq!(found(child("t/b", Up), because("t/a", Stopping, CRASH)), critical);
+    assert_eq!(found(stopped("t/b", Stopped), waits("t/a", "t/b")), []);
 }
 
 #[test]

@@ -87,6 +87,8 @@ impl Forest<'_> {
             }
             _ if final_supervisor.is_some() => final_supervisor,
             (State::Backoff | State::Parked, _) => None,
+            // Its siblings are restarted because it keeps failing.
+            (State::Waiting, _) if self.verdicts[at].condition == Condition::Degraded => None,
             (State::Waiting, Some(Cause::WaitingFor { .. })) => self.blocking_sibling(at).filter(|&other| {
                 !self.is_stranded(at) || self.verdicts[other].condition != Condition::Stopped
             }),
@@ -129,6 +131,10 @@ impl Forest<'_> {
         {
             let detail = health.above_memory_mark().unwrap_or_else(|| health.why());
             return own(Some(Cause::Unhealthy { detail: Some(detail) }), false);
+        }
+
+        if row.state == State::Waiting && condition == Condition::Degraded {
+            return own(row.earlier_cause.as_deref().cloned(), false);
         }
 
         let has_failed = row.failing_since.is_some() || row.cause().is_some_and(Cause::is_failure);

@@ -250,13 +250,14 @@ impl<'a> Forest<'a> {
         let many = limit.intensity.clamp(MIN_RESTARTS, MANY_RESTARTS);
         let is_recent = row.age(self.now) < row.proof.map_or(STABLE_AFTER, |proof| proof.uptime);
         // The restarts that came before an operator's repair are still counted, but they have ended.
-        let is_repaired = match row.cause() {
+        let was_started = match row.cause() {
             Some(Cause::Started { .. } | Cause::Restarted { .. } | Cause::Applied { .. }) => true,
             Some(Cause::StartedWith { path } | Cause::RestartedWith { path }) => {
                 format::is_within(&row.path, path)
             }
             _ => false,
         };
+        let is_repaired = was_started || row.is_repaired;
 
         (limit.used >= many && row.restarts >= many && is_recent && !is_repaired)
             .then(|| {
@@ -274,7 +275,8 @@ impl<'a> Forest<'a> {
     /// for as long as that sibling does.
     fn waiting_verdict(&self, at: usize) -> RowCondition {
         let Some(direct) = self.blocking_sibling(at) else {
-            return RowCondition::new(Starting, "It is waiting for its turn to start.");
+            let turn = || RowCondition::new(Starting, "It is waiting for its turn to start.");
+            return self.loop_between_runs(at).unwrap_or_else(turn);
         };
         let mut last = direct;
         // The bound protects against a cycle in rows that did not come from the engine.
@@ -295,8 +297,23 @@ impl<'a> Forest<'a> {
                 RowCondition::new(Failed, describe_stranded(row, path, "stopped"))
             }
             Stopped => RowCondition::new(Stopped, format!("It {waits} because {path} is stopped.")),
-            _ => RowCondition::new(Starting, format!("It is waiting for {path}.")),
+            _ => {
+                // A sibling with a trouble of its own explains the wait better.
+                let is_on_its_way = condition == Starting || self.nodes[last].row.stopped_for.is_some();
+                match self.loop_between_runs(at) {
+                    Some(verdict) if is_on_its_way => verdict,
+                    _ => RowCondition::new(Starting, format!("It is waiting for {path}.")),
+                }
+            }
         }
+    }
+
+    /// Returns the verdict for a service in a crash loop whose next start waits for its siblings.
+    fn loop_between_runs(&self, at: usize) -> Option<RowCondition> {
+        let row = &self.nodes[at].row;
+        let is_looping = row.keeps_failing(self.now) && self.nearest_hold(at).is_none();
+
+        is_looping.then(|| RowCondition::new(Degraded, sentence("It keeps failing", cause(row))))
     }
 
     /// Returns whether a child waits for a dependency after an exit which that dependency does not explain.

@@ -32,6 +32,18 @@ pub(super) fn answer(known: &Present<'_>, chain: &Chain<'_>) -> String {
     text + &row.and_then(|row| describe_root(known, row, chain)).unwrap_or_default()
 }
 
+/// Returns whether the chain is only the first start of a service that runs, and whose dependency
+/// keeps it from working.
+pub(super) fn is_unrelated(known: &Present<'_>, chain: &Chain<'_>) -> bool {
+    let Some(row) = known.row(known.path) else { return false };
+    let is_drained = row.protection.as_ref().is_some_and(|it| it.drained_for.is_some());
+    let is_excused = row.health.as_ref().is_some_and(|health| health.now().waits_for.is_some());
+
+    (is_drained || is_excused)
+        && describe_calm(row, chain).is_some()
+        && chain.own_events().any(|fact| fact.has_kind(EventKind::Ready))
+}
+
 /// Describes a state that explains more than the last incident does.
 fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
     if let Some(delay) = row.delay() {

@@ -114,7 +114,7 @@ pub(in crate::record) fn explain_with(
     let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), now);
     let present = &Present { path: known.path, rows: children, conditions, now: known.now, zone: known.zone };
 
-    let mut facts = chain.steps();
+    let mut facts = if answer::is_unrelated(present, &chain) { Vec::new() } else { chain.steps() };
     let left_out = facts.len().saturating_sub(FIRST_STEPS + LAST_STEPS);
     if left_out > 0 {
         facts.drain(FIRST_STEPS..FIRST_STEPS + left_out);
