@@ -103,6 +103,11 @@ fn a_problem_is_silenced_and_its_failed_service_is_stopped() {
 }
 
 #[test]
+fn what_needs_attention_is_counted_readable_and_listed() {
+    run_on_tree("attention", NESTED);
+}
+
+#[test]
 fn a_waiting_stop_outlives_the_page_and_is_cancelled_or_hurried_there() {
     run_on_tree(
         "waits",

@@ -9,8 +9,9 @@ import { isFromHistory, isSupervisor, on, status } from "./status.js";
 import { button, problemText } from "./widgets.js";
 
 /** @typedef {"start" | "stop" | "restart" | "reload" | "signal" | "hold" | "release"} Action */
-/** @typedef {{ stop: { stops: string[], stays_up: string[] },
- *   restart: { siblings: string[], with_only?: string[], restarts: string[], stops: string[] },
+/** @typedef {{ awaited: string[], cut: string[] }} Work */
+/** @typedef {{ stop: { stops: string[], stays_up: string[], work?: Work },
+ *   restart: { siblings: string[], with_only?: string[], restarts: string[], stops: string[], work?: Work, work_with_only?: Work },
  *   crash?: { restarts: string[], stops: string[] } }} Impact */
 /** @typedef {{ path: string, actions: Action[], undo: Partial<Record<Action, Action>>, job: boolean }} Offer */
 
@@ -120,6 +121,12 @@ function pathList(title, paths, className = "") {
     el("ul", { tabindex: items.length > 8 && 0, "aria-label": title }, items));
 }
 
+/** Lists the work that a command waits for or cuts short. @param {(Work | undefined)[]} works one for each target */
+function describeWork(works) {
+  return [pathList("Waits for the work of", works.flatMap((work) => work?.awaited ?? []), "notable"),
+    pathList("Cuts short the work of", works.flatMap((work) => work?.cut ?? []), "severe")];
+}
+
 /**
  * Describes what an action will do.
  *
@@ -135,6 +142,7 @@ function describeEffects(action, targets, impacts, only) {
     const stops = impacts.flatMap((impact) => impact.stop.stops);
     const dependents = impacts.flatMap((impact) => impact.stop.stays_up).filter((path) => !isTarget(path));
     return [pathList("Stops", stops, "severe"), pathList("Keeps running without its dependency", dependents, "notable"),
+      ...describeWork(impacts.map((impact) => impact.stop.work)),
       note("Nothing else stops. Stopped services stay down until you start them.")];
   }
   if (action === "restart") {
@@ -144,6 +152,7 @@ function describeEffects(action, targets, impacts, only) {
     const stops = impacts.flatMap((impact) => impact.restart.stops.filter((path) => !only || impact.stop.stops.includes(path)));
     return [pathList("Restarts", restarts.filter(isTarget)), pathList("Also stops and restarts", others, "notable"),
       pathList("Also stops, and does not start again", stops, "severe"), others.length + stops.length === 0 && note("Nothing else stops."),
+      ...describeWork(impacts.map(({ restart }) => (only ? restart.work_with_only : restart.work))),
       pathList("Stays stopped, as an operator has decided", stoppedBelow(targets))];
   }
   const notes = {

@@ -23,7 +23,7 @@ import { readLines, SilenceError } from "./stream.js";
  * @typedef {{ error: string, hint?: string | null, code?: number }} Problem
  * @typedef {{ path: string, tree: string, by: string, text: string | null, since: number, until: number }} Silence
  * @typedef {{ path: string, tree: string, kind: string, severity: "warning" | "critical", summary: string, root: string,
- *   cause: string, affected: string[], since: number, failures: number, next_step: string, runbook: string | null,
+ *   cause: string, affected: string[], still_running?: string[], since: number, failures: number, next_step: string, runbook: string | null,
  *   escalation?: { path: string, limit: { intensity: number, period: number } | null }[], last_lines?: string[],
  *   recovering: boolean, silence: Omit<Silence, "tree"> | null }} OpenProblem
  * @typedef {{ problems: OpenProblem[], silences: Silence[] }} ProblemList

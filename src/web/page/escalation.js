@@ -22,7 +22,7 @@ export function describeBriefly(row) {
   if (role === "escalated") return describe({ ...row, condition_reason: row.state === "parked" ? "gave up and is parked" : `gave up on ${culprit}` });
   if (row.state !== "stopped") return describe(row);
   if (role === "victim") return describe({ ...row, condition_reason: `down with ${culprit}` });
-  // The cell is cut at its end, so the failure comes before its consequence.
+  // The failure matters more than its consequence, so it comes first.
   return role === "culprit" ? describe(row).replace(/^its failure made .*? give up: (.*)/, "$1 · its supervisor gave up") : describe(row);
 }
 

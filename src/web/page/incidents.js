@@ -25,6 +25,10 @@ const MAX_LANES = 12;
 const MAX_DOWNTIMES = 500;
 /** The number of incidents on the overview. */
 const RECENT = 5;
+/** The number of incidents in the full list. */
+const MAX_LISTED = 500;
+/** The number of incidents that are requested for a list that the page filters. A daemon allows no more. */
+const MAX_REQUESTED = 10_000;
 
 /** Returns the colour of an incident, as the name of a condition. @param {Incident} incident */
 const severity = (incident) => (incident.kind === "operator" ? "planned" : incident.ended === null ? "failed" : "degraded");
@@ -70,6 +74,18 @@ function renderDetails({ path, began, ended, affected, affected_count: count, do
       field("Operators", actions.map((one) => step(one.at, `${one.by}: ${one.action} ${one.path}${one.text ? ` “${one.text}”` : ""}`))),
       field("Last output", lines.length > 0 ? [outputLines(lines)] : [])),
     path && el("p", { class: "links" }, serviceLink(path, `Open ${path}`), el("a", { href: logs }, "Logs at that time")));
+}
+
+/**
+ * Keeps at most `count` incidents in their order: the open ones first, and then the newest.
+ *
+ * @param {Incident[]} incidents oldest first
+ * @param {number} count
+ */
+function mostUrgent(incidents, count) {
+  const ranked = [...incidents.filter(({ ended }) => ended !== null), ...incidents.filter(({ ended }) => ended === null)];
+  const kept = new Set(ranked.slice(-count));
+  return incidents.filter((incident) => kept.has(incident));
 }
 
 /** Creates a list that is updated in place, so that expanded incidents stay expanded. */
@@ -199,9 +215,9 @@ export function recentIncidents(signal, isWanted) {
   const element = el("section", { class: "card", hidden: true },
     el("div", { class: "card-title" }, el("h2", {}, "Latest failures"), el("a", { href: "#?incidents" }, "All incidents")), list.element, empty);
   keepCurrent(async () => {
-    const found = /** @type {Incidents | null} */ (await get("/v1/incidents").catch(() => null));
+    const found = /** @type {Incidents | null} */ (await get("/v1/incidents", { n: MAX_REQUESTED }).catch(() => null));
     const failures = found?.incidents.filter((incident) => incident.kind !== "operator" && !incident.planned && isWanted(incident.path)) ?? [];
-    list.show(failures.slice(-RECENT));
+    list.show(mostUrgent(failures, RECENT));
     empty.hidden = failures.length > 0;
     element.hidden = found === null || (failures.length === 0 && found.left_out > 0);
   }, signal);
@@ -226,9 +242,12 @@ export function incidentsView(signal, parameters) {
   async function load() {
     const own = ++request;
     try {
-      const found = /** @type {Incidents} */ (await get("/v1/incidents", { path, since: Math.round(now()) - period, n: 500 }));
+      const n = onlyFailures ? MAX_REQUESTED : MAX_LISTED;
+      const found = /** @type {Incidents} */ (await get("/v1/incidents", { path, since: Math.round(now()) - period, n }));
       const failures = found.incidents.filter((incident) => incident.kind !== "operator");
-      const shown = onlyFailures ? failures : found.incidents;
+      const matching = onlyFailures ? failures : found.incidents;
+      const shown = mostUrgent(matching, MAX_LISTED);
+      const unlisted = found.left_out + matching.length - shown.length;
       const downtimes = await loadDowntimes(shown, found.since);
       // Events can be more frequent than responses, so only a newer response makes this one obsolete.
       if (own < answered) return;
@@ -237,7 +256,7 @@ export function incidentsView(signal, parameters) {
       const open = failures.filter((incident) => incident.ended === null).length;
       put(summary, `${plural(failures.length, "incident")}${open > 0 ? `, ${open} still open,` : ""} and `,
         `${plural(found.incidents.length - failures.length, "manual action")}.`,
-        found.left_out > 0 && ` Another ${found.left_out} are not listed; choose a shorter period or one service.`);
+        unlisted > 0 && ` Another ${unlisted} are not listed; choose a shorter period or one service.`);
       put(error);
       list.show(shown);
       timeline.hidden = listCard.hidden = shown.length === 0;

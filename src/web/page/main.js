@@ -13,7 +13,7 @@ import { incidentsView } from "./incidents.js";
 import { logsView } from "./logs.js";
 import { overviewView } from "./overview.js";
 import { serviceView } from "./service.js";
-import { follow, isStale, on, status } from "./status.js";
+import { follow, isStale, needsAttention, on, status } from "./status.js";
 import { usageView } from "./usage.js";
 import { problemText } from "./widgets.js";
 
@@ -106,12 +106,11 @@ function renderFrame() {
   setText(byId("host"), host ?? "woodward");
   byId("host").title = `woodward ${daemons[0]?.woodward ?? ""}`;
 
-  // A silence acknowledges a problem, so it no longer colours the icon.
-  const count = (/** @type {string} */ severity) => status.problems.filter((problem) => problem.severity === severity && !problem.silence).length;
+  const count = (/** @type {string} */ severity) => status.problems.filter((problem) => problem.severity === severity && needsAttention(problem)).length;
   const critical = count("critical");
   const unlisted = status.warnings.filter(({ text }) => !status.problems.some(({ cause }) => cause.includes(text)));
   const warningCount = count("warning") + unlisted.length;
-  const silenced = status.problems.filter((problem) => problem.silence).length;
+  const silenced = status.problems.filter((problem) => problem.silence && !problem.recovering).length;
   const urgent = isStale() ? ["no answer"]
     : [critical && `${critical} critical`, warningCount && plural(warningCount, "warning"), outage && "not running", silent && "incomplete"].filter(Boolean);
   const problems = silenced > 0 && !isStale() ? [...urgent, `${silenced} silenced`] : urgent;

@@ -1,4 +1,4 @@
-// One row of the overview table. It is updated in place, so that it keeps the focus and never changes its height.
+// One row of the overview table. It is updated in place, so that it keeps the focus.
 
 import { hostOf } from "./api.js";
 import { el, put, setText, styled } from "./dom.js";
@@ -15,10 +15,13 @@ import { budgetGauge, conditionPill, healthLabel, runbookLink } from "./widgets.
  * @typedef {{ row: import("./api.js").Row, parent: TreeNode | null, children: TreeNode[], depth: number }} TreeNode
  */
 
-/** The columns after the checkbox, each with its class and heading. */
+/**
+ * The columns after the checkbox, each with its class and heading. Those that are empty for a service that is
+ * down come first, because the reason for its condition extends into them.
+ */
 export const COLUMNS = [
-  ["name", "Service"], ["condition", "Condition"], ["strategy", "Strategy"], ["limit", "Restart budget"], ["checks", "Health"],
-  ["cpu", "CPU"], ["memory", "Memory"], ["restarts", "Restarts"], ["history", "Last 24 hours"],
+  ["name", "Service"], ["condition", "Condition"], ["strategy", "Strategy"], ["checks", "Health"], ["cpu", "CPU"],
+  ["memory", "Memory"], ["limit", "Restart budget"], ["restarts", "Restarts"], ["history", "Last 24 hours"],
 ];
 
 /** @type {Record<string, string>} */

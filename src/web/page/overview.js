@@ -5,13 +5,13 @@
 // changes. Under a filter, rows that stop matching stay, and new matches are added at the end.
 
 import { handleActionKey, impactOf, trackActions } from "./actions.js";
-import { get, hostOf } from "./api.js";
+import { get, hasRole, hostOf } from "./api.js";
 import { el, poll, put, reconcile, redraw, setText, styled, throttled } from "./dom.js";
 import { isWithin, MINUTE, plural, viewLink } from "./format.js";
 import { recentIncidents } from "./incidents.js";
 import { COLUMNS, createRow } from "./overview-row.js";
 import { problemList } from "./problems.js";
-import { countedRows, isStale, isSupervisor, on, PROBLEMS, status } from "./status.js";
+import { countedRows, isStale, isSupervisor, needsAttention, on, PROBLEMS, status } from "./status.js";
 import { watchUsage } from "./usage.js";
 import { waitList } from "./waits.js";
 import { treesThatGaveUp } from "./why.js";
@@ -35,17 +35,27 @@ const SLOT_ORDER = "-up?d";
 const POINTING_TIME = 30_000;
 
 /**
- * Keeps the height of `above` while the user points at `table`, so that a click cannot land on another row.
+ * Keeps the heights of `above` and of the rows while the user points at `table`, so that a click cannot land on
+ * another row.
  *
  * @param {HTMLElement} above
  * @param {HTMLElement} table
  */
 function holdStillWhilePointing(above, table) {
   let timer = 0;
-  const release = () => above.style.removeProperty("height");
+  /** @type {HTMLElement[]} */
+  let held = [];
+  const release = () => {
+    for (const element of held) element.style.removeProperty("height");
+    held = [];
+  };
   table.addEventListener("pointerleave", release);
   table.addEventListener("pointermove", () => {
-    above.style.height ||= `${above.getBoundingClientRect().height}px`;
+    if (held.length === 0) {
+      held = [above, .../** @type {NodeListOf<HTMLElement>} */ (table.querySelectorAll("td.condition > div"))];
+      const heights = held.map((element) => element.getBoundingClientRect().height);
+      for (const [index, element] of held.entries()) element.style.height = `${heights[index]}px`;
+    }
     window.clearTimeout(timer);
     timer = window.setTimeout(release, POINTING_TIME);
   });
@@ -112,9 +122,9 @@ function headline(services, problems) {
   if (!status.isLoaded) return "Loading …";
   if (isStale()) return "The current condition is unknown";
 
-  const unattended = problems.filter((problem) => !problem.silence && !problem.recovering).length;
+  const unattended = problems.filter(needsAttention).length;
   if (unattended > 0) return `${plural(unattended, "problem")} ${unattended === 1 ? "needs" : "need"} attention`;
-  if (problems.length > 0) return `${plural(problems.length, "problem")} ${problems.length === 1 ? "is" : "are"} still open`;
+  if (problems.some((problem) => !problem.recovering)) return "All open problems are silenced";
 
   if (status.rows.size === 0) return "No tree is running";
   const healthy = services.filter((row) => row.condition === "healthy").length;
@@ -151,9 +161,10 @@ export function overviewView(signal, parameters) {
   let loads = new Map();
   /** @type {Map<string, Strip>} */
   let strips = new Map();
-  /** The paths that the open problems name. @type {Set<string>} */
+  /** The paths that are named by the problems which need attention. @type {Set<string>} */
   let troubled = new Set();
   let pointedAt = "";
+  const canSelect = hasRole("operator");
   const actions = trackActions(() => withoutHosts(selection), renderToolbar, signal, clearSelection);
 
   const title = el("h1", { "aria-live": "polite" });
@@ -180,7 +191,7 @@ export function overviewView(signal, parameters) {
     el("div", { class: "totals", role: "group", "aria-label": "Filter by condition" }, totals.map((total) => total.element)),
     aboveTable, treesThatGaveUp(signal, (row) => !host || hostOf(row.path) === host),
     el("div", { class: "card" },
-      el("table", { class: "services", role: "treegrid", "aria-label": "Services", "aria-multiselectable": true },
+      el("table", { class: `services${canSelect ? "" : " read-only"}`, role: "treegrid", "aria-label": "Services", "aria-multiselectable": canSelect },
         el("thead", {}, el("tr", {}, el("td", { class: "select" }, selectAll), COLUMNS.map(([name, text]) => el("th", { scope: "col", class: name }, text)))),
         body),
       empty,
@@ -255,7 +266,8 @@ export function overviewView(signal, parameters) {
     const all = [...status.rows.values()].filter(isInScope);
     const services = countedRows().filter(isInScope);
     const problems = status.problems.filter(isOfHost);
-    troubled = new Set(problems.flatMap(({ path, root, affected }) => [path, root, ...affected]));
+    const urgent = problems.filter(needsAttention);
+    troubled = new Set(urgent.flatMap(({ path, root, affected }) => [path, root, ...affected]));
     nodes = buildForest(all);
     for (const row of all) if (!hadProblem.has(row.path)) hadProblem.set(row.path, PROBLEMS.includes(row.condition));
     for (const known of [rows, selection, matches, hadProblem]) {
@@ -263,7 +275,7 @@ export function overviewView(signal, parameters) {
     }
     setText(title, headline(services, problems));
     for (const { name, count, label, element: total } of totals) {
-      const number = name === "problems" ? problems.length : services.filter((row) => hasCondition(row, name)).length;
+      const number = name === "problems" ? urgent.length : services.filter((row) => hasCondition(row, name)).length;
       setText(count, String(number));
       setText(label, (name || "services").replace(/s$/, number === 1 ? "" : "s"));
       total.hidden = number === 0 && name !== "" && name !== filter;
@@ -308,6 +320,7 @@ export function overviewView(signal, parameters) {
 
   /** @param {string} path */
   function toggleSelected(path) {
+    if (!canSelect) return;
     if (!selection.delete(path)) selection.add(path);
     actions.update();
     render();

@@ -86,13 +86,29 @@ function describeCause({ path, root, cause }) {
   return at < 0 ? ["Root cause: ", culprit, ". ", text] : [text.slice(0, at), culprit, text.slice(at + root.length)];
 }
 
-/** @param {OpenProblem} problem */
-function renderProblem(problem) {
+/**
+ * Names the first services that a problem affects, or renders nothing without any.
+ *
+ * @param {string} label
+ * @param {string[]} affected
+ * @param {string} path the path of the problem
+ */
+function renderAffected(label, affected, path) {
+  const names = affected.slice(0, FIRST_AFFECTED).flatMap((other, index) => [index > 0 && ", ", linkTo(other, other.startsWith(`${path}/`) ? other.slice(path.length + 1) : other)]);
+  const more = affected.length > FIRST_AFFECTED && ` and ${affected.length - FIRST_AFFECTED} more`;
+  return affected.length > 0 && el("span", {}, `${label}: `, names, more);
+}
+
+/**
+ * @param {OpenProblem} problem
+ * @param {string} explained the path for which the view shows the answer of `woodward why`, or ""
+ */
+function renderProblem(problem, explained) {
   const { path, tree, root, severity, affected, silence, recovering, last_lines: lines = [] } = problem;
   const host = hostOf(tree);
   const tone = silence || recovering ? "stopped" : severity === "critical" ? "failed" : "degraded";
-  const names = affected.slice(0, FIRST_AFFECTED).flatMap((other, index) => [index > 0 && ", ", linkTo(other, other.startsWith(`${path}/`) ? other.slice(path.length + 1) : other)]);
-  const more = affected.length > FIRST_AFFECTED && ` and ${affected.length - FIRST_AFFECTED} more`;
+  const running = new Set(problem.still_running);
+  const isAnswered = problem.next_step === `woodward why ${explained.slice(host ? host.length + 1 : 0)}`;
 
   return el("li", { class: `condition-${tone}`, "data-problem": path, "data-root": root },
     conditionPill(tone, severity),
@@ -105,8 +121,9 @@ function renderProblem(problem) {
       !recovering && lines.length > 0 && outputLines(lines.map((text) => ({ text }))),
       !recovering && escalationSteps(problem),
       el("p", { class: "details" },
-        !recovering && el("span", {}, host ? `Next, on ${host}: ` : "Next: ", el("code", {}, problem.next_step)),
-        !recovering && affected.length > 0 && el("span", {}, "Also down: ", names, more), runbookLink(problem.runbook ?? undefined),
+        !recovering && !isAnswered && el("span", {}, host ? `Next, on ${host}: ` : "Next: ", el("code", {}, problem.next_step)),
+        !recovering && renderAffected("Also down", affected.filter((other) => !running.has(other)), path),
+        !recovering && renderAffected("Running, but not working", [...running], path), runbookLink(problem.runbook ?? undefined),
         silence && el("span", {}, describeSilence(silence)))),
     el("span", { class: "actions" }, isLeftDown(problem) && repairButton(path),
       silence ? endButton({ ...silence, tree }) : silenceButton(problem, "Silence …", { class: "small" })));
@@ -124,8 +141,9 @@ function renderSilence(silence) {
  *
  * @param {AbortSignal} signal
  * @param {(entry: OpenProblem | Silence) => boolean} isWanted
+ * @param {string} [explained] the path for which the view shows the answer of `woodward why`
  */
-export function problemList(signal, isWanted) {
+export function problemList(signal, isWanted, explained = "") {
   const element = el("section", { class: "card open-problems", "aria-label": "Open problems" });
   let limit = FIRST_PROBLEMS;
   let drawn = "";
@@ -150,8 +168,8 @@ export function problemList(signal, isWanted) {
     if (key === drawn) return showAges();
     drawn = key;
     redraw(element, () => {
-      put(element, el("ul", {}, problems.slice(0, limit).map(renderProblem), silences.map(renderSilence)),
-        problems.length > limit && button(`Show all ${problems.length} problems`, showAll, { class: "quiet" }));
+      put(element, el("ul", {}, problems.slice(0, limit).map((problem) => renderProblem(problem, explained)), silences.map(renderSilence)),
+        problems.length > limit && button(`Show all (${problems.length - limit} more)`, showAll, { class: "quiet" }));
       showAges();
     });
   }

@@ -71,7 +71,7 @@ export function serviceView(signal, path) {
   });
   const element = el("article", { class: "service", "aria-label": path },
     el("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, el("a", { href: "#/" }, "Overview"), crumbs),
-    el("div", { class: "heading" }, el("h1", {}, basename(path)), state, buttons), description, problemList(signal, concernsPath),
+    el("div", { class: "heading" }, el("h1", {}, basename(path)), state, buttons), description, problemList(signal, concernsPath, path),
     waitList(signal, (other) => isWithin(other, path) || isWithin(path, other)),
     el("div", { class: "columns" },
       el("div", {},

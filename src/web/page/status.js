@@ -170,6 +170,11 @@ export function isDown(row) {
   return ["stopped", "parked", "done"].includes(row.state);
 }
 
+/** Returns whether a problem counts in the title and the tiles. @param {import("./api.js").OpenProblem} problem */
+export function needsAttention(problem) {
+  return !problem.silence && !problem.recovering;
+}
+
 /** Returns whether the rows are old, because the console or the daemon does not answer. */
 export function isStale() {
   return status.outage !== null && !status.outage.haveEnded;

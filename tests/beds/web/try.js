@@ -172,6 +172,8 @@ const scenarios = {
 
     for (const ending of ["Cancel operation", "Go ahead now"]) {
       await button(page, "Stop").click();
+      await dialog(page).waitFor();
+      assert.deepEqual(await listedInDialog(page, "Waits for the work of"), ["t/camera"]);
       await button(dialog(page), "Stop").click();
       await dialog(page).getByText("keeps waiting").waitFor();
       await page.reload();
@@ -182,6 +184,40 @@ const scenarios = {
       await wait.waitFor({ state: "hidden" });
     }
     await button(page, "Start").waitFor();
+  },
+
+  /** Checks the counts beside a recovering problem, a long reason, and a failure behind many commands. */
+  async attention(page) {
+    await row(page, "t/fragile").waitFor();
+    woodward("signal", "t/fragile", "KILL");
+    await page.getByRole("heading", { name: "1 problem needs attention" }).waitFor();
+    woodward("stop", "t/chain/c", "-m", "the mirror is being cleaned, ".repeat(8));
+    await row(page, "t/chain/c", "stopped").waitFor();
+    for (const width of [1440, 390]) {
+      await page.setViewportSize({ width, height: 900 });
+      const isWhole = (reason) => reason.clientHeight > 0 && reason.scrollHeight <= reason.clientHeight + 1 && reason.scrollWidth <= reason.clientWidth;
+      assert.ok(await row(page, "t/chain/c").locator(".summary").evaluate(isWhole), `the reason is cut at ${width} pixels`);
+    }
+
+    await page.waitForFunction(() => document.title.startsWith("(1 critical)"));
+    while (!woodward("events", "t/fragile").includes("problem opened")) await page.waitForTimeout(200);
+    woodward("start", "t/fragile");
+    await page.locator("[data-problem='t/fragile']").getByText("is recovering").waitFor();
+    assert.doesNotMatch(await page.title(), /critical/);
+    assert.equal(await page.locator(".total.condition-problems:visible").count(), 0, "a recovering problem is counted");
+
+    // The daemon's answer is extended by 600 later commands, and cut as the daemon would cut it.
+    await page.route("**/v1/incidents*", async (route) => {
+      const found = await (await route.fetch()).json();
+      const command = found.incidents.findLast(({ kind }) => kind === "operator");
+      const commands = Array.from({ length: 600 }, (_, index) => ({ ...command, id: `command-${index}` }));
+      const count = Number(new URL(route.request().url()).searchParams.get("n") ?? 200);
+      await route.fulfill({ json: { ...found, incidents: [...found.incidents, ...commands].slice(-count) } });
+    });
+    await page.getByRole("link", { name: "Incidents", exact: true }).click();
+    await button(page, "Problems only").click();
+    await page.locator(".incidents .incident .cause").getByText("t/fragile").first().waitFor();
+    await page.unrouteAll({ behavior: "ignoreErrors" });
   },
 
   /** Acknowledges a problem with a silence, ends the silence, and stops the failed service. The tree is `NESTED`. */
@@ -248,7 +284,9 @@ const scenarios = {
     await button(page, /^Show all/).click();
     const isListed = (expected) => [...document.querySelectorAll("[data-root]")].map((one) => one.dataset.root).sort().join() === expected;
     await page.waitForFunction(isListed, roots.sort().join());
-    await button(page, `${roots.length} problems`).waitFor();
+    const unsilenced = await page.locator("[data-root]", { hasNotText: "Silenced by" }).count();
+    await button(page, `${unsilenced} problems`).waitFor();
+    await page.getByRole("heading", { name: `${unsilenced} problems need attention` }).waitFor();
   },
 
   /** Follows an incident to its logs, and runs axe-core on every view. The tree is `NESTED` in browser.rs. */
@@ -342,6 +380,8 @@ const scenarios = {
     await page.getByLabel("Name").waitFor();
     await assertAccessible(page);
     await logIn(page, name, password);
+    await row(page, path).waitFor();
+    assert.equal(await page.getByRole("checkbox").count(), 0, "a viewer can select services");
     await openService(page, path);
     await page.locator(".facts").getByText("pid ").waitFor();
     await page.locator(".why .answer").waitFor();
