@@ -25,6 +25,8 @@ pub mod trace;
 pub use changes::difference;
 pub use changes::difference::{Outlook, Prospect};
 #[doc(hidden)]
+pub use changes::order::preview::{ApplyWaits, Awaited};
+#[doc(hidden)]
 pub use changes::trial;
 pub use engine::Engine;
 pub use exits::account;

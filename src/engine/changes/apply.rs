@@ -39,7 +39,7 @@ use crate::changes::trial::Trial;
 use crate::interface::effect::ErrorKind;
 use crate::interface::event::{Apply, Gen, Key, PathId, ReqId};
 use crate::interface::fact::{ByApply, Incident, What};
-use crate::interface::spec::{Restart, Worker};
+use crate::interface::spec::{Restart, Tree, Worker};
 use crate::ordering::listed::Op;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, NO_CHILD};
 use crate::records::forest;
@@ -117,6 +117,13 @@ impl Engine {
             }
         }
 
+        self.replace_root_spec(root, tree);
+        self.order_apply(root, &token);
+        self.post_apply_part(root, &token);
+    }
+
+    /// Gives the root of a tree its new specification, and makes the new paths known.
+    pub(super) fn replace_root_spec(&mut self, root: ChildIndex, tree: Tree) {
         let item = Arc::new(forest::root_spec(tree));
         let place = self.child[root].path;
         let old = self.child[root].item.clone();
@@ -131,8 +138,6 @@ impl Engine {
             self.put_on_trial(place);
             self.unpark(root);
         }
-        self.order_apply(root, &token);
-        self.post_apply_part(root, &token);
     }
 
     /// Checks an apply request and returns the root of the tree that it concerns.

@@ -6,46 +6,57 @@
 //! [wait for a group](super::order) do the nested supervisors that are ordered by `after` get their parts too.
 //!
 //! A one-shot waits for the swap, because a migration must not run under the old code. So does every child that
-//! starts after it, or after a child that has yet to stop. If an early start fails, it gets a
+//! starts after it, or after a child that has yet to stop. A one-shot that has
+//! [already run](Trial::AlreadyRun) holds nothing back. If an early start fails, it gets a
 //! [second try](super::second_tries).
 
 use super::apply::{ApplyPart, Reach};
-use crate::Engine;
-use crate::interface::spec::Strategy;
+use super::trial::Trial;
+use crate::interface::spec::{Order, Strategy};
 use crate::ordering::listed::Op;
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::NodeIndex;
-use crate::records::plan::ChildSpec;
+use crate::records::plan::{ChildSpec, SupervisorSpec};
 use crate::records::timers::Alarm;
+use crate::{Engine, PathId};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// How long a start waits for unrelated stops. Ordinary stops are quicker, so they free their ports first.
 const DELAY: Duration = Duration::from_secs(1);
 
-/// Returns whether `new` is or contains a one-shot that `old` does not have in this form.
-fn has_new_oneshot(old: Option<&ChildSpec>, new: &ChildSpec) -> bool {
-    let Some(sup) = new.supervisor() else {
-        return new.worker().is_some_and(|it| it.oneshot && !it.job)
-            && old.is_none_or(|old| old.key != new.key);
+/// Returns whether a supervisor starts any child before all stops of its part have finished.
+pub(super) fn has_early_starts(sup: &SupervisorSpec) -> bool {
+    let has_unrelated_children = match sup.strategy {
+        Strategy::OneForOne => true,
+        Strategy::RestForOne => sup.order == Order::Dependencies,
+        Strategy::OneForAll | Strategy::SimpleOneForOne => false,
     };
-    let before = old.and_then(ChildSpec::supervisor).into_iter().flat_map(|old| &old.items);
-    let before: HashMap<&str, &ChildSpec> = before.map(|item| (&*item.id, &**item)).collect();
-    sup.items.iter().any(|item| has_new_oneshot(before.get(&*item.id).copied(), item))
+    has_unrelated_children && sup.contains_failures
 }
 
 impl Engine {
+    /// Returns whether `new` is or contains a one-shot that `old` does not have in this form, and
+    /// that has yet to run.
+    pub(super) fn has_new_oneshot(&self, path: PathId, old: Option<&ChildSpec>, new: &ChildSpec) -> bool {
+        let Some(sup) = new.supervisor() else {
+            return new.worker().is_some_and(|it| it.oneshot && !it.job)
+                && old.is_none_or(|old| old.key != new.key)
+                && self.trial(path) != Trial::AlreadyRun;
+        };
+        let before = old.and_then(ChildSpec::supervisor).into_iter().flat_map(|old| &old.items);
+        let before: HashMap<&str, &ChildSpec> = before.map(|item| (&*item.id, &**item)).collect();
+        sup.items.iter().any(|item| {
+            // The template of a pool has no path of its own.
+            let below = self.paths.below(path, &item.id).unwrap_or(path);
+            self.has_new_oneshot(below, before.get(&*item.id).copied(), item)
+        })
+    }
+
     /// Makes a supervisor look for early starts, unless it has swapped its plans by then.
     pub(crate) fn schedule_early_starts(&mut self, node_index: NodeIndex) {
         let node = &mut self.nodes[node_index];
-        let has_unrelated_children = match node.sup.strategy {
-            Strategy::OneForOne => true,
-            Strategy::RestForOne => node.by_dependencies(),
-            Strategy::OneForAll | Strategy::SimpleOneForOne => false,
-        };
-
-        if has_unrelated_children
-            && node.sup.contains_failures
+        if has_early_starts(&node.sup)
             && let Some(swap) = node.pending_swap_mut()
             && swap.review_at.is_none()
         {
@@ -140,7 +151,7 @@ impl Engine {
             let is_kept = |id: &str| new.predecessors().any(|it| it == id) || !planned.contains_key(id);
             let keeps_order = child.item.predecessors().all(is_kept);
             // Once such a child is dropped, only the old plan shows that it has to run again.
-            keeps_order && !(child.is_temporary() && has_new_oneshot(Some(&child.item), new))
+            keeps_order && !(child.is_temporary() && self.has_new_oneshot(child.path, Some(&child.item), new))
         };
 
         part.sup.has_rules_of(&node.sup)
@@ -161,7 +172,8 @@ impl Engine {
             let child = &self.child[*child_index];
             let Some(new) = planned.get(&*child.item.id) else { return false };
             let starts = starting.contains(child_index);
-            (starts || child.is_supervisor()) && has_new_oneshot((!starts).then_some(&child.item), new)
+            (starts || child.is_supervisor())
+                && self.has_new_oneshot(child.path, (!starts).then_some(&child.item), new)
         };
 
         let mut open: Vec<ChildIndex> = if node.by_dependencies() {

@@ -246,6 +246,8 @@ impl Engine {
             let wait = self.wait_of(child_index).filter(|wait| wait.outage != Outage::Leaving);
             let blocker = wait.map(|wait| wait.cause).or_else(|| self.step_before(child_index));
             blocker.map(|blocker| self.child[blocker].path).or_else(|| self.awaited_in_row(child_index))
+        } else if child.state == ChildStatus::Done && self.is_postponed(child_index) {
+            self.awaited_in_row(child_index)
         } else {
             None
         };

@@ -16,6 +16,7 @@
 
 use super::listed::Progress;
 use crate::Engine;
+use crate::changes::trial::Trial;
 use crate::interface::spec::Strategy;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Edges};
 use crate::records::node::{NodeIndex, Phase};
@@ -176,7 +177,9 @@ impl Engine {
             };
             return node.marked > 0 || node.phase == Phase::Running && self.children(node_index).any(delayed);
         }
+        // The start of a one-shot that has already run has no process that could meet a dependent.
         node.marked > 0
+            && self.child[child_index].history.trial != Trial::AlreadyRun
             && self
                 .dependents(child_index)
                 .iter()

@@ -55,6 +55,12 @@ impl Engine {
             || op.swap.as_ref().is_some_and(|swap| swap.must_be_down.contains(&child_index))
     }
 
+    /// Returns whether an operation still has to stop this child.
+    pub(crate) fn is_queued_to_stop(&self, child_index: ChildIndex) -> bool {
+        let seq = |other: ChildIndex| self.child[other].seq;
+        self.node_of(child_index).ops.iter().any(|op| op.stop.contains(child_index, seq))
+    }
+
     /// Returns the child that an operation starts next, if it is a planned child that has never been ready.
     fn first_start_in(&self, op: &Op) -> Option<ChildIndex> {
         op.start.last().filter(|&next| {

@@ -17,7 +17,6 @@
 //! | not in the plan, or meant to be down | returned to the embedder, which kills it | forgotten |
 
 use super::restore::RestoreInput;
-use crate::changes::apply::ApplyToken;
 use crate::interface::effect::TreeEnd;
 use crate::interface::event::{Exit, Gen, Key, PathId, Reason};
 use crate::interface::fact::Incident;
@@ -254,7 +253,7 @@ impl Engine {
             delay: child.extensions.as_ref().map_or(Duration::ZERO, |extensions| extensions.delay),
             sick: child.is_sick(),
             key: node.sup.is_pool().then_some(child.wanted_key),
-            stops: child.mark || node.ops.iter().any(|op| op.stop.contains(child_index, seq)),
+            stops: child.mark || self.is_queued_to_stop(child_index),
             starts: child.is_held_back()
                 || node.ops.iter().any(|op| op.start.contains(child_index, seq))
                 || self.starts_after_swap(child_index),
@@ -324,7 +323,7 @@ impl Engine {
                 found.into_iter().filter_map(|found| self.assign_found(&name, found, &mut memory)).collect();
             self.set_expected_trials();
             self.restore_tree(root, &mut memory);
-            self.order_apply(root, &ApplyToken::default());
+            self.order_adopted_tree(root);
             left.extend(memory.left().filter(|found| !matches!(found.fate, Fate::Ended(_))));
             left
         })

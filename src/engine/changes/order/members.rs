@@ -1,21 +1,24 @@
 //! Finds the members of an [`ApplyOrder`], with the same comparison as the apply itself.
 
-use super::{ApplyOrder, Member, Pending, Span};
+use super::{ApplyOrder, Member, Pending, Relation, Span};
 use crate::changes::apply::ApplyToken;
 use crate::changes::difference::Difference;
 use crate::changes::trial::Trial;
 use crate::interface::spec::{Order, Strategy};
-use crate::records::child::{ChildIndex, ChildStatus};
+use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{NodeIndex, Phase};
 use crate::records::plan::{ChildSpec, SupervisorSpec, start_order};
 use crate::{Engine, Gen, Key, PathId};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::ops::Range;
 
 /// Why a child is a member.
 #[derive(Clone, Copy, PartialEq)]
 enum Work {
     /// Its key has changed.
     Changed,
+    /// Its key has changed, and siblings restart with it or name it in `restart_with`.
+    WithSiblings,
     /// Its key has changed, and other instances serve while it restarts.
     Rolling,
     /// It restarts with this sibling.
@@ -26,15 +29,6 @@ enum Work {
     UnderWay,
 }
 
-/// What a one-shot waits for, although it is only listed before that one-shot.
-#[derive(Clone, Copy)]
-struct LooseWaits {
-    /// The starts of the services of other supervisors.
-    starts: bool,
-    /// The rolling restarts of instances that can be busy, and those that are queued behind them.
-    guarded_rolls: bool,
-}
-
 struct Search<'a> {
     engine: &'a Engine,
     keys: &'a ApplyToken,
@@ -42,47 +36,55 @@ struct Search<'a> {
     previous_round: Option<&'a ApplyOrder>,
     /// What the current child and the supervisors above it follow.
     followed: Vec<Span>,
+    /// The members that are left to the next round.
+    behind: Pending,
     /// The instances in a rolling restart that no one-shot waits for so far.
     rolls: BTreeSet<usize>,
-    /// Like `rolls`, for the instances that only a declared order waits for.
-    guarded_rolls: BTreeSet<usize>,
+    /// The instances in a rolling restart that a one-shot waits for.
+    awaited_rolls: BTreeSet<usize>,
     /// The supervisors with an instance that can be busy, which also holds up their later rolling restarts.
     guarded_supervisors: BTreeSet<PathId>,
-    loose_waits: LooseWaits,
-    /// Whether a service is left to the next round.
-    has_service_behind: bool,
+    /// Whether a one-shot waits for the rolling restarts of those if they are only listed before it.
+    awaits_guarded_rolls: bool,
+    /// Whether a service follows a one-shot that waits for a rolling restart.
+    has_service_behind_roll: bool,
 }
 
 impl Engine {
     /// Orders the work that brings a running tree to its new plan. It replaces the order of an earlier apply.
     pub(crate) fn order_apply(&mut self, root: ChildIndex, keys: &ApplyToken) {
         self.take_apply_order(self.child[root].path);
-        self.order_round(root, keys, None);
+        let order = self.plan_round(root, keys, None);
+        if order.is_needed() {
+            self.follow_order(order);
+        }
     }
 
-    pub(super) fn order_round(
-        &mut self,
+    /// Puts the order of a round into effect.
+    pub(super) fn follow_order(&mut self, mut order: ApplyOrder) {
+        order.ever_awaited.extend(order.awaited.iter().map(|&position| order.members[position].path));
+        self.apply_orders.push(order);
+    }
+
+    /// Finds the members of the first or of the next round, and what each of them waits for.
+    pub(super) fn plan_round(
+        &self,
         root: ChildIndex,
         keys: &ApplyToken,
         previous_round: Option<&ApplyOrder>,
-    ) {
-        let search = |guarded_rolls: bool| {
-            let find =
-                |starts| self.find_members(root, keys, previous_round, LooseWaits { starts, guarded_rolls });
-            let found = find(true);
-            // Waiting for unrelated services is worth another round only if that keeps a service running.
-            let keeps_service = found.order.members.iter().any(|it| it.is_postponed && !it.is_oneshot);
-            if found.order.has_next_round && !keeps_service { find(false) } else { found }
-        };
-        // A busy instance can hold up a round for hours, during which no service of the next round could start.
-        let found = search(true);
-        let order = if found.has_service_behind { search(false).order } else { found.order };
-
-        // A single supervisor orders its children by itself, unless a rolling restart or an earlier order delays them.
-        let has_left_over = previous_round.is_some_and(|it| !it.starts.all.is_empty());
-        if order.parts.len() > 1 || order.is_delaying() || has_left_over {
-            self.apply_orders.push(order);
+    ) -> ApplyOrder {
+        let mut search = self.find_members(root, keys, previous_round, true);
+        // A busy instance can hold up a round for hours, during which that service could not start.
+        if search.has_service_behind_roll {
+            search = self.find_members(root, keys, previous_round, false);
         }
+
+        // A postponed service must not wait for a rolling restart, so a later round does that.
+        let mut order = search.order;
+        if order.awaited.is_empty() {
+            order.awaited = search.awaited_rolls;
+        }
+        order
     }
 
     fn find_members<'a>(
@@ -90,7 +92,7 @@ impl Engine {
         root: ChildIndex,
         keys: &'a ApplyToken,
         previous_round: Option<&'a ApplyOrder>,
-        loose_waits: LooseWaits,
+        awaits_guarded_rolls: bool,
     ) -> Search<'a> {
         let order = ApplyOrder {
             root: self.child[root].path,
@@ -99,10 +101,12 @@ impl Engine {
             positions: HashMap::new(),
             earlier: HashMap::new(),
             later: HashMap::new(),
-            parts: HashMap::new(),
+            parts: HashSet::new(),
             stops: Pending::default(),
             starts: Pending::default(),
             second_tries: BTreeSet::new(),
+            rolling: BTreeSet::new(),
+            spared_rolls: BTreeSet::new(),
             awaited: BTreeSet::new(),
             ever_awaited: previous_round.map(|it| it.ever_awaited.clone()).unwrap_or_default(),
             has_next_round: false,
@@ -117,10 +121,11 @@ impl Engine {
             previous_round,
             followed: Vec::new(),
             rolls: BTreeSet::new(),
-            guarded_rolls: BTreeSet::new(),
             guarded_supervisors: BTreeSet::new(),
-            loose_waits,
-            has_service_behind: false,
+            behind: Pending::default(),
+            awaited_rolls: BTreeSet::new(),
+            awaits_guarded_rolls,
+            has_service_behind_roll: false,
         };
         search.add_below(root, &self.child[root].item, false);
         search
@@ -128,7 +133,8 @@ impl Engine {
 }
 
 impl Search<'_> {
-    /// Adds the members below a supervisor that keeps running. Returns whether any is left to the next round.
+    /// Adds the members below a supervisor that keeps running. Returns whether any of them
+    /// is behind a rolling restart, as `is_behind` says of the supervisor.
     fn add_below(&mut self, supervisor: ChildIndex, item: &ChildSpec, is_behind: bool) -> bool {
         let engine = self.engine;
         let (Some(node_index), Some(new)) = (engine.child[supervisor].sub, item.supervisor()) else {
@@ -181,7 +187,16 @@ impl Search<'_> {
         let earlier = engine.nodes[node_index].pending_swap().into_iter().flat_map(|swap| &swap.to_start);
         let mut work: HashMap<ChildIndex, Work> = earlier.map(|&it| (it, Work::Due)).collect();
         work.extend(difference.along.iter().map(|&(it, with)| (it, Work::Along(with))));
-        work.extend(difference.changed.iter().map(|&it| (it, Work::Changed)));
+
+        // If these were postponed, their siblings could stop after what those siblings need.
+        let causes: HashSet<ChildIndex> = difference.along.iter().map(|&(_, with)| with).collect();
+        let followed: HashSet<&str> =
+            new.items.iter().flat_map(|it| it.restart_with()).map(|id| &**id).collect();
+        for &child_index in &difference.changed {
+            let has_siblings =
+                causes.contains(&child_index) || followed.contains(&*engine.child[child_index].item.id);
+            work.insert(child_index, if has_siblings { Work::WithSiblings } else { Work::Changed });
+        }
 
         // A service that can be busy is known to be idle only now, so its stop must not be postponed.
         let alone = difference.changed.iter().map(|&it| (it, it));
@@ -214,30 +229,40 @@ impl Search<'_> {
         let known: HashMap<&str, &ChildSpec> = node.sup.items.iter().map(|it| (&*it.id, &**it)).collect();
 
         let is_listed = new.order == Order::Listed;
-        let is_loose = is_listed && new.strategy == Strategy::OneForOne;
+        let listed = if new.strategy == Strategy::OneForOne { Relation::Listed } else { Relation::Needs };
+        let span = |positions, relation| Span { positions, supervisor: node.path, relation };
         let sequence = if is_listed { (0..new.items.len()).collect() } else { start_order(&new.items) };
         let first = self.order.members.len();
         let mut has_any_behind = false;
-        // For each child so far: its path, its members, and whether what follows it is left to the next round.
-        let mut added: HashMap<&str, (PathId, Span, bool)> = HashMap::new();
+        // For each child so far: its path, its members, and whether it is behind a rolling restart.
+        let mut added: HashMap<&str, (PathId, Range<usize>, bool)> = HashMap::new();
 
         for item in sequence.into_iter().map(|at| &new.items[at]) {
             let Some(path) = engine.paths.below(node.path, &item.id) else { continue };
             let begin = self.order.members.len();
-            let named: Vec<_> = item.predecessors().filter_map(|id| added.get(id)).cloned().collect();
-            let (mut earlier, is_behind) = if is_listed {
-                (vec![Span { positions: first..begin, is_loose }], is_behind || has_any_behind)
+            let mut earlier = Vec::new();
+            let mut needed = Vec::new();
+            let mut is_behind = is_behind;
+            if is_listed {
+                earlier.push(span(first..begin, listed));
+                is_behind |= has_any_behind;
             } else {
-                let spans = named.iter().map(|(_, span, _)| span.clone());
-                (spans.collect(), is_behind || named.iter().any(|&(.., is_behind)| is_behind))
-            };
-
-            let depth = self.followed.len();
-            self.followed.extend(earlier.iter().filter(|span| !span.positions.is_empty()).cloned());
-            // The spans of `optional_after` come last.
-            earlier.truncate(if is_listed { 1 } else { item.after.len() });
+                for (ids, relation) in
+                    [(&*item.after, Relation::Needs), (item.optional_after(), Relation::Optional)]
+                {
+                    for (other, positions, is_other_behind) in ids.iter().filter_map(|id| added.get(&**id)) {
+                        earlier.push(span(positions.clone(), relation));
+                        is_behind |= is_other_behind;
+                        if relation == Relation::Needs {
+                            needed.push(*other);
+                        }
+                    }
+                }
+            }
             earlier.retain(|span| !span.positions.is_empty());
 
+            let depth = self.followed.len();
+            self.followed.extend(earlier.iter().cloned());
             let child = engine.child_by_id(node_index, &item.id).filter(|it| !removed.contains(it));
             let reason = match child {
                 Some(it) => work.get(&it).copied().or_else(|| self.other_work_of(it, item)),
@@ -254,21 +279,25 @@ impl Search<'_> {
             };
             self.followed.truncate(depth);
 
-            let own = Span { positions: begin..self.order.members.len(), is_loose };
-            if !own.positions.is_empty() {
-                for (other, ..) in named.iter().filter(|_| !is_listed) {
-                    self.order.later.entry(*other).or_default().push(own.clone());
+            let own = begin..self.order.members.len();
+            if !own.is_empty() {
+                for other in needed {
+                    self.order.later.entry(other).or_default().push(span(own.clone(), Relation::Needs));
                 }
-                self.order.earlier.extend((!earlier.is_empty()).then_some((path, earlier)));
+                if !earlier.is_empty() {
+                    self.order.earlier.insert(path, earlier);
+                }
             }
             has_any_behind |= has_behind;
             added.insert(&item.id, (path, own, is_behind || has_behind));
         }
 
-        let end = self.order.members.len();
-        for item in new.items.iter().filter(|item| is_listed && item.supervisor().is_some()) {
-            if let Some((path, own, _)) = added.get(&*item.id) {
-                self.order.later.insert(*path, vec![Span { positions: own.positions.end..end, is_loose }]);
+        if is_listed && listed == Relation::Needs {
+            let end = self.order.members.len();
+            for item in new.items.iter().filter(|item| item.supervisor().is_some()) {
+                if let Some((path, own, _)) = added.get(&*item.id) {
+                    self.order.later.insert(*path, vec![span(own.end..end, Relation::Needs)]);
+                }
             }
         }
         has_any_behind
@@ -281,14 +310,20 @@ impl Search<'_> {
             .is_some_and(|round| round.positions.get(&path).is_some_and(|it| round.starts.all.contains(it)))
     }
 
+    /// Returns whether the supervisor of a child is already going to start it. A new daemon restores
+    /// such starts, but not the swap that would have put them on trial.
+    fn is_queued(&self, child_index: ChildIndex) -> bool {
+        let child = &self.engine.child[child_index];
+        child.state == ChildStatus::Waiting
+            || self.engine.is_leaving(child_index) && child.desired == DesiredState::Up
+    }
+
     /// Returns why a child that the comparison does not restart is a member.
     fn other_work_of(&self, child_index: ChildIndex, item: &ChildSpec) -> Option<Work> {
         let child = &self.engine.child[child_index];
         let is_unfinished = self.engine.is_unfinished(child.path) || self.is_left_over(child.path);
         match child.state {
-            ChildStatus::Waiting if is_unfinished || !child.was_ready || child.wanted_key != item.key => {
-                Some(Work::Due)
-            }
+            _ if self.is_queued(child_index) => Some(Work::Due),
             ChildStatus::Starting | ChildStatus::Up { ready: false } if is_unfinished => Some(Work::UnderWay),
             _ => self.engine.gains_autostart(child_index, item).then_some(Work::Due),
         }
@@ -300,7 +335,7 @@ impl Search<'_> {
             return;
         }
 
-        self.order.parts.entry(self.engine.node_of(child_index).path).or_default();
+        self.order.parts.insert(self.engine.node_of(child_index).path);
         self.order.stops.insert(self.order.members.len(), false);
         self.order.positions.insert(child.path, self.order.members.len());
         self.order.members.push(Member {
@@ -308,14 +343,15 @@ impl Search<'_> {
             key: None,
             replaces: child.generation,
             is_oneshot: false,
-            was_waiting: false,
+            is_supervisor: child.is_supervisor(),
+            was_queued: false,
             is_behind: false,
             is_postponed: false,
             obstacle: None,
         });
     }
 
-    /// Adds a child that the apply starts. Returns whether it is left to the next round.
+    /// Adds a child that the apply starts. Returns whether it is behind a rolling restart.
     fn add(&mut self, path: PathId, item: &ChildSpec, key: Key, work: Work, is_behind: bool) -> bool {
         let engine = self.engine;
         let history = engine.history_of(path);
@@ -327,16 +363,26 @@ impl Search<'_> {
         let position = self.order.members.len();
         let child = engine.paths[path].child.map(|child_index| &engine.child[child_index]);
         let state = child.map_or(ChildStatus::Down, |child| child.state);
-        let is_oneshot = item.worker().map_or_else(|| item.starts_a_oneshot(), |worker| worker.oneshot);
+        let is_oneshot = match item.worker() {
+            Some(worker) => worker.oneshot,
+            None => item.starts_a_oneshot() && engine.has_new_oneshot(path, None, item),
+        };
         let is_under_way = work == Work::UnderWay;
-        if self.loose_waits.starts && is_oneshot && !is_under_way && !is_behind {
-            self.await_unrelated_starts(engine.paths[path].parent);
-        }
-        let is_behind = !is_under_way && (is_oneshot && self.await_rolls() || is_behind);
+        let is_behind_roll = !is_under_way && (is_oneshot && self.await_rolls() || is_behind);
+        self.has_service_behind_roll |= is_behind_roll && item.worker().is_none_or(|worker| !worker.oneshot);
 
-        let is_postponed =
-            is_behind && state.is_ready_or_done() && self.can_stay(path, key, work, is_oneshot);
-        self.has_service_behind |= is_behind && item.worker().is_none_or(|worker| !worker.oneshot);
+        let can_stay = state.is_ready_or_done() && self.can_stay(path, key, work, is_oneshot);
+        let can_wait = match work {
+            Work::Changed | Work::WithSiblings => can_stay,
+            // A one-shot that has yet to run keeps the services behind it running.
+            Work::Due => is_oneshot && !state.is_live() && !self.must_stop(path, false),
+            Work::Rolling | Work::Along(_) | Work::UnderWay => false,
+        };
+        let is_behind = is_behind_roll
+            || !is_under_way && self.follows(&self.behind, is_oneshot)
+            || can_wait && self.await_starts(path, is_oneshot);
+        let is_postponed = is_behind && can_stay;
+        let was_queued = engine.paths[path].child.is_some_and(|it| self.is_queued(it));
 
         let order = &mut self.order;
         if state.is_live() && !is_under_way && !is_postponed && work != Work::Rolling {
@@ -344,6 +390,7 @@ impl Search<'_> {
         }
         if is_behind {
             order.has_next_round = true;
+            self.behind.insert(position, is_oneshot);
         } else if work != Work::Rolling {
             order.starts.insert(position, is_oneshot);
         } else if !order.ever_awaited.contains(&path) {
@@ -351,65 +398,83 @@ impl Search<'_> {
             if is_guarded {
                 self.guarded_supervisors.insert(engine.paths[path].parent);
             }
-            let is_spared = !self.loose_waits.guarded_rolls
-                && self.guarded_supervisors.contains(&engine.paths[path].parent);
-            let rolls = if is_spared { &mut self.guarded_rolls } else { &mut self.rolls };
+            let is_spared =
+                !self.awaits_guarded_rolls && self.guarded_supervisors.contains(&engine.paths[path].parent);
+            let rolls = if is_spared { &mut order.spared_rolls } else { &mut self.rolls };
             rolls.insert(position);
         }
+        if work == Work::Rolling {
+            order.rolling.insert(position);
+        }
         if !is_postponed {
-            *order.parts.entry(engine.paths[path].parent).or_default() |= is_oneshot && !is_behind;
+            order.parts.insert(engine.paths[path].parent);
         }
 
-        let was_waiting = state == ChildStatus::Waiting;
-        order.delayed.extend((was_waiting && child.is_some_and(|it| it.is_held_back())).then_some(position));
+        if state == ChildStatus::Waiting && child.is_some_and(|it| it.is_held_back()) {
+            order.delayed.insert(position);
+        }
         order.positions.insert(path, position);
         order.members.push(Member {
             path,
             key: Some(key),
             replaces: Gen(history.generation.0 - u64::from(is_under_way)),
             is_oneshot,
-            was_waiting,
+            is_supervisor: item.supervisor().is_some(),
+            was_queued,
             is_behind,
             is_postponed,
             obstacle: None,
         });
-        is_behind
+        is_behind_roll
     }
 
-    /// Makes the round last until the services that are only listed before the current one-shot are ready or have
-    /// failed. Its own `supervisor` orders its siblings.
-    fn await_unrelated_starts(&mut self, supervisor: PathId) {
-        let order = &mut self.order;
-        if order.parts.keys().all(|&it| it == supervisor) {
-            return;
-        }
+    /// Returns whether the current child follows one of these members.
+    fn follows(&self, members: &Pending, is_oneshot: bool) -> bool {
+        self.followed.iter().any(|span| members.within(span, is_oneshot).next().is_some())
+    }
 
-        for span in self.followed.iter().filter(|span| span.is_loose) {
-            for &position in order.starts.all.range(span.positions.clone()) {
+    /// Makes the round last until the starts that postpone the current child are ready or have
+    /// failed. Returns whether there are any.
+    fn await_starts(&mut self, path: PathId, is_oneshot: bool) -> bool {
+        let order = &mut self.order;
+        let mut has_any = false;
+        for span in self.followed.iter().filter(|span| span.relation != Relation::Needs) {
+            for position in order.starts.within(span, is_oneshot) {
                 let member = &order.members[position];
-                let is_unrelated = !member.is_oneshot && self.engine.paths[member.path].parent != supervisor;
-                if is_unrelated && order.ever_awaited.insert(member.path) {
+                if !self.engine.stops_follower(member, span, path)
+                    && !order.ever_awaited.contains(&member.path)
+                {
                     order.awaited.insert(position);
+                    has_any = true;
                 }
             }
         }
+        has_any
     }
 
-    /// Makes the round last until the rolling restarts that the current child follows are over. Returns whether
-    /// the round waits for any member that the child follows.
+    /// Notes the rolling restarts that the current one-shot waits for. Returns whether it follows any
+    /// that a one-shot waits for.
     fn await_rolls(&mut self) -> bool {
-        let order = &mut self.order;
         for span in &self.followed {
-            let guarded = (!span.is_loose).then_some(&mut self.guarded_rolls);
-            for rolls in guarded.into_iter().chain([&mut self.rolls]) {
+            let spared = (span.relation != Relation::Listed).then_some(&mut self.order.spared_rolls);
+            for rolls in spared.into_iter().chain([&mut self.rolls]) {
                 while let Some(&position) = rolls.range(span.positions.clone()).next() {
                     rolls.remove(&position);
-                    order.awaited.insert(position);
-                    order.ever_awaited.insert(order.members[position].path);
+                    self.awaited_rolls.insert(position);
                 }
             }
         }
-        self.followed.iter().any(|span| order.awaited.range(span.positions.clone()).next().is_some())
+        self.followed.iter().any(|span| self.awaited_rolls.range(span.positions.clone()).next().is_some())
+    }
+
+    /// Returns whether the current child has to stop for a member that stops or starts in this round.
+    fn must_stop(&self, path: PathId, is_oneshot: bool) -> bool {
+        let order = &self.order;
+        self.followed.iter().any(|span| {
+            let mut members =
+                order.stops.within(span, is_oneshot).chain(order.starts.within(span, is_oneshot));
+            members.any(|position| self.engine.stops_follower(&order.members[position], span, path))
+        })
     }
 
     /// Returns whether the current child can be left as it is until the next round.
@@ -418,18 +483,19 @@ impl Search<'_> {
         let Some(child_index) = engine.paths[path].child else { return false };
         // The next round recognizes a change only by the key.
         let has_old_key = engine.child[child_index].key != key;
-        // It must stop before whatever it follows stops or starts in this round, such as a migration. A one-shot
-        // that has finished has nothing to stop, and stays with the services behind it.
+        let can_restart_later = has_old_key
+            && engine.node_of(child_index).sup.strategy != Strategy::OneForAll
+            && !self.is_queued(child_index);
+        // A one-shot that has finished has nothing to stop, and stays with the services behind it.
         let is_strict = is_oneshot && engine.child[child_index].state.is_live();
-        let follows = |pending: &Pending| {
-            self.followed.iter().any(|span| pending.within(span, is_strict).next().is_some())
-        };
-        let must_stop = follows(&self.order.stops) || follows(&self.order.starts);
 
         match work {
             Work::Rolling => has_old_key,
-            Work::Changed => {
-                has_old_key && !must_stop && engine.node_of(child_index).sup.strategy != Strategy::OneForAll
+            Work::Changed => can_restart_later && !self.must_stop(path, is_strict),
+            Work::WithSiblings => {
+                can_restart_later
+                    && !self.follows(&self.order.stops, is_strict)
+                    && !self.follows(&self.order.starts, is_strict)
             }
             Work::Along(with) => {
                 let cause = self.order.positions.get(&engine.child[with].path);

@@ -1,26 +1,27 @@
 //! Keeps the order of the tree in an apply, across supervisors.
 //!
-//! Each supervisor handles its own part of an apply, and orders only its own children. But a child also *follows*
-//! the services below the siblings in its `after`, and everything that the supervisors above it follow. In listed
-//! order it follows the earlier siblings, but under `one_for_one` only where one side is a one-shot. `optional_after`
-//! counts too, except that [its own rule](crate::ordering::optional) decides how long a start waits.
+//! Each supervisor handles its own part of an apply, and orders only its own children. But a child
+//! also *follows* the services below its earlier siblings, and everything that the supervisors
+//! above it follow. A [`Relation`] says how closely.
 //!
 //! | What waits | For what |
 //! |---|---|
-//! | The part of a supervisor | The stops of the children that follow its changed children |
-//! | A start, or the turn of an instance in a rolling restart | The starts that it follows, until they are ready or have failed |
-//! | A one-shot | Also the rolling restarts and the [second tries](super::second_tries) that it follows |
+//! | The part of a supervisor | The stops of the children that need its changed children |
+//! | A start, or an instance's turn | The starts that it follows, until they are ready or fail |
+//! | A one-shot | Also the rolling restarts and [second tries](super::second_tries) that it follows |
 //!
-//! A rolling restart can take long, and nothing should be down meanwhile. So a one-shot that waits for it, and
-//! everything behind that one-shot, is left to the *next round*, which applies the same plan again. It takes
-//! over the starts that are still under way. A one-shot is also left to the next round if it waits for a service of
-//! another supervisor only because that service is listed earlier. If that would leave a service to the next round,
-//! no one-shot waits for instances that can be busy and are only listed earlier.
+//! Nothing should be down during a wait that it can spend running. Such a child, and everything
+//! behind it, is left to the *next round*, which applies the same plan again and takes over the
+//! starts that are still under way. That concerns a child that follows a start without needing it,
+//! and a one-shot that waits for a rolling restart.
 //!
-//! A start waits only while [something makes progress](crate::ordering::progress) for it, so these waits cannot
-//! deadlock. Nothing is saved, because a new engine [finds](members) the remaining work from the keys and trials.
+//! A start waits only while [something makes progress](crate::ordering::progress) for it, so these
+//! waits cannot deadlock. Nothing is saved, because a new engine [finds](members) the remaining
+//! work from the keys and trials.
 
+mod adoption;
 mod members;
+pub(crate) mod preview;
 
 use super::apply::ApplyToken;
 use super::trial::Trial;
@@ -43,16 +44,20 @@ pub(crate) struct ApplyOrder {
     positions: HashMap<PathId, usize>,
     /// For each path, the members that it follows among its siblings.
     earlier: HashMap<PathId, Vec<Span>>,
-    /// For each supervisor, the members that follow it among its siblings.
+    /// For each supervisor, the members that need it among its siblings.
     later: HashMap<PathId, Vec<Span>>,
-    /// The supervisors that stop or start a child in this round, each with whether one of those is a one-shot.
-    parts: HashMap<PathId, bool>,
+    /// The supervisors that stop or start a child in this round.
+    parts: HashSet<PathId>,
     /// The members that have yet to stop.
     stops: Pending,
     /// The members of this round that are not ready yet and have not failed, apart from rolling restarts.
     starts: Pending,
     second_tries: BTreeSet<usize>,
-    /// The members whose rolling restart, or whose start ahead of an unrelated one-shot, ends this round.
+    /// The instances that take turns in this round.
+    rolling: BTreeSet<usize>,
+    /// Those of them that no one-shot waits for, because they can be busy and are only listed earlier.
+    spared_rolls: BTreeSet<usize>,
+    /// The members whose start, or else whose rolling restart, ends this round.
     awaited: BTreeSet<usize>,
     /// The members that this round or an earlier one has waited for. No later round waits for them again.
     ever_awaited: HashSet<PathId>,
@@ -71,9 +76,11 @@ struct Member {
     key: Option<Key>,
     /// Only a later generation is the start that the apply makes.
     replaces: Gen,
+    /// It is a one-shot, or a supervisor that starts one.
     is_oneshot: bool,
-    /// It was already waiting for its start when the apply came.
-    was_waiting: bool,
+    is_supervisor: bool,
+    /// Its supervisor was already going to start it when the order was made.
+    was_queued: bool,
     /// It starts in the next round.
     is_behind: bool,
     /// It is also left running until then.
@@ -85,8 +92,21 @@ struct Member {
 #[derive(Clone, Debug)]
 struct Span {
     positions: Range<usize>,
-    /// The order counts only where one side is a one-shot.
-    is_loose: bool,
+    /// The supervisor of those siblings.
+    supervisor: PathId,
+    relation: Relation,
+}
+
+/// Why a child follows its sibling.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Relation {
+    /// It names the sibling in `after`, or is listed later under `rest_for_one` or `one_for_all`.
+    Needs,
+    /// It is listed later under `one_for_one`, which counts only where one side is a one-shot.
+    Listed,
+    /// It names the sibling in `optional_after`, whose [own rule](crate::ordering::optional)
+    /// decides how long a start waits.
+    Optional,
 }
 
 /// A set of members that can be searched for one-shots alone.
@@ -120,7 +140,7 @@ impl Pending {
 
     /// Returns the members of a span that are ordered against a child on the other side of it.
     fn within(&self, span: &Span, is_oneshot: bool) -> impl DoubleEndedIterator<Item = usize> + '_ {
-        let set = if span.is_loose && !is_oneshot { &self.oneshots } else { &self.all };
+        let set = if span.relation == Relation::Listed && !is_oneshot { &self.oneshots } else { &self.all };
         set.range(span.positions.clone()).copied()
     }
 }
@@ -142,6 +162,16 @@ impl ApplyOrder {
         self.members[position].obstacle = Some(obstacle);
         self.waiting.entry(obstacle).or_default().insert(position);
         self.delayed.insert(position);
+    }
+
+    /// Returns whether the next round waits only for the stops and the instances under way.
+    fn is_next_round_due(&self) -> bool {
+        self.has_next_round && self.awaited.is_empty()
+    }
+
+    /// Returns false if a single supervisor has all the work, and can order it by itself.
+    fn is_needed(&self) -> bool {
+        self.parts.len() > 1 || self.is_delaying()
     }
 
     /// Returns whether the order keeps the apply from being answered.
@@ -194,7 +224,12 @@ impl Engine {
     pub(crate) fn starts_in_apply_with(&self, path: PathId, child_index: ChildIndex) -> bool {
         self.find_member(path).is_some_and(|(at, position)| {
             let order = &self.apply_orders[at];
-            order.incident == self.child[child_index].incident && order.starts.all.contains(&position)
+            let child = &self.child[child_index];
+            // The starts that a new daemon has restored keep their earlier incident.
+            let is_queued = |member: &Member| member.was_queued && !self.has_started(member);
+            let is_together = order.incident == child.incident
+                || order.positions.get(&child.path).is_some_and(|&own| is_queued(&order.members[own]));
+            is_together && order.starts.all.contains(&position)
         })
     }
 
@@ -211,8 +246,30 @@ impl Engine {
     }
 
     /// Returns whether the apply leaves this child as it is until its next round.
-    pub(super) fn is_postponed(&self, child_index: ChildIndex) -> bool {
+    pub(crate) fn is_postponed(&self, child_index: ChildIndex) -> bool {
         self.member_at(self.child[child_index].path).is_some_and(|member| member.is_postponed)
+    }
+
+    /// Returns what the child at this path and the supervisors above it follow.
+    fn spans_before<'a>(&'a self, order: &'a ApplyOrder, path: PathId) -> impl Iterator<Item = &'a Span> {
+        self.path_and_ancestors(path).filter_map(|at| order.earlier.get(&at)).flatten()
+    }
+
+    /// Returns whether a running `follower` has to stop before this member of a span starts.
+    /// Otherwise the member only postpones its restart.
+    fn stops_follower(&self, member: &Member, span: &Span, follower: PathId) -> bool {
+        let is_own_worker = !member.is_supervisor && self.paths[member.path].parent == span.supervisor;
+        match span.relation {
+            Relation::Needs => true,
+            Relation::Listed => {
+                is_own_worker && (member.is_oneshot || self.paths[follower].parent == span.supervisor)
+            }
+            Relation::Optional => is_own_worker && member.is_oneshot,
+        }
+    }
+
+    fn is_serving(&self, member: &Member) -> bool {
+        self.child_of_member(member).is_some_and(|it| self.child[it].state == ChildStatus::Up { ready: true })
     }
 
     fn obstacle_of(&self, order: &ApplyOrder, position: usize) -> Option<Obstacle> {
@@ -220,7 +277,11 @@ impl Engine {
         if self.has_started(member) {
             return None;
         }
-        if member.is_behind {
+        // A round ends between two instances, because the next round would make services wait for
+        // an instance that it finds down.
+        let is_paused =
+            order.is_next_round_due() && order.rolling.contains(&position) && self.is_serving(member);
+        if member.is_behind || is_paused {
             return Some(Obstacle::NextRound);
         }
         let supervisor = self.paths[member.path].parent;
@@ -234,8 +295,8 @@ impl Engine {
             let start = order.starts.within(span, member.is_oneshot).next_back();
             if member.is_oneshot { start.or(second_try) } else { start }
         };
-        let spans = self.path_and_ancestors(member.path).filter_map(|at| order.earlier.get(&at));
-        spans.flatten().filter_map(last_in).max().map(Obstacle::Member)
+        let spans = self.spans_before(order, member.path).filter(|span| span.relation != Relation::Optional);
+        spans.filter_map(last_in).max().map(Obstacle::Member)
     }
 
     /// Returns whether the apply would hold back a start of this child now.
@@ -252,7 +313,7 @@ impl Engine {
         let order = &self.apply_orders[at];
 
         // A child that crashes before the apply has reached its supervisor is restarted as usual.
-        let is_start_of_apply = child.history.trial == Trial::Next || order.members[position].was_waiting;
+        let is_start_of_apply = child.history.trial == Trial::Next || order.members[position].was_queued;
         if !is_start_of_apply || self.has_start_request(child_index) {
             return false;
         }
@@ -267,9 +328,14 @@ impl Engine {
         let path = self.child[child_index].path;
         let (at, position) = self.find_member(path)?;
         let order = &self.apply_orders[at];
-        let awaited = match order.members[position].obstacle? {
+        let member = &order.members[position];
+        let obstacle = if member.is_postponed { Obstacle::NextRound } else { member.obstacle? };
+        let awaited = match obstacle {
             Obstacle::Member(other) => other,
-            Obstacle::NextRound => *order.awaited.last()?,
+            Obstacle::NextRound => {
+                let last_in = |span: &Span| order.awaited.range(span.positions.clone()).next_back();
+                *self.spans_before(order, path).find_map(last_in).or(order.awaited.last())?
+            }
             Obstacle::Swap(_) => return None,
         };
         Some(order.members[awaited].path).filter(|&it| self.paths.contains(it))
@@ -313,21 +379,39 @@ impl Engine {
         }
     }
 
+    /// Returns whether a child is stopping, or waits for its turn to stop.
+    fn is_leaving(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        child.mark
+            || matches!(child.state, ChildStatus::Stopping { .. })
+            || self.is_queued_to_stop(child_index)
+    }
+
     fn has_yet_to_stop(&self, member: &Member) -> bool {
         let Some(child_index) = self.child_of_member(member) else { return false };
         let child = &self.child[child_index];
-        let is_due = matches!(child.state, ChildStatus::Stopping { .. })
-            || self.awaits_swap(self.node_of(child_index).path);
+        let is_due = self.is_leaving(child_index) || self.awaits_swap(self.node_of(child_index).path);
 
         child.state.is_live() && is_due && !self.has_started(member)
     }
 
     fn must_hold_part(&self, order: &ApplyOrder, supervisor: PathId) -> bool {
-        let Some(&has_oneshot) = order.parts.get(&supervisor) else { return false };
-        let spans = self.path_and_ancestors(supervisor).filter_map(|at| order.later.get(&at));
-        let mut followers = spans.flatten().flat_map(|span| order.stops.within(span, has_oneshot));
+        // A supervisor that restarts as a whole would otherwise restart its children twice.
+        let restarts_whole = |&position: &usize| {
+            let member = &order.members[position];
+            member.is_postponed || order.stops.all.contains(&position) && self.has_yet_to_stop(member)
+        };
+        if self.path_and_ancestors(supervisor).filter_map(|at| order.positions.get(&at)).any(restarts_whole) {
+            return true;
+        }
 
-        followers.any(|position| self.has_yet_to_stop(&order.members[position]))
+        if !order.parts.contains(&supervisor) {
+            return false;
+        }
+        let spans = self.path_and_ancestors(supervisor).filter_map(|at| order.later.get(&at));
+        let mut followers = spans.flatten().flat_map(|span| order.stops.all.range(span.positions.clone()));
+
+        followers.any(|&position| self.has_yet_to_stop(&order.members[position]))
     }
 
     /// Leaves the part of a supervisor in its mailbox while children that follow it have to stop. Returns whether
@@ -357,6 +441,11 @@ impl Engine {
 
         for &position in order.waiting.values().flatten() {
             self.give_turn(self.child_of_member(&order.members[position]));
+        }
+        for member in order.members.iter().filter(|it| it.is_postponed) {
+            if let Some(child_index) = self.child_of_member(member) {
+                self.mark_dirty(child_index);
+            }
         }
         order.held_parts.iter().for_each(|&supervisor| self.wake_at(supervisor));
         Some(order)
@@ -402,7 +491,8 @@ impl Engine {
             let order = &self.apply_orders[at];
             let is_pending = !order.starts.all.is_empty() || !order.second_tries.is_empty();
             // A new part would cancel the stops that have not begun.
-            if order.has_next_round && order.awaited.is_empty() && !self.has_stops_left(order) {
+            if order.is_next_round_due() && !self.has_stops_left(order) && !self.is_replacing_instance(order)
+            {
                 self.begin_next_round(root);
             } else if !is_pending && !order.is_delaying() && !self.has_stops_left(order) {
                 self.take_apply_order(root);
@@ -413,6 +503,13 @@ impl Engine {
 
     fn has_stops_left(&self, order: &ApplyOrder) -> bool {
         order.stops.all.iter().any(|&position| self.has_yet_to_stop(&order.members[position]))
+    }
+
+    /// Returns whether a rolling restart has stopped an instance that is on its way back.
+    fn is_replacing_instance(&self, order: &ApplyOrder) -> bool {
+        let instances = order.rolling.iter().map(|&position| &order.members[position]);
+        let down = instances.filter(|member| !self.is_serving(member)).map(|member| member.path);
+        self.find_progress(down.collect(), Attempts::All).is_some()
     }
 
     fn release_parts(&mut self, at: usize) {
@@ -487,8 +584,18 @@ impl Engine {
         let token: ApplyToken = token.unwrap_or_default();
         let Some(order) = self.take_apply_order(root) else { return };
 
+        // The rolling restarts stay paused until the new parts continue them.
+        for &position in &order.rolling {
+            if let Some(instance) = self.child_of_member(&order.members[position]) {
+                self.nodes[self.child[instance].node].roll = None;
+            }
+        }
+
         self.current_incident = order.incident;
-        self.order_round(child_index, &token, Some(&order));
+        let next = self.plan_round(child_index, &token, Some(&order));
+        if next.is_needed() || !order.starts.all.is_empty() {
+            self.follow_order(next);
+        }
         self.post_apply_part(child_index, &token);
     }
 }

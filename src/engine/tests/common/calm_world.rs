@@ -4,9 +4,14 @@
 use crate::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use woodward_engine::adopt::SavedState;
 use woodward_engine::spec::*;
 use woodward_engine::trace::Trace;
-use woodward_engine::{Effect, Engine, Event, Exit, Gen, Key, Output, ReqId, Time, Verb};
+use woodward_engine::trial::Trial;
+use woodward_engine::{
+    Apply, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Outlook, Output, Prospect, ReqId, Time,
+    Verb,
+};
 
 /// Returns a tree of services, one-shots and pools, in groups of all orders and strategies.
 pub fn random_tree(random: &mut Random) -> Tree {
@@ -91,6 +96,17 @@ pub struct CalmWorld {
     pub outputs: Vec<Output>,
     /// The workers that fail to start with a key other than 0.
     pub broken: BTreeSet<String>,
+    /// The workers whose running process is busy when the apply comes.
+    pub busy: BTreeSet<String>,
+    /// The number of steps of the apply after which the daemon is killed.
+    pub kill_after: Option<usize>,
+    tree: Tree,
+    /// The path and the key of each process.
+    running: BTreeMap<Gen, (String, Key)>,
+    /// The processes that a rolling restart must not stop yet.
+    guarded: BTreeSet<Gen>,
+    /// The last run of each one-shot that the apply has to run again. The daemon saves these.
+    reruns: BTreeSet<Gen>,
     random: Random,
     now: Time,
     oneshots: BTreeSet<String>,
@@ -109,6 +125,12 @@ impl CalmWorld {
             steps: Vec::new(),
             outputs: Vec::new(),
             broken: BTreeSet::new(),
+            busy: BTreeSet::new(),
+            kill_after: None,
+            tree: tree.clone(),
+            running: BTreeMap::new(),
+            guarded: BTreeSet::new(),
+            reruns: BTreeSet::new(),
             random: Random::new(seed),
             now: Time(0),
             oneshots: oneshots.map(|(path, _)| path).collect(),
@@ -122,6 +144,72 @@ impl CalmWorld {
         self.begin(Event::Request { id: ReqId(self.trace.inputs.len() as u64), path: path.into(), verb });
     }
 
+    /// Applies a plan, and returns what the engine has announced for it.
+    pub fn apply(&mut self, tree: &Tree) -> Vec<Prospect> {
+        let busy = self.running.iter().filter(|(_, (path, _))| self.busy.contains(path));
+        self.guarded = busy.map(|(&generation, _)| generation).collect();
+        self.set_guards();
+
+        let apply = Apply { tree: tree.clone(), instances: Vec::new() };
+        let prospects = self.engine.foresee("t", &apply).expect("a sound plan");
+        for prospect in prospects.iter().filter(|it| matches!(it.what, Outlook::Restarts(_))) {
+            let row = self.engine.find(&prospect.path).and_then(|id| self.engine.row(id));
+            self.reruns.extend(row.map(|row| row.generation));
+        }
+
+        // No saved state says that the restart group of a finished one-shot has yet to stop.
+        let restarts_with_oneshot =
+            |it: &Prospect| matches!(&it.what, Outlook::Restarts(Some(with)) if self.oneshots.contains(with));
+        if prospects.iter().any(restarts_with_oneshot) {
+            self.kill_after = None;
+        }
+
+        self.tree = tree.clone();
+        self.request("t", Verb::Apply(Box::new(apply)));
+        prospects
+    }
+
+    fn set_guards(&mut self) {
+        for generation in self.guarded.clone() {
+            self.feed(Input::GuardRoll { generation, is_guarded: true });
+        }
+    }
+
+    /// Replaces the engine by one that adopts the running processes, as a new daemon does.
+    fn kill_daemon(&mut self) {
+        let mut saved = self.engine.save();
+        let mut trials = Vec::new();
+        for path in &mut saved.paths {
+            let mut trial = self.engine.trial(self.engine.find(&path.path).expect("a saved path"));
+            if let Some(child) = &mut path.child
+                && child.state == SavedState::Done
+                && self.reruns.contains(&path.generation)
+            {
+                child.state = SavedState::Waiting;
+                child.wanted = true;
+                child.starts = true;
+                trial = Trial::Next;
+            }
+            trials.push((path.path.clone(), trial));
+        }
+
+        let found = self.running.iter().map(|(&generation, (path, key))| Found {
+            path: path.clone(),
+            generation,
+            key: Some(*key),
+            fate: Fate::Started,
+        });
+        let found = found.collect();
+        self.moving.retain(|generation, _| self.running.contains_key(generation));
+
+        let mut outputs = Vec::new();
+        self.engine = Engine::new();
+        self.feed(Input::ExpectTrials(trials));
+        self.engine.adopt_tree(self.now, self.tree.clone(), &saved, found, &mut outputs);
+        self.carry_out(outputs);
+        self.set_guards();
+    }
+
     /// Lets an event happen after a long pause, and then everything that follows from it.
     pub fn begin(&mut self, event: Event) {
         self.now = self.now + Duration::from_secs(3600);
@@ -133,6 +221,19 @@ impl CalmWorld {
         let end = self.now + Duration::from_secs(300);
         loop {
             assert!(self.steps.len() < 10_000, "the tree does not settle:\n{}", self.trace);
+            if self.kill_after.take_if(|steps| *steps <= self.steps.len()).is_some() {
+                self.kill_daemon();
+            }
+            // Busy instances are slower than everything else.
+            let awaited = self.guarded.iter().copied().find(|&it| self.engine.is_roll_waiting(it));
+            if let Some(generation) = awaited
+                && self.moving.is_empty()
+            {
+                self.guarded.remove(&generation);
+                self.feed(Input::ContinueRoll(generation));
+                continue;
+            }
+
             self.now = match self.engine.next_deadline() {
                 _ if !self.moving.is_empty() => {
                     self.now + Duration::from_millis(self.random.pick(&[0, 0, 0, 10, 400]))
@@ -161,15 +262,22 @@ impl CalmWorld {
             Some(Step::Fail) => Event::Ended { generation, exit: Exit::Code(1) },
             Some(_) => Event::Ended { generation, exit: Exit::Code(0) },
         };
+        if matches!(event, Event::Ended { .. }) {
+            self.running.remove(&generation);
+        }
         self.steps.extend(step.map(|step| (path, step)));
         self.feed(event);
     }
 
-    fn feed(&mut self, event: Event) {
+    fn feed(&mut self, input: impl Into<Input>) {
+        let input = input.into();
         let mut outputs = Vec::new();
-        self.trace.inputs.push((self.now, event.clone().into()));
-        self.engine.step(self.now, event.into(), &mut outputs);
+        self.trace.inputs.push((self.now, input.clone()));
+        self.engine.step(self.now, input, &mut outputs);
+        self.carry_out(outputs);
+    }
 
+    fn carry_out(&mut self, outputs: Vec<Output>) {
         let mut started = Vec::new();
         for output in &outputs {
             match *output {
@@ -180,6 +288,7 @@ impl CalmWorld {
                     let path = self.engine.path(path);
                     let fails = key != Key(0) && self.broken.contains(&path);
                     self.steps.push((path.clone(), Step::Start));
+                    self.running.insert(generation, (path.clone(), key));
                     self.moving
                         .insert(generation, (path, Some(if fails { Step::Fail } else { Step::Succeed })));
                     started.push(generation);

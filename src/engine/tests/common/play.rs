@@ -36,8 +36,8 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::event::FailedStart;
 use woodward_engine::trace::Replay;
 use woodward_engine::{
-    Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Output, PathId, Prospect, Reply, ReqId, Saved,
-    Time, Verb, What,
+    ApplyWaits, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Output, PathId, Prospect, Reply,
+    ReqId, Saved, Time, Verb, What,
 };
 
 /// Runs a script and checks that each input produces exactly the expected output.
@@ -128,6 +128,18 @@ impl ScriptRunner {
             }
             _ => panic!("a plan to apply"),
         }
+    }
+
+    /// Returns what each service would wait for if a plan were applied, as `PATH: RUNNING|DOWN|STOPS`.
+    pub fn preview_waits(&self, plan: &str, already_run: &[String]) -> Vec<String> {
+        let Event::Request { path, verb: Verb::Apply(apply), .. } = &self.plans[plan] else {
+            panic!("a plan to apply")
+        };
+        let describe = |waits: &ApplyWaits| {
+            let lists = [&waits.while_running, &waits.while_down, &waits.stops].map(|it| it.paths.join(" "));
+            format!("{}: {}", waits.path, lists.join("|")).replace("t/", "")
+        };
+        self.engine.foresee_waits(path, apply, already_run).iter().map(describe).collect()
     }
 
     /// Returns the output since the last call.

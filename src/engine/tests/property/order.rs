@@ -7,14 +7,17 @@ use crate::world::optional::set_optional_after;
 use std::collections::BTreeSet;
 use woodward_engine::spec::{Kind, Order, Strategy, Supervisor, Tree};
 use woodward_engine::view::{Row, State};
-use woodward_engine::{Apply, Effect, Event, Exit, Key, Outlook, Output, Prospect, Verb, What};
+use woodward_engine::{Effect, Event, Exit, Key, Outlook, Output, Prospect, Verb, What};
 
 /// Two workers that the tree orders.
 #[derive(Debug)]
 struct Pair {
     early: String,
     late: String,
-    is_early_in_group: bool,
+    /// The later worker needs a group that contains the earlier one.
+    needs_group: bool,
+    /// The order is only that of a list under `one_for_one`, or of `optional_after`.
+    is_optional: bool,
     is_late_oneshot: bool,
 }
 
@@ -48,10 +51,18 @@ fn ordered_pairs(path: &str, supervisor: &Supervisor) -> Vec<Pair> {
         };
         for other in (0..list.len()).filter(is_before) {
             let is_early_in_group = matches!(list[other].kind, Kind::Supervisor(_));
+            let is_optional = needs_oneshot || child.optional_after().contains(&list[other].id);
+            let needs_group = is_early_in_group && !is_optional;
             for (early, is_early_oneshot) in workers_in(other) {
                 for (late, is_late_oneshot) in workers_in(at) {
                     if !needs_oneshot || is_early_oneshot || is_late_oneshot {
-                        pairs.push(Pair { early: early.clone(), late, is_early_in_group, is_late_oneshot });
+                        pairs.push(Pair {
+                            early: early.clone(),
+                            late,
+                            needs_group,
+                            is_optional,
+                            is_late_oneshot,
+                        });
                     }
                 }
             }
@@ -61,7 +72,7 @@ fn ordered_pairs(path: &str, supervisor: &Supervisor) -> Vec<Pair> {
 }
 
 /// Starts a random tree and changes some of its workers. This percentage of those fails to start.
-fn apply_in_random_tree(seed: u64, failures: u64) -> (Tree, CalmWorld, Vec<Prospect>) {
+fn apply_in_random_tree(seed: u64, failures: u64, kills_daemon: bool) -> (Tree, CalmWorld, Vec<Prospect>) {
     let mut random = Random::new(seed);
     let mut tree = random_tree(&mut random);
     let optional = random.pick(&[0, 50]);
@@ -69,14 +80,25 @@ fn apply_in_random_tree(seed: u64, failures: u64) -> (Tree, CalmWorld, Vec<Prosp
     let mut world = CalmWorld::new(seed, &tree);
 
     let share = random.pick(&[20, 50, 100]);
+    let busy_share = random.pick(&[0, 0, 40]);
+    let mut changes = 0;
     for (path, worker) in workers("t", &mut tree.root) {
-        worker.key = Key(u32::from(random.chance(share)));
-        world.broken.extend(random.chance(failures).then_some(path));
+        if random.chance(share) {
+            worker.key = Key(1);
+            changes += 1;
+        }
+        if random.chance(busy_share) {
+            world.busy.insert(path.clone());
+        }
+        if random.chance(failures) {
+            world.broken.insert(path);
+        }
+    }
+    if kills_daemon {
+        world.kill_after = Some(random.below(4 * changes));
     }
 
-    let apply = Apply { tree: tree.clone(), instances: Vec::new() };
-    let prospects = world.engine.foresee("t", &apply).expect("a sound plan");
-    world.request("t", Verb::Apply(Box::new(apply)));
+    let prospects = world.apply(&tree);
     // A group that restarts as a whole is not ready while one of its one-shots is still being retried.
     let is_retrying = failures > 0 && world.engine.next_deadline().is_some();
     assert!(
@@ -89,8 +111,17 @@ fn apply_in_random_tree(seed: u64, failures: u64) -> (Tree, CalmWorld, Vec<Prosp
 
 #[test]
 fn an_apply_keeps_the_order_across_groups_and_restarts_only_what_it_announces() {
+    check_order_of_applies(false);
+}
+
+#[test]
+fn a_new_daemon_keeps_the_order_of_an_apply() {
+    check_order_of_applies(true);
+}
+
+fn check_order_of_applies(kills_daemon: bool) {
     for seed in seeds() {
-        let (tree, world, prospects) = apply_in_random_tree(seed, 0);
+        let (tree, world, prospects) = apply_in_random_tree(seed, 0, kills_daemon);
         let context = || format!("in world {seed}: {:?}\n{}", world.steps, world.trace);
 
         let restarted = prospects.iter().filter(|it| it.key.is_some() && it.what != Outlook::Stays);
@@ -104,16 +135,18 @@ fn an_apply_keeps_the_order_across_groups_and_restarts_only_what_it_announces() 
         let rolling: BTreeSet<&str> = prospects.iter().filter(|it| it.in_turn).map(|it| &*it.path).collect();
         for pair in ordered_pairs("t", &tree.root) {
             let (early, late) = (&*pair.early, &*pair.late);
+            // A one-shot need not wait for a pool that is only listed earlier, if an instance is busy.
+            let waits_for_roll = pair.is_late_oneshot && (!pair.is_optional || world.busy.is_empty());
             if let (Some(ready), Some(start)) =
                 (world.first(early, &[Step::Succeed]), world.first(late, &[Step::Start]))
-                && (pair.is_late_oneshot || !rolling.contains(early))
+                && (waits_for_roll || !rolling.contains(early))
             {
                 assert!(ready < start, "{pair:?} start in the wrong order {}", context());
             }
 
             let change = world.first(early, &[Step::AskToStop, Step::Start]);
             if let (Some(stop), Some(change)) = (world.first(late, &[Step::Stop]), change)
-                && pair.is_early_in_group
+                && pair.needs_group
                 && !rolling.contains(early)
                 && !rolling.contains(late)
             {
@@ -126,7 +159,7 @@ fn an_apply_keeps_the_order_across_groups_and_restarts_only_what_it_announces() 
 #[test]
 fn after_an_apply_with_failures_only_a_dependency_or_a_restart_group_keeps_a_child_down() {
     for seed in seeds() {
-        let (_, world, _) = apply_in_random_tree(seed, 20);
+        let (_, world, _) = apply_in_random_tree(seed, 20, false);
         let engine = &world.engine;
         let is_down =
             |path| engine.row(path).is_some_and(|row| !matches!(row.state, State::Up | State::Done));

@@ -1,6 +1,7 @@
 //! An apply keeps the order of the tree across groups.
 
 use crate::play::ScriptRunner;
+use woodward_engine::trial::Trial;
 
 /// Returns the tree with these children, in which `KEY` stands for a key that the apply changes.
 fn tree(root: &str, children: &str, key: &str) -> String {
@@ -261,4 +262,133 @@ fn a_new_daemon_keeps_the_order() {
     let mut stage = stage.succeed(&tree(GRAPH, &children, "key=1"));
     assert_eq!(stage.take_output(), "open t, open g, adopted g/a");
     play(&mut stage, &[("g/a ready", "start step")]);
+}
+
+const MIGRATION: &str = "KEY oneshot restart=transient";
+
+#[test]
+fn a_service_keeps_running_until_its_optional_group_is_ready_or_has_failed() {
+    for (outcome, output) in [("g/a started", "ask web 5000"), ("g/a failed", "parked g/a, ask web 5000")] {
+        let steps = [("apply of new, g/a exit 0", "ask g/a 5000, start g/a"), (outcome, output)];
+        check(GRAPH, &format!("{GROUP}; worker t/web KEY optional_after=g"), "boot", &steps);
+    }
+}
+
+#[test]
+fn a_service_stops_before_what_it_needs_although_it_is_also_optionally_after_a_sibling() {
+    let children = "worker t/db KEY; worker t/cache KEY; worker t/web KEY after=db optional_after=cache";
+    check(GRAPH, children, "boot", &[("apply of new", "ask web 5000")]);
+}
+
+#[test]
+fn a_one_shot_stops_a_sibling_that_is_optionally_after_it() {
+    let steps = [("apply of new", "ask web 5000"), ("web exit 0", "start step, reply ok")];
+    check(GRAPH, &format!("{STEP}; worker t/web KEY optional_after=step"), "boot, step exit 0", &steps);
+}
+
+#[test]
+fn a_listed_application_keeps_running_during_the_migration_of_an_earlier_one() {
+    let children = format!(
+        "supervisor t/g; worker t/g/m {MIGRATION}; worker t/g/a KEY; \
+         supervisor t/h; worker t/h/m {MIGRATION}; worker t/h/a KEY"
+    );
+    let steps = [
+        ("apply of new, g/a exit 0, g/m exit 0", "ask g/a 5000, start g/m, start g/a"),
+        ("g/a started, h/a exit 0, h/m exit 0", "ask h/a 5000, start h/m, start h/a"),
+    ];
+    check("", &children, "boot, g/m exit 0, h/m exit 0", &steps);
+}
+
+#[test]
+fn a_service_keeps_running_while_its_new_migration_waits_for_an_unrelated_group() {
+    let mut stage = ScriptRunner::new(&tree("", &format!("{GROUP}; worker t/web"), ""));
+    stage.add_plan("new", &tree("", &format!("{GROUP}; {STEP}; worker t/web KEY"), "key=1"));
+    stage.input("boot");
+    stage.take_output();
+
+    let steps = [
+        ("apply of new, g/a exit 0", "ask g/a 5000, start g/a"),
+        ("g/a started, web exit 0", "ask web 5000, start step"),
+    ];
+    play(&mut stage, &steps);
+}
+
+#[test]
+fn a_postponed_service_does_not_wait_for_the_busy_pool_of_a_restore_step() {
+    let children =
+        format!("{POOL}; {STEP} after=a,b; worker t/cache KEY; worker t/web KEY optional_after=cache");
+    let steps = [
+        ("apply of new, cache exit 0", "ask cache 5000, start cache"),
+        ("cache started, web exit 0, web started", "ask web 5000, start web"),
+        ("a idle, a exit 0, a started", "ask a 5000, start a"),
+        ("b idle, b exit 0, b started", "ask b 5000, start b, start step, reply ok"),
+    ];
+    check(GRAPH, &children, "boot, step exit 0, a guarded, b guarded", &steps);
+}
+
+#[test]
+fn a_postponed_service_restarts_between_two_instances_of_its_pool() {
+    let children = format!("{POOL}; worker t/cache KEY; worker t/proxy KEY after=a,b optional_after=cache");
+    let steps = [
+        ("apply of new, cache exit 0", "ask cache 5000, start cache, ask a 5000"),
+        ("cache started, a exit 0", "start a"),
+        ("a started", "ask proxy 5000"),
+        ("proxy exit 0", "start proxy, ask b 5000"),
+    ];
+    check(GRAPH, &children, "boot", &steps);
+}
+
+#[test]
+fn a_step_that_has_run_holds_nothing_back() {
+    let in_group = format!("supervisor t/step; worker t/step/m {MIGRATION}");
+    for (step, path) in [(STEP, "step"), (&*in_group, "step/m")] {
+        for (root, after) in [(GRAPH, "after=step"), ("", "")] {
+            let children =
+                format!("{step}; worker t/slow KEY shutdown=60000 {after}; worker t/web KEY {after}");
+            let mut stage = check(root, &children, &format!("boot, {path} exit 0"), &[]);
+            stage.engine.expect_trials(vec![(format!("t/{path}"), Trial::AlreadyRun)]);
+
+            ["apply of new", "web exit 0"].into_iter().for_each(|input| stage.input(input));
+            stage.take_output();
+            play(&mut stage, &[("at 1000", "start web")]);
+        }
+    }
+}
+
+#[test]
+fn a_service_waits_for_the_dependency_of_a_step_that_has_run() {
+    let children = format!("worker t/db KEY; {STEP} after=db; worker t/web KEY after=step");
+    let mut stage = check(GRAPH, &children, "boot, step exit 0", &[]);
+    stage.engine.expect_trials(vec![("t/step".to_owned(), Trial::AlreadyRun)]);
+
+    let steps = [
+        ("apply of new, web exit 0, at 2000", "ask web 5000, ask db 5000"),
+        ("db exit 0, at 4000", "start db, reply ok"),
+        ("db started", "start web"),
+    ];
+    play(&mut stage, &steps);
+}
+
+#[test]
+fn the_preview_names_what_each_service_waits_for() {
+    let waits = |root: &str, children: &str, boot: &str, already_run: &[String]| {
+        check(root, children, boot, &[]).preview_waits("new", already_run)
+    };
+    let migrated = "boot, step exit 0";
+
+    assert_eq!(waits(GRAPH, &format!("{GROUP}; worker t/web KEY after=g"), "boot", &[]), ["web: |g/a|"]);
+    assert_eq!(
+        waits(GRAPH, &format!("{GROUP}; worker t/web KEY optional_after=g"), "boot", &[]),
+        ["web: g/a||"]
+    );
+    assert_eq!(waits("", &format!("{GROUP}; {STEP}; worker t/web KEY"), migrated, &[]), ["web: g/a|step|"]);
+    assert!(waits("", &format!("{GROUP}; worker t/web KEY"), "boot", &[]).is_empty());
+
+    let site = format!("{STEP}; worker t/web KEY after=step; worker t/slow KEY");
+    assert_eq!(waits(GRAPH, &site, migrated, &[]), ["web: |step|slow"]);
+    assert!(waits(GRAPH, &site, migrated, &["t/step".to_owned()]).is_empty());
+
+    let around_pool = format!("worker t/m {MIGRATION}; {POOL}; {STEP}; worker t/web KEY");
+    let expected = ["a: m||", "b: m||", "web: |m a b step|"];
+    assert_eq!(waits("", &around_pool, "boot, m exit 0, step exit 0", &[]), expected);
 }
