@@ -217,3 +217,12 @@ fn a_dependency_that_is_not_required_only_orders_unless_it_is_a_one_shot() {
         "{tree}"
     );
 }
+
+#[test]
+fn a_service_with_the_name_of_its_project_gets_a_note() {
+    let bed = Bed::new();
+    bed.write("compose.yaml", "name: wiki\nservices:\n  wiki: {image: wiki}\n  db: {image: db}\n");
+    let output = bed.client(&["import", "compose", "compose.yaml", "--engine", "docker", "-o", "t.toml"]);
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(text.contains("wiki/wiki"), "{text}");
+}

@@ -154,6 +154,14 @@ impl<'a> Project<'a> {
             }
         }
 
+        if let Some(service) = services.iter().find(|service| self.child_ids[service.name] == root.id) {
+            let name = &root.id;
+            let why = format!(
+                "the tree has the same name, so `woodward restart {name}` restarts every service; write {name}/{name} for this one"
+            );
+            self.report.note(service.yaml.place, service.name, &why);
+        }
+
         let mut children = Vec::new();
         for service in &services {
             children.extend(self.convert_service(service));
