@@ -7,7 +7,7 @@ use crate::record::Line;
 use crate::record::events::fact::FactLine;
 use crate::record::events::typed::Event;
 use crate::record::view::Row;
-use crate::runtime::apply::Forecast;
+use crate::runtime::apply::{Forecast, Waits};
 use crate::util::report::{Code, Failure};
 
 /// An error. It is the body of every unsuccessful response.
@@ -202,6 +202,24 @@ impl Step {
             text,
         ))
     }
+}
+
+/// The forecast of a dry run, with what its services would wait for. The released [`Forecast`] has no such field.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct WithWaits<T> {
+    #[serde(flatten)]
+    pub line: T,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits: Vec<Waits>,
+}
+
+/// The details of a child, with the IDs in its `optional_after`. The released [`Shown`] has no such field.
+#[derive(Deserialize)]
+pub(crate) struct ShownWithOrder {
+    #[serde(flatten)]
+    pub shown: Shown,
+    /// It is `None` in the response of an older daemon.
+    pub optional_after: Option<Vec<String>>,
 }
 
 /// A line with the paths whose work the command has cut short, or would. The released [`Step`] has no such field.

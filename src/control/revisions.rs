@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::api::DaemonApi;
 use super::backend::Backend;
 use super::follow;
-use super::message::{Problem, Step, WithCutWork};
+use super::message::{Problem, Step, WithCutWork, WithWaits};
 use super::params::Params;
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json};
 use crate::plan::ChildPath;
@@ -25,7 +25,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{Event, Notice};
 use crate::record::format::is_within;
 use crate::record::work::{CutWork, WorkAtRisk};
-use crate::runtime::apply::{Forecast, Operation, Refused, What};
+use crate::runtime::apply::{Forecast, Operation, Refused, Waits, What};
 use crate::runtime::changes::machine::Stage;
 use crate::runtime::changes::{Following, Outcome, Refusal, Terms, Update, notice};
 
@@ -263,12 +263,12 @@ impl<H: DaemonApi> Relay<H> {
                         break Ok(self.accept(&HashMap::new(), &terms).await);
                     }
                 }
-                Update::Switched { forecasts, revisions, events, facts } => {
+                Update::Switched { forecasts, waits, revisions, events, facts } => {
                     self.forward_queued_facts().await;
                     self.is_paused = false;
                     for forecast in forecasts {
                         self.trees.push(forecast.tree.clone());
-                        self.send_forecast(forecast, &terms).await;
+                        self.send_forecast(forecast, &waits, &terms).await;
                     }
                     for event in events {
                         self.cut.note(&event);
@@ -308,12 +308,13 @@ impl<H: DaemonApi> Relay<H> {
     }
 
     /// Sends a forecast. That of a dry run also says which work the change would wait for or cut short.
-    async fn send_forecast(&self, forecast: Forecast, terms: &Terms) {
+    async fn send_forecast(&self, forecast: Forecast, waits: &[Waits], terms: &Terms) {
+        let tree = forecast.tree.clone();
+        let waits: Vec<Waits> = waits.iter().filter(|it| is_within(&it.path, &tree)).cloned().collect();
         if !terms.dry {
-            return self.send(&Step::Forecast(forecast)).await;
+            return self.send(&WithWaits { line: Step::Forecast(forecast), waits }).await;
         }
 
-        let tree = forecast.tree.clone();
         let stops = forecast.paths.iter().filter(|it| matches!(it.what, What::Restart | What::Stop));
         // A rolling restart keeps serving the dependents of its pool.
         let at_once = stops.clone().filter(|it| !it.in_turn).map(|it| it.path.clone()).collect();
@@ -331,7 +332,8 @@ impl<H: DaemonApi> Relay<H> {
             work.add_awaited(runtime.preview_wait(apply, &tree).await.awaited);
         }
 
-        self.send(&WithCutWork { step: &Step::Forecast(forecast), cut: work.cut_if_any() }).await;
+        let line = WithCutWork { step: &Step::Forecast(forecast), cut: work.cut_if_any() };
+        self.send(&WithWaits { line, waits }).await;
         for line in work.describe() {
             self.send(&Step::Fact(notice(&tree, format!("the change {line}")))).await;
         }

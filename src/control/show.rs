@@ -108,6 +108,8 @@ pub(super) async fn show<H: DaemonApi>(
         shown.settings.extend(variables.into_iter().map(|text| ("variable".to_owned(), text)));
     }
 
+    let child = planned.as_ref().and_then(|planned| planned.child);
+    let optional_after = child.map(|child| child.optional_after().to_vec()).unwrap_or_default();
     let has_console =
         planned.and_then(|planned| planned.worker).is_some_and(|worker| worker.console.is_some());
     if has_console && let Ok(runtime) = server.daemon.handle() {
@@ -129,6 +131,7 @@ pub(super) async fn show<H: DaemonApi>(
         .collect();
     let mut response = serde_json::json!(shown);
     response["rows"] = serde_json::json!(rows);
+    response["optional_after"] = serde_json::json!(optional_after);
     Ok(json(StatusCode::OK, &response))
 }
 

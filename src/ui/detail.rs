@@ -44,10 +44,11 @@ pub fn format_detail(
     };
     let style = looks.style;
     let mut key = |name: &str, value: &str| {
-        for (at, line) in wrap(&style.for_locale(value), looks.columns - 1 - VALUE_COLUMN).iter().enumerate()
-        {
+        // A long name moves its value to the right.
+        let column = VALUE_COLUMN.max(name.len() + 3);
+        for (at, line) in wrap(&style.for_locale(value), looks.columns - 1 - column).iter().enumerate() {
             let name = if at == 0 { name } else { "" };
-            out.push_str(&format!("  {name:<width$}{line}\n", width = VALUE_COLUMN - 2));
+            out.push_str(&format!("  {name:<width$}{line}\n", width = column - 2));
         }
     };
 

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
+use super::engines::wait_for_answer;
 use super::host::Host;
 use crate::support::bed::{free_port, repository};
 
@@ -77,6 +78,43 @@ fn a_podman_container_is_replaced_only_when_its_image_is_there() {
 #[test]
 fn a_docker_container_is_replaced_only_when_its_image_is_there() {
     a_container_is_replaced_only_when_its_image_is_there(Host::docker().with_networks());
+}
+
+#[test]
+fn a_migration_gets_its_image_before_the_service_stops_and_is_named_for_a_moved_tag() {
+    let mut host = Host::docker().with_networks();
+    host.start(
+        r#"
+id         = "t"
+order      = "dependencies"
+vars.image = "localhost/small"
+defaults.container = { engine = "ENGINE", image = "${image}", network = "none", options = ['--pull=never'] }
+[[child]]
+id      = "migrate"
+kind    = "oneshot"
+command = ["sh", "-c", "exit 0"]
+[[child]]
+id      = "web"
+command = ["sh", "-c", "trap exit TERM; sleep 1000 & wait"]
+after   = ["migrate"]
+[[child]]
+id      = "warm"
+kind    = "oneshot"
+command = ["sh", "-c", "exit 0"]
+after   = ["web"]
+"#,
+    );
+    host.bed.wait_until_up();
+    let pid = host.bed.pid("t/web");
+
+    for args in [&["--var", "image=localhost/typo", "--dry-run"][..], &["--var", "image=localhost/typo"]] {
+        assert!(apply(&host, args, 1).contains("of t/migrate is not available"));
+    }
+
+    host.sh("echo 2 >root/version; tar -C root -c . | $RUNTIME import -c 'ENV PATH=/bin' - localhost/small");
+    wait_for_answer(&host, &["apply"], "run woodward restart t/migrate t/web");
+    assert_eq!(host.bed.pid("t/web"), pid);
+    host.shut_down();
 }
 
 #[test]

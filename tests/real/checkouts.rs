@@ -377,7 +377,11 @@ fn a_skipped_migration_has_a_note_until_it_has_run() {
     assert!(!has_note());
 
     site.sh("git checkout -q v1; sh build");
-    site.serves_after("rollback", "v1");
+    let text = site.serves_after("rollback", "v1");
+    let notes: Vec<&str> =
+        text.lines().filter(|it| it.starts_with("note:") && it.contains("t/migrate")).collect();
+    assert!(matches!(notes[..], [only] if only.contains("will run t/migrate")), "{text}");
+    assert!(!site.expect("rollback", 0).contains("t/migrate"));
     site.expect("apply --var n=2", 0);
     assert!(has_note() && site.expect("status", 0).contains("note: the next start"));
 

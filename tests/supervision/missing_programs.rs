@@ -92,6 +92,27 @@ fn a_hook_or_an_earlier_child_may_provide_the_program() {
 }
 
 #[test]
+fn a_one_shot_is_examined_if_a_running_service_would_wait_for_it() {
+    let migrate = "[[child]]\nid = 'migrate'\nkind = 'oneshot'\ncommand = ['${step}']\n";
+    let web = format!("{WEB}environment.STEP = '${{step}}'\n");
+    let bed = start(&format!("vars.step = 'true'\n{migrate}{web}"));
+    let pid = bed.pid("t/web");
+    for args in [&["--var", "step=bin/two", "--dry-run"][..], &["--var", "step=bin/two"]] {
+        let text = apply(&bed, args, 1);
+        assert!(text.contains("bin/two of t/migrate") && text.contains("no service was stopped"), "{text}");
+    }
+    assert_eq!(bed.pid("t/web"), pid);
+
+    let text = apply(&bed, &["--var", "step=sync", "--var", "program=bin/two", "--dry-run"], 0);
+    assert!(text.contains("stop services anyway, because t/migrate may provide"), "{text}");
+    bed.stop();
+
+    let bed = start(&format!("vars.step = 'true'\n{web}{migrate}"));
+    apply(&bed, &["--var", "step=bin/two", "--dry-run"], 0);
+    bed.stop();
+}
+
+#[test]
 fn an_unchanged_builder_that_restarts_with_the_service_may_provide_the_program() {
     let builder = "[[child]]\nid = 'builder'\nready.log = 'built'
         command = ['sh', '-c', 'cp source bin/two; echo built; exec sleep 1000']\n";

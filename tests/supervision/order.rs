@@ -41,13 +41,45 @@ fn optional_tree() -> String {
 
 #[test]
 fn an_apply_stops_a_later_group_first_and_starts_it_last() {
-    for tree in [TREE.to_owned(), optional_tree()] {
-        let bed = Bed::up(&tree);
-        assert_eq!(take_trail(&bed), "+ioc +archiver");
+    let bed = Bed::up(TREE);
+    assert_eq!(take_trail(&bed), "+ioc +archiver");
 
-        bed.write("tree.toml", &tree.replace("\"1\"", "\"2\""));
-        bed.client_ok(&["apply"]);
-        assert_eq!(take_trail(&bed), "-archiver -ioc +ioc +archiver");
+    bed.write("tree.toml", &TREE.replace("\"1\"", "\"2\""));
+    let preview = bed.client_ok(&["apply", "--dry-run"]);
+    assert!(preview.contains("    is down while it waits for t/iocs/ioc\n"), "{preview}");
+    bed.client_ok(&["apply"]);
+    assert_eq!(take_trail(&bed), "-archiver -ioc +ioc +archiver");
+    bed.stop();
+}
+
+#[test]
+fn an_apply_keeps_a_service_up_until_its_optional_group_is_ready() {
+    let bed = Bed::up(&optional_tree());
+    take_trail(&bed);
+    let details = bed.client_ok(&["status", "clients"]);
+    assert!(details.contains("  optional_after iocs\n"), "{details}");
+
+    bed.write("tree.toml", &optional_tree().replace("\"1\"", "\"2\""));
+    let preview = bed.client_ok(&["apply", "--dry-run"]);
+    assert!(preview.contains("    keeps running while it waits for t/iocs/ioc\n"), "{preview}");
+    let forecast: serde_json::Value =
+        serde_json::from_str(&bed.client_ok(&["apply", "--dry-run", "--json"])).expect("one line of JSON");
+    assert_eq!(forecast["waits"][0]["while_running"]["paths"][0], "t/iocs/ioc");
+
+    bed.client_ok(&["apply", "--expect", forecast["digest"].as_str().expect("a digest")]);
+    assert_eq!(take_trail(&bed), "-ioc +ioc -archiver +archiver");
+    bed.stop();
+}
+
+#[test]
+fn the_dry_run_knows_that_a_step_with_apply_first_keeps_no_service_down() {
+    let tree = "id = 't'\nvars.release = '1'\nenvironment.RELEASE = '${release}'
+        [[child]]\nid = 'migrate'\nkind = 'oneshot'\ncommand = 'true'\napply_first = FIRST
+        [[child]]\nid = 'web'\ncommand = 'sleep 1000'\n";
+    for is_first in [false, true] {
+        let bed = Bed::up(&tree.replace("FIRST", &is_first.to_string()));
+        let preview = bed.client_ok(&["apply", "--dry-run", "--var", "release=2"]);
+        assert_eq!(preview.contains("is down while it waits for t/migrate"), !is_first, "{preview}");
         bed.stop();
     }
 }

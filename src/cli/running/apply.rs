@@ -57,7 +57,7 @@ pub struct Args {
     /// Do not wait for busy services
     #[arg(long)]
     now: bool,
-    /// Do not wait for services to stop and start
+    /// Wait only for steps and image pulls, not for services to stop and start
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use serde::de::IgnoredAny;
+
 use crate::cli::deploy::cluster::locate_remote;
 use crate::cli::inspect::revisions::changed_code_notes;
 use crate::control::client::routes::{self, Lines, Route};
 use crate::control::client::{Client, Endpoint, REQUESTER_VARIABLE};
-use crate::control::message::{Problem, Step};
+use crate::control::message::{Problem, Step, WithWaits};
 use crate::os::clock;
 use crate::plan::ChildPath;
 use crate::plan::diff::Effect;
@@ -15,7 +17,7 @@ use crate::record::events::kinds::EventKind;
 use crate::record::events::typed::{Marks, Notice};
 use crate::record::format::printable;
 use crate::record::view::{Kind, Row, State};
-use crate::runtime::apply::{Forecast, PathForecast, What};
+use crate::runtime::apply::{Forecast, PathForecast, Waits, What};
 use crate::runtime::plans::values::ChangedValue;
 use crate::runtime::verdict::waiting::describe;
 use crate::tools::operations::own_wait;
@@ -68,7 +70,7 @@ pub(in crate::cli) fn send_and_follow(
             if std::mem::take(&mut tells_bridge) {
                 report::print_stderr(FILES_READ);
             }
-            let text = follower.step(step);
+            let text = follower.step(step, json);
             report::print(&if output.json { format!("{json}\n") } else { text });
         });
         follower.print_summaries(client);
@@ -139,8 +141,8 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Takes note of a step, and returns its text.
-    fn step(&mut self, step: Step) -> String {
+    /// Takes note of a step, which the daemon has sent as `json`, and returns its text.
+    fn step(&mut self, step: Step, json: &str) -> String {
         self.wait.note(&step);
         self.has_outcome |= matches!(step, Step::Outcome { .. });
         self.has_invalid_tree |=
@@ -151,7 +153,10 @@ impl<'a> Follower<'a> {
             self.revisions.insert(ChildPath::new(&fact.path).tree().to_owned(), number);
         }
         match step {
-            Step::Forecast(forecast) => self.forecast(forecast),
+            Step::Forecast(forecast) => {
+                let line = serde_json::from_str::<WithWaits<IgnoredAny>>(json);
+                self.forecast(forecast, &line.map(|it| it.waits).unwrap_or_default())
+            }
             Step::Fact(fact) if fact.marks().apply_first && fact.has_kind(EventKind::StartedByApply) => {
                 self.wait.waiting_for(format!("{} to finish", fact.path));
                 let earlier = self.end_first_run();
@@ -200,7 +205,7 @@ impl<'a> Follower<'a> {
         self.running_first.take().map(|(path, text)| format!("{path}  {text}\n")).unwrap_or_default()
     }
 
-    fn forecast(&mut self, forecast: Forecast) -> String {
+    fn forecast(&mut self, forecast: Forecast, waits: &[Waits]) -> String {
         let mut text = self.end_first_run();
         if self.forecasts.iter().any(|earlier| earlier.tree == forecast.tree) && !self.is_rolling_back {
             self.is_rolling_back = true;
@@ -214,7 +219,7 @@ impl<'a> Follower<'a> {
             text.extend(forecast.paths.iter().filter_map(|path| self.expect(path)));
         } else {
             text.extend(self.output.several_trees.then(|| format!("{}:\n", forecast.tree)));
-            text.push_str(&format_forecast(&forecast));
+            text.push_str(&format_forecast(&forecast, waits));
         }
 
         self.forecasts.push(forecast);
@@ -487,7 +492,8 @@ fn changed_keys(path: &PathForecast) -> Option<String> {
 
 /// Formats a forecast in groups: stay, restart, start and stop. Each group shows its number of services, and
 /// lists the paths that are affected. An empty group is left out.
-fn format_forecast(forecast: &Forecast) -> String {
+fn format_forecast(forecast: &Forecast, waits: &[Waits]) -> String {
+    let waits: BTreeMap<&str, &Waits> = waits.iter().map(|it| (&*it.path, it)).collect();
     let mut out = String::new();
     for what in What::ALL {
         let mut listed = String::new();
@@ -502,6 +508,9 @@ fn format_forecast(forecast: &Forecast) -> String {
             listed.extend(
                 path.values.iter().filter(|value| is_informative(path, value)).map(format_changed_value),
             );
+            for clause in waits.get(&*path.path).map(|it| it.describe()).unwrap_or_default() {
+                listed.push_str(&format!("    {}\n", printable(&clause)));
+            }
         }
 
         match forecast.number(what) {
@@ -609,7 +618,7 @@ mod tests {
             path("acs/held", What::Stay, None, &[("command", Effect::Restart)]),
             path("acs/new", What::Start, None, &[]),
         ];
-        let shown = format_forecast(&Forecast { tree: "acs".to_owned(), paths, digest: None });
+        let shown = format_forecast(&Forecast { tree: "acs".to_owned(), paths, digest: None }, &[]);
         let expected = "stay 2
   acs  intensity (acs.toml:12)
   acs/held  command (acs.toml:12) at the next start: not restarted now

@@ -29,8 +29,13 @@ pub(super) async fn submit(
     let (follower, following) = Following::new();
     let forecasts = reloads.iter().map(|reload| reload.forecast.clone()).collect();
     // The follower is dropped only if the client has disconnected.
-    let _ =
-        follower.send(Update::Switched { forecasts, revisions: HashMap::new(), events: Vec::new(), facts });
+    let _ = follower.send(Update::Switched {
+        waits: Vec::new(),
+        forecasts,
+        revisions: HashMap::new(),
+        events: Vec::new(),
+        facts,
+    });
 
     let daemon = daemon.clone();
     spawn(async move {

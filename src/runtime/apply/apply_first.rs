@@ -92,6 +92,13 @@ fn due(
     }
 }
 
+/// Returns the marked one-shots that would have run or be skipped when the engine gets the proposal.
+pub(super) fn expected_to_precede(proposal: &Proposal, forecast: &Forecast) -> Vec<String> {
+    let mut steps = due(&marked(&proposal.plan), &proposal.plan, forecast, &HashMap::new());
+    steps.extend(skipped_by_going_back(proposal, forecast));
+    steps
+}
+
 /// Returns the marked one-shots that going back changes or adds, and does not run. Those of a supervisor that it
 /// adds run as at any start, except in an exact rollback.
 pub(super) fn skipped_by_going_back(proposal: &Proposal, forecast: &Forecast) -> Vec<String> {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::apply_first::expected_to_precede;
 use super::exact::ExactFiles;
 use super::proposal::{self, source_of};
 use super::skipped_steps::{show_as_staying, still_skipped};
@@ -334,9 +335,17 @@ impl Applier<'_> {
             reloads.push(self.remove_tree(tree, true, expected, terms.who.clone()).await?);
         }
         let mut notices = data_notes;
-        for proposal in proposals {
+        let mut waits = Vec::new();
+        for mut proposal in proposals {
+            if proposal.steps().next().is_some() {
+                let forecast = self.preview(&proposal, &terms.who).await?;
+                proposal.already_run = expected_to_precede(&proposal, &forecast);
+            }
+            proposal.explains_waits = true;
+
             notices.extend(super::unusable_paths::mount_notices(proposal.plan.clone()).await);
-            let mut reload = self.propose(proposal.clone(), true, &terms.who).await?;
+            let (mut reload, of_tree) = self.propose(proposal.clone(), true, &terms.who).await?;
+            waits.extend(of_tree);
             notices.extend(self.preview_programs(&proposal, &reload.forecast).await?);
             show_as_staying(&mut reload.forecast, &proposal.skipped_steps);
             reloads.push(reload);
@@ -344,11 +353,9 @@ impl Applier<'_> {
         digest::publish(&mut reloads);
 
         let forecasts = reloads.into_iter().map(|reload| reload.forecast).collect();
-        Ok(announcements
-            .into_iter()
-            .map(Update::Event)
-            .chain([Update::forecasts(forecasts, notices)])
-            .collect())
+        let preview =
+            Update::Switched { forecasts, waits, revisions: HashMap::new(), events: notices, facts: None };
+        Ok(announcements.into_iter().map(Update::Event).chain([preview]).collect())
     }
 
     /// Describes the trees of a request for the machine.

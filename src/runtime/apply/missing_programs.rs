@@ -1,4 +1,5 @@
-//! Refuses an apply that would stop a running service for a replacement whose program or image is missing.
+//! Refuses an apply that would stop a running service for a replacement whose program or image is missing,
+//! or for such a one-shot that the service would wait for.
 //!
 //! The check runs after the `apply_first` steps, which may have built the program. It passes over a service
 //! for which something else has yet to run ([`Providers`]), and it never refuses going back.
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use super::missing_images::{Availability, Image};
 use super::providers::Providers;
+use super::start_order::started_before;
 use super::{Applier, Forecast, PathForecast, Proposal, Purpose, Refused, What};
 use crate::os::process::preflight;
 use crate::os::{Program, SpawnError};
@@ -33,12 +35,12 @@ use crate::util::task::spawn_blocking;
 const IMAGE_GRACE: Duration = Duration::from_secs(5);
 const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A running service that the apply would restart.
+/// A running service that the apply would restart, or a one-shot that such a service waits for.
 struct Replacement {
     /// Its index among the workers of the new plan.
     at: usize,
-    /// Whether a hook, a mount or an earlier child may provide what it lacks.
-    may_be_provided: bool,
+    /// The hook, the mount or the earlier child that may provide what it lacks.
+    provider: Option<String>,
     /// Why its program would not start now.
     error: Option<SpawnError>,
     image: Option<Image>,
@@ -85,11 +87,31 @@ fn examine(plan: &Plan, replacements: &mut [Replacement]) {
         }
 
         replacement.error = preflight::check(&program, &is_created).err();
-        if replacement.error.is_some() {
-            replacement.may_be_provided |=
-                preflight::places_of(&program).iter().any(|it| bare.above(it).is_some());
+        if replacement.error.is_some()
+            && preflight::places_of(&program).iter().any(|it| bare.above(it).is_some())
+        {
+            replacement.provider = Some("a file system that is not mounted yet".to_owned());
         }
     }
+}
+
+/// Returns the one-shots that the apply has yet to run, and that one of the `running` services waits for.
+fn awaited_one_shots<'a>(
+    proposal: &Proposal,
+    forecast: &'a Forecast,
+    running: &HashMap<&str, bool>,
+) -> HashSet<&'a str> {
+    let plan = &proposal.plan;
+    let services = plan.workers.iter().filter(|it| !it.oneshot && running.contains_key(&*it.path));
+    let services: Vec<&str> = services.map(|it| &*it.path).collect();
+    let earlier: HashSet<String> = started_before(&plan.tree, &services).into_iter().collect();
+    let steps =
+        plan.workers.iter().filter(|it| it.oneshot && it.schedule.is_none() && earlier.contains(&it.path));
+    let steps: HashSet<&str> = steps.map(|it| &*it.path).collect();
+
+    let started = forecast.paths.iter().filter(|it| matches!(it.what, What::Start | What::Restart));
+    let due = started.filter(|it| steps.contains(&*it.path) && !proposal.already_run.contains(&it.path));
+    due.map(|it| &*it.path).collect()
 }
 
 fn describe_program(worker: &WorkerPlan, error: &SpawnError) -> String {
@@ -144,7 +166,7 @@ impl Proposal {
 }
 
 impl Applier<'_> {
-    /// Returns the running services that a proposal would restart, each with what is known about its program.
+    /// Decides what is examined for a proposal and for its dry run, and looks for the programs.
     async fn replacements(
         &self,
         proposal: &Proposal,
@@ -163,15 +185,21 @@ impl Applier<'_> {
         }
 
         let providers = Providers::find(proposal, forecast, &view);
+        let one_shots = awaited_one_shots(proposal, forecast, &running);
         let mut replacements = Vec::new();
         for (at, worker) in plan.workers.iter().enumerate() {
-            let Some(&is_instance) = running.get(&*worker.path) else { continue };
+            let is_examined = if worker.oneshot {
+                one_shots.contains(&*worker.path)
+            } else {
+                // The instances of a template may need arguments.
+                let is_known = |&is_instance: &bool| !is_instance || instantiate(worker, &[]).is_ok();
+                running.get(&*worker.path).is_some_and(is_known)
+            };
             let has_own_program =
                 !worker.command.is_empty() && worker.unit.is_none() && worker.mount.is_none();
-            let needs_arguments = is_instance && instantiate(worker, &[]).is_err();
-            if has_own_program && !worker.oneshot && !needs_arguments {
-                let may_be_provided = providers.may_provide(worker);
-                replacements.push(Replacement { at, may_be_provided, error: None, image: None });
+            if is_examined && has_own_program {
+                let provider = providers.provider_of(worker).map(str::to_owned);
+                replacements.push(Replacement { at, provider, error: None, image: None });
             }
         }
 
@@ -196,7 +224,7 @@ impl Applier<'_> {
         let plan = &proposal.plan;
         let forecast = self.preview(proposal, who).await?;
         let mut replacements = self.replacements(proposal, &forecast).await?;
-        replacements.retain(|it| !it.may_be_provided);
+        replacements.retain(|it| it.provider.is_none());
 
         for Replacement { at, error, .. } in &replacements {
             if let Some(error) = error {
@@ -266,12 +294,15 @@ impl Applier<'_> {
 
         let mut warnings = Vec::new();
         let mut known: HashMap<Vec<String>, Availability> = HashMap::new();
-        for Replacement { at, may_be_provided, error, image } in self.replacements(proposal, forecast).await?
-        {
+        for Replacement { at, provider, error, image } in self.replacements(proposal, forecast).await? {
             let worker = &plan.workers[at];
-            let may_appear = may_be_provided || is_prepared;
-            let unless =
-                |what: String| format!("{what}; the apply will fail unless something provides that first");
+            let may_appear = provider.is_some() || is_prepared;
+            let unless = |what: String| match &provider {
+                Some(provider) => format!(
+                    "{what}; the apply will stop services anyway, because {provider} may provide that first"
+                ),
+                None => format!("{what}; the apply will fail unless something provides that first"),
+            };
 
             if let Some(error) = error {
                 if !may_appear {

@@ -25,9 +25,11 @@ mod proposal;
 mod providers;
 mod result;
 mod skipped_steps;
+pub(super) mod start_order;
 mod step_output;
 mod unnamed_code;
 mod unusable_paths;
+mod waits;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -56,6 +58,7 @@ use proposal::source_of;
 pub(super) use result::ApplyResponse;
 pub use result::{Changed, Forecast, PathForecast, Refused, Reload, What};
 pub(super) use skipped_steps::note_on_overdue_steps;
+pub(crate) use waits::Waits;
 
 /// The timeout of a `before_apply` or `before_move` command. It is long because a snapshot of large data
 /// takes time.
@@ -251,7 +254,7 @@ impl Applier<'_> {
 
     /// Hands the trees of the change `id` to the dispatcher, one after the other. Returns what it does to
     /// each.
-    pub(super) async fn switch(&self, id: u64, batch: Batch) -> Result<Vec<Forecast>, Refused> {
+    pub(super) async fn switch(&self, id: u64, batch: Batch) -> Result<(Vec<Forecast>, Vec<Waits>), Refused> {
         let Batch {
             earlier, removals, proposals, changes_only_limits, no_longer_invalid, limits, terms, ..
         } = batch;
@@ -279,7 +282,10 @@ impl Applier<'_> {
             self.changes.report_switch(id, &terms, reload, last_generation, false).await;
         }
 
-        for proposal in proposals {
+        let mut waits: Vec<Waits> = Vec::new();
+        for mut proposal in proposals {
+            // An apply that is bound to a preview reports all that the preview has.
+            proposal.explains_waits = proposal.expected.is_some();
             let undo = (changes_only_limits && proposal.changes_anything(&earlier, &running)).then(|| {
                 let layer = earlier.override_layer(&proposal.source.file);
                 Undo::Limits { tree: proposal.source.id.clone(), layer }
@@ -292,7 +298,8 @@ impl Applier<'_> {
             let is_joined = proposal.is_joined;
             let skipped = proposal.skipped_steps.clone();
             let reload = self.propose(proposal, is_joined, who).await;
-            let mut reload = reload.map_err(|refused| after(refused, &forecasts))?;
+            let (mut reload, of_tree) = reload.map_err(|refused| after(refused, &forecasts))?;
+            waits.extend(of_tree);
             reload.forecast.digest = None;
             let mut forecast = reload.forecast.clone();
             skipped_steps::show_as_staying(&mut forecast, &skipped);
@@ -309,25 +316,25 @@ impl Applier<'_> {
         if let Some(set) = limits.filter(|set| set.save) {
             self.save_overrides(&set.path).await?;
         }
-        Ok(forecasts)
+        Ok((forecasts, waits))
     }
 
     /// Applies or previews a proposal, and adds the old and new values to its forecast.
-    async fn propose(&self, proposal: Proposal, dry: bool, who: &Who) -> Result<Reload, Refused> {
+    async fn propose(&self, proposal: Proposal, dry: bool, who: &Who) -> ApplyResponse {
         let (old_keys, new_keys) = (proposal.keys_before.clone(), proposal.keys.clone());
         let is_from_disk = proposal.is_from_disk;
         let (plan, new_files) = (proposal.plan.clone(), proposal.named());
         let (_, old_files) = self.runtime.applied.load().named_files(&proposal.source.id).unwrap_or_default();
         let (answer, answered) = oneshot::channel();
         self.runtime.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
-        let (mut forecast, done) = answered.await.map_err(|_| Refused::Closed)??;
+        let (Reload { mut forecast, done }, waits) = answered.await.map_err(|_| Refused::Closed)??;
         // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
         let explained = spawn_blocking(move || {
             old_keys.inspect(|old_keys| values::explain(&mut forecast, old_keys, &new_keys, is_from_disk));
             values::name_changed_files(&mut forecast, &plan, &old_files, &new_files);
             forecast
         });
-        Ok(Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done })
+        Ok((Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done }, waits))
     }
 
     /// Runs the `before_apply` commands of each running tree in which something is started, stopped or
@@ -371,8 +378,8 @@ impl Applier<'_> {
         let (answer, answered) = oneshot::channel();
         let asked = Box::new(proposal.clone());
         self.runtime.inbox.post(Input::Apply { proposal: asked, dry: true, who: who.clone(), answer });
-        let (forecast, _) = answered.await.map_err(|_| Refused::Closed)??;
-        Ok(forecast)
+        let (reload, _) = answered.await.map_err(|_| Refused::Closed)??;
+        Ok(reload.forecast)
     }
 
     /// Writes the runtime overrides of the tree that contains `path` to its layer file, so that they survive

@@ -63,6 +63,8 @@ pub(in crate::runtime) struct Proposal {
     pub(super) is_joined: bool,
     /// The digest that this tree must have when it is applied.
     pub(in crate::runtime) expected: Option<String>,
+    /// Whether its preview also finds out what the services would wait for.
+    pub(in crate::runtime) explains_waits: bool,
 }
 
 /// Why a tree was read.
@@ -98,6 +100,7 @@ impl Proposal {
             revision: None,
             is_joined: false,
             expected: None,
+            explains_waits: false,
         }
     }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use woodward_engine::Reply;
 
+use super::Waits;
 use crate::plan::diff::Change;
 use crate::runtime::plans::values::ChangedValue;
 
@@ -171,9 +172,8 @@ pub struct Changed {
     pub place: Option<String>,
 }
 
-/// The dispatcher's response to a proposal: the preview and, unless it is a dry run, a receiver for its
-/// completion.
-pub(in crate::runtime) type ApplyResponse = Result<(Forecast, Option<oneshot::Receiver<Reply>>), Refused>;
+/// The dispatcher's response to a proposal. It has the waits only if the proposal asks for them.
+pub(in crate::runtime) type ApplyResponse = Result<(Reload, Vec<Waits>), Refused>;
 
 /// An apply that is in progress for one tree.
 pub struct Reload {

@@ -23,6 +23,15 @@ pub(super) fn note_on_skipped_step(tree: &str, step: &str) -> FactLine {
     notice(tree, text)
 }
 
+/// Like [`note_on_skipped_step`], for a step that the next start will run.
+fn note_on_overdue_step(tree: &str, step: &str) -> FactLine {
+    let skipped = note_on_skipped_step(tree, step).text;
+    let text = format!(
+        "{skipped}; a reboot will run {step}, so if it refuses the newer schema, deploy a fix or revert the schema first"
+    );
+    notice(tree, text)
+}
+
 /// Returns those of the skipped `steps` that have not completed since `revision` was made.
 fn not_run_since(handle: &Handle, revision: &Revision, steps: &[String]) -> Vec<String> {
     let view = handle.view.load();
@@ -118,14 +127,24 @@ impl Applier<'_> {
                 }
             }
 
+            if is_going_back {
+                proposal.skipped_steps.clone_from(&skipped);
+            }
+            // After an automatic rollback, the next start reads the failed release from disk.
+            let overdue = if is_going_back && !batch.terms.is_automatic {
+                self.overdue_steps(proposal, &batch.terms.who).await?
+            } else {
+                Vec::new()
+            };
+
             let notes = match batch.cause {
                 Cause::Rollback => &mut batch.announcements,
                 _ if is_going_back => &mut batch.notices,
                 _ => &mut batch.remarks,
             };
-            notes.extend(skipped.iter().map(|step| note_on_skipped_step(&proposal.source.id, step)));
-            if is_going_back {
-                proposal.skipped_steps = skipped;
+            for step in &skipped {
+                let note = if overdue.contains(step) { note_on_overdue_step } else { note_on_skipped_step };
+                notes.push(note(&proposal.source.id, step));
             }
         }
         Ok(())

@@ -10,7 +10,7 @@ use woodward_engine::effect::ErrorKind;
 use super::{Outcome, Refusal};
 use crate::record::Line;
 use crate::record::events::fact::FactLine;
-use crate::runtime::apply::{Forecast, Refused, Reload};
+use crate::runtime::apply::{Forecast, Refused, Reload, Waits};
 use crate::util::report::Code;
 use crate::util::task::spawn;
 
@@ -21,6 +21,8 @@ pub(crate) enum Update {
     /// The change or its automatic rollback has taken effect.
     Switched {
         forecasts: Vec<Forecast>,
+        /// In a dry run or with `expect`, what the services of these trees wait for.
+        waits: Vec<Waits>,
         /// The revision that it has created or joined, by tree.
         revisions: HashMap<String, u64>,
         /// The events of the change itself.
@@ -37,7 +39,7 @@ pub(crate) enum Update {
 impl Update {
     /// Returns the update for forecasts that belong to no revision of the follower.
     pub(crate) fn forecasts(forecasts: Vec<Forecast>, events: Vec<FactLine>) -> Update {
-        Update::Switched { forecasts, revisions: HashMap::new(), events, facts: None }
+        Update::Switched { forecasts, waits: Vec::new(), revisions: HashMap::new(), events, facts: None }
     }
 }
 

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
 
-use super::apply::{Applier, Batch, Operation, Refused, Reload, apply_first, note_on_overdue_steps};
+use super::apply::{Applier, Batch, Operation, Refused, Reload, apply_first};
 use super::{Handle, Who};
 use crate::os::{Os, clock};
 use crate::record::events::fact::FactLine;
@@ -73,6 +73,8 @@ pub(crate) struct Terms {
     /// The digests of dry runs, of which the change must have one if there are any.
     pub expect: Vec<String>,
     pub rollback: bool,
+    /// Whether it is the rollback that a failed change has ordered.
+    pub is_automatic: bool,
     pub timeout: Option<Duration>,
     /// The variables to save if the change succeeds.
     pub save: Vec<(String, String)>,
@@ -463,8 +465,8 @@ impl Changes {
         let notices = batch.notices();
         let all_notices = [&batch.announcements[..], &notices].concat();
         let warnings = batch.warnings();
-        let forecasts = match self.applier().switch(id, batch).await {
-            Ok(forecasts) => forecasts,
+        let (forecasts, waits) = match self.applier().switch(id, batch).await {
+            Ok(switched) => switched,
             Err(refused) => return self.refuse(id, refused.into(), None).await,
         };
         let mut events: Vec<FactLine> =
@@ -475,7 +477,8 @@ impl Changes {
         }
         let revisions =
             change.parts.iter().filter_map(|part| Some((part.tree.clone(), part.revision()?))).collect();
-        self.progress.notify(id, Update::Switched { forecasts, revisions, events, facts: Some(facts) });
+        self.progress
+            .notify(id, Update::Switched { forecasts, waits, revisions, events, facts: Some(facts) });
         all_notices.into_iter().for_each(|notice| self.runtime.record.fact(notice));
         self.progress.notify_apply_finished();
         self.feed(Event::Committed { id }).await;
@@ -628,11 +631,7 @@ impl Changes {
 
             // An apply has just read the files on disk.
             let compares_files = revision.configuration.cause != Cause::Apply;
-            let mut notes = self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await;
-            if revision.configuration.cause != Cause::Apply {
-                notes.extend(note_on_overdue_steps(&self.runtime, revision));
-            }
-            for text in notes {
+            for text in self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await {
                 let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
             }
         }
@@ -670,5 +669,6 @@ fn rollback_request(machine: &Machine, change: &Change) -> Option<(Operation, Te
     };
     let Order { origin, timeout, .. } = change.order.clone();
     let who = Who { by: origin.by, text: origin.message };
-    Some((operation, Terms { who, timeout: timeout.map(Duration::from_millis), ..Terms::default() }))
+    let timeout = timeout.map(Duration::from_millis);
+    Some((operation, Terms { who, timeout, is_automatic: true, ..Terms::default() }))
 }

@@ -117,6 +117,9 @@ impl Handle {
                 changes.entry(hide(plan.secrets(), &change)).or_default().push(path);
             }
         }
-        changes.into_iter().map(|(change, paths)| ChangedCode { paths, change, remedy: None }).collect()
+        changes
+            .into_iter()
+            .map(|(change, paths)| ChangedCode { paths, change, remedy: None, steps: Vec::new() })
+            .collect()
     }
 }

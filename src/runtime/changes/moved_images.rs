@@ -4,19 +4,23 @@
 //! `status` must not wait for a container runtime, so it gets the result of the latest comparison and requests the
 //! next one. An apply waits for a new comparison.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use woodward_engine::spec::Kind;
 
 use super::changed_code::ChangedCode;
 use crate::os::Program;
 use crate::plan::container::{Engine, IMAGE_LABEL, Root};
+use crate::plan::outline;
 use crate::record::format::is_within;
 use crate::record::view::State;
+use crate::runtime::apply::start_order::started_before;
+use crate::runtime::plans::running_plan::{RunningPlan, WorkerRef};
 use crate::runtime::{Handle, command};
 use crate::util::secrets::hide;
 use crate::util::sync::Locked;
@@ -42,6 +46,7 @@ pub(in crate::runtime) struct MovedImages {
     wanted: Notify,
 }
 
+#[derive(Clone)]
 struct RunningContainer {
     path: Arc<str>,
     generation: u64,
@@ -58,8 +63,9 @@ impl Handle {
     pub(super) fn moved_images(&self, top: &str) -> Vec<ChangedCode> {
         self.watch_images();
 
-        let mut paths: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for container in self.images.moved.locked().iter().filter(|it| is_within(&it.path, top)) {
+        let moved = self.images.moved.locked().clone();
+        let mut by_change: BTreeMap<String, Vec<&RunningContainer>> = BTreeMap::new();
+        for container in moved.iter().filter(|it| is_within(&it.path, top)) {
             if self.generation_if_up(&container.path) != Some(container.generation) {
                 continue;
             }
@@ -67,15 +73,46 @@ impl Handle {
             if container.keeps_files {
                 change += ", and a restart discards the container's files outside of volumes";
             }
-            paths.entry(change).or_default().push(container.path.to_string());
+            by_change.entry(change).or_default().push(container);
         }
 
         let plans = self.plans.load_full();
         let masked = |change: String| plans.iter().fold(change, |text, plan| hide(plan.secrets(), &text));
-        paths
-            .into_iter()
-            .map(|(change, paths)| ChangedCode { paths, change: masked(change), remedy: None })
-            .collect()
+        let note = |(change, containers): (String, Vec<&RunningContainer>)| ChangedCode {
+            paths: containers.iter().map(|it| it.path.to_string()).collect(),
+            change: masked(change),
+            remedy: None,
+            steps: plans.iter().flat_map(|plan| self.steps_before(plan, &containers)).collect(),
+        };
+        by_change.into_iter().map(note).collect()
+    }
+
+    /// Returns the one-shots of a tree that start before these containers and have their image, such
+    /// as a migration. Those that are manual or stopped are left to the operator.
+    fn steps_before(&self, plan: &RunningPlan, containers: &[&RunningContainer]) -> Vec<String> {
+        let view = self.states();
+        let is_step = |worker: &&WorkerRef| {
+            let Some(own) = &worker.container else { return false };
+            let Root::Image(image) = &own.root else { return false };
+            worker.oneshot
+                && worker.schedule.is_none()
+                && containers.iter().any(|it| it.engine == own.engine && it.image == *image)
+                && view.row(&worker.path).is_none_or(|row| row.state != State::Stopped)
+        };
+        let steps: HashSet<&str> = plan.workers.iter().filter(is_step).map(|it| &*it.path).collect();
+        if steps.is_empty() {
+            return Vec::new();
+        }
+
+        let tree = plan.tree();
+        let children = outline::children_by_path(&tree);
+        let is_manual = |path: &String| {
+            children.get(path).is_some_and(|it| matches!(&it.kind, Kind::Worker(worker) if worker.manual))
+        };
+        let paths: Vec<&str> = containers.iter().map(|it| &*it.path).collect();
+        let mut earlier = started_before(&tree, &paths);
+        earlier.retain(|path| steps.contains(&**path) && !is_manual(path));
+        earlier
     }
 
     /// Brings the result of [`Handle::moved_images`] up to date, unless a runtime is slow.

@@ -12,7 +12,8 @@ use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, 
 
 use super::super::Who;
 use super::super::apply::{
-    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, What, applied_event, digest,
+    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, Reload, Waits, What,
+    applied_event, digest,
 };
 use super::super::changes::machine::Revision;
 use super::{Dispatcher, ReplyChannel, ShutdownState, started_files};
@@ -60,6 +61,7 @@ impl Dispatcher {
             not_run,
             expected,
             revision,
+            explains_waits,
             ..
         } = proposal;
 
@@ -97,6 +99,9 @@ impl Dispatcher {
         let changed = || instances.iter().filter(|instance| !instance.is_same);
         let apply =
             Apply { tree: renewal.tree(), instances: changed().map(|i| (i.key, placeholder)).collect() };
+        let waits =
+            if explains_waits { self.engine.foresee_waits(&id, &apply, &already_run) } else { Vec::new() };
+        let waits: Vec<Waits> = waits.into_iter().map(Waits::from).collect();
         let prospects = match self.engine.foresee(&id, &apply) {
             Ok(prospects) => prospects,
             // The cluster decides whether a new group starts here.
@@ -118,7 +123,7 @@ impl Dispatcher {
         forecast.digest =
             digest::check_tree(expected.as_deref(), dry, || self.digest(&forecast, Some((&*plan, &source))))?;
         if dry {
-            return Ok((forecast, None));
+            return Ok((Reload { forecast, done: None }, waits));
         }
 
         let mut applied = (*self.configuration.applied.load_full()).clone();
@@ -158,7 +163,7 @@ impl Dispatcher {
         self.step_engine(EngineInput::ExpectTrials(started.chain(not_run).chain(already_run).collect()));
         let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
         self.step_engine(EngineInput::ExpectTrials(Vec::new()));
-        Ok((forecast, Some(done)))
+        Ok((Reload { forecast, done: Some(done) }, waits))
     }
 
     /// Returns the digest of replacing the running tree with `new`, or of removing it.

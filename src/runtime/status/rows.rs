@@ -107,7 +107,7 @@ impl Annotations {
             }
             view::State::Starting => condition()
                 .map(|condition| hide(&path, &with_last_result(condition, running.probe_failure.as_deref()))),
-            view::State::Waiting => row.waits_for.map(|id| engine.path(id)),
+            view::State::Waiting | view::State::Done => row.waits_for.map(|id| engine.path(id)),
             // The unmount reports what keeps its disk busy.
             view::State::Stopping if worker.is_some_and(|it| it.plan.mount.is_some()) => {
                 running.status.clone()

@@ -259,6 +259,9 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
         {
             parts.push("manual start only".to_owned())
         }
+        State::Done if row.waits_for.is_some() => {
+            parts.extend(row.waits_for.iter().map(|path| format!("runs again after {}", leaf(path))));
+        }
         State::Up | State::Done | State::Stopped if !reason.is_empty() => parts.push(reason.to_owned()),
         State::Up | State::Done | State::Stopped => {}
     }

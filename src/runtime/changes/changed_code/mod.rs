@@ -31,6 +31,9 @@ pub(crate) struct ChangedCode {
     /// What to do, if a restart does not load the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
+    /// The one-shots with the same change that these services come after, in start order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<String>,
 }
 
 impl ChangedCode {
@@ -38,21 +41,25 @@ impl ChangedCode {
     pub(crate) fn describe(&self) -> String {
         let (named, more) = self.paths.split_at(self.paths.len().min(MAX_NAMED));
         let mut services = named.join(", ");
-        let mut to_restart = shell_quote(named);
+        let mut to_restart = [&self.steps[..], named].concat();
         let was = if named.len() == 1 { "was" } else { "were" };
 
         if !more.is_empty() {
             services += &format!(" and {} more", more.len());
             let mut above = crate::plan::ChildPath::new(&named[0]).ancestors();
             let common = above.find(|top| self.paths.iter().all(|it| is_within(it, top)));
-            to_restart = common.map_or(to_restart, |top| shell_quote(&[top.to_owned()]));
+            if let Some(top) = common {
+                to_restart = self.steps.iter().filter(|it| !is_within(it, top)).cloned().collect();
+                to_restart.push(top.to_owned());
+            }
         }
         if let Some(remedy) = &self.remedy {
             return format!("{services} {was} started in an earlier release: {}; {remedy}", self.change);
         }
         format!(
-            "{services} {was} started before a change on disk: {}; to load it, run woodward restart {to_restart}",
-            self.change
+            "{services} {was} started before a change on disk: {}; to load it, run woodward restart {}",
+            self.change,
+            shell_quote(&to_restart)
         )
     }
 }
@@ -84,7 +91,12 @@ impl Handle {
             {
                 all.extend(withdrawn.into_iter().map(|(at, paths)| {
                     let change = format!("the files of this revision have been restored at {at}");
-                    ChangedCode { paths, change: hide(plan.secrets(), &change), remedy: None }
+                    ChangedCode {
+                        paths,
+                        change: hide(plan.secrets(), &change),
+                        remedy: None,
+                        steps: Vec::new(),
+                    }
                 }));
             }
 
@@ -98,7 +110,8 @@ impl Handle {
             let paths: Vec<String> = paths.collect();
             if !paths.is_empty() {
                 let change = hide(plan.secrets(), &left_behind.to_string());
-                all.push(ChangedCode { paths, change, remedy: Some(earlier_release::REMEDY.to_owned()) });
+                let remedy = Some(earlier_release::REMEDY.to_owned());
+                all.push(ChangedCode { paths, change, remedy, steps: Vec::new() });
             }
         }
         all
