@@ -125,7 +125,7 @@ impl State {
         let mut entries = BTreeMap::new();
         for problem in self.tracker.problems.values().filter(is_listed).chain(&self.tracker.unconfirmed) {
             let silence = self.silences.covering(&problem.fault).cloned();
-            let entry = OpenProblem { silence, ..problem.entry(wall(problem.since)) };
+            let entry = OpenProblem { silence, ..problem.entry(wall(problem.latest_start())) };
             entries.insert((&problem.fault.path, problem.label.current_kind().name()), entry);
         }
 

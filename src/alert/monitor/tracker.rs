@@ -117,6 +117,12 @@ pub(super) struct Problem {
     /// Whether the service has been well since the problem opened. An attempt to start does not count.
     #[serde(default)]
     was_calm: bool,
+    /// Whether the problem is still open only because it is flapping.
+    #[serde(default)]
+    has_stayed_away: bool,
+    /// When the fault last came back after it had stayed away.
+    #[serde(default)]
+    returned: Option<u64>,
     /// The uptime that an earlier daemon has required of the service. The rows forget it at a reboot.
     #[serde(default)]
     inherited_uptime: u64,
@@ -164,6 +170,8 @@ impl Problem {
             calm_since: None,
             is_flapping: false,
             was_calm: false,
+            has_stayed_away: false,
+            returned: None,
             inherited_uptime: 0,
             is_repaired: false,
             is_event: false,
@@ -244,6 +252,11 @@ impl Problem {
         }
     }
 
+    /// Returns when the latest outage began. Alerts treat all outages of a flapping problem as one.
+    pub(super) fn latest_start(&self) -> u64 {
+        self.returned.unwrap_or(self.since)
+    }
+
     pub(super) fn is_open(&self) -> bool {
         !matches!(self.phase, Phase::Resolved(..))
     }
@@ -253,6 +266,10 @@ impl Problem {
     }
 
     fn see(&mut self, now: u64, fault: &Finding) {
+        if self.has_stayed_away {
+            self.has_stayed_away = false;
+            self.returned = Some(now);
+        }
         self.is_flapping |= self.was_calm;
         self.is_repaired &= self.phase != Phase::Recovering;
         self.phase = Phase::Active;
@@ -361,6 +378,7 @@ impl Problem {
             return;
         }
         self.was_calm |= is_calm;
+        self.has_stayed_away |= self.calm_since.is_some_and(|since| now >= since + CALM_FOR);
 
         // Each outage of a cluster matters, so the next one must not pass as part of the last.
         let must_stay_away =

@@ -1088,3 +1088,24 @@ fn a_stopped_sibling_opens_a_problem_only_when_it_has_stayed_down() {
     let subjects: Vec<&str> = night.sent.iter().map(|message| message.subject.as_str()).collect();
     assert_eq!(subjects, ["[woodward h] t/b is down"]);
 }
+
+#[test]
+fn the_age_of_a_flapping_problem_counts_from_its_latest_return() {
+    let mut night = Night::default();
+    for _ in 0..2 {
+        night.pass(MINUTE, &[parked("t/a")]);
+        night.pass(MINUTE, &[]);
+    }
+    // Each start of the daemon begins the ten minutes that would resolve the problem again.
+    for _ in 0..3 {
+        night.pass(5 * MINUTE, &[]);
+        night.state.tracker.resume(night.now);
+    }
+    assert!(night.state.tracker.is_open("t/a"));
+
+    let returned = night.now + SECOND;
+    night.pass(MINUTE, &[parked("t/a")]);
+    night.pass(2 * SECOND, &[]);
+    night.pass(MINUTE, &[parked("t/a")]);
+    assert_eq!(night.state.list(night.now, |at| at).problems[0].since, returned);
+}
