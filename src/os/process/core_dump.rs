@@ -1,5 +1,6 @@
 //! Finds the core dump of a process that was killed by a signal, from `kernel.core_pattern`. See core(5).
 
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -32,8 +33,8 @@ pub(crate) fn dumps_core(signal: i32) -> bool {
     [SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGQUIT, SIGSEGV, SIGSYS, SIGTRAP, SIGXCPU, SIGXFSZ].contains(&signal)
 }
 
-/// Searches for the core of a process that ran in `directory`. Returns `None` if cores go to files and it has
-/// none.
+/// Searches for the core of a process that ran in `directory`, or of its child. Returns `None` if cores go to
+/// files and there is none.
 pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) -> Option<Found> {
     let setting = |name: &str| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok();
     let pattern = setting("core_pattern")?.trim_end_matches('\n').to_owned();
@@ -44,7 +45,13 @@ pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) ->
     let Some(handler) = pattern.strip_prefix(['|', '@']) else {
         let appends_pid = setting("core_uses_pid").is_some_and(|value| value.trim() != "0");
         let directory = std::path::absolute(directory.unwrap_or_else(|| ".".into())).ok()?;
-        return dumped(search(directory.join(expand(&pattern, pid, signal, appends_pid)), pid).await?, "");
+        // A launcher can pass on the signal of its child, whose PID is not known here.
+        for name in [expand(&pattern, pid, signal, appends_pid), expand(&pattern, ANY, signal, appends_pid)] {
+            if let Some(file) = search(directory.join(name), pid).await {
+                return dumped(file, "");
+            }
+        }
+        return None;
     };
 
     let handler = handler.split_whitespace().next()?;
@@ -74,7 +81,7 @@ fn systemd_pattern(directory: &Path, pid: i32) -> PathBuf {
 }
 
 /// Replaces the specifiers of a core pattern. Those whose value is not known match any text.
-fn expand(pattern: &str, pid: i32, signal: i32, mut appends_pid: bool) -> String {
+fn expand(pattern: &str, pid: impl Display, signal: i32, mut appends_pid: bool) -> String {
     let mut name = String::new();
     let mut characters = pattern.chars();
     while let Some(character) = characters.next() {
@@ -124,7 +131,7 @@ fn find(pattern: &Path, pid: i32) -> Option<PathBuf> {
             let pid = pid.to_string();
             pattern.to_string_lossy().split(|c: char| !c.is_ascii_digit()).any(|number| number == pid)
         };
-        is_recent && recorded_pid(file).map_or_else(is_named, |recorded| recorded == pid)
+        is_recent && recorded_pids(file).map_or_else(is_named, |recorded| recorded.contains(&pid))
     })
 }
 
@@ -135,12 +142,13 @@ fn is_match(pattern: &str, name: &str) -> bool {
     middle.split(ANY).try_fold(inner, |name, part| Some(name.split_once(part)?.1)).is_some()
 }
 
-/// Returns the PID in the `NT_PRPSINFO` note of a 64-bit ELF core. Linux writes the notes as the first
-/// segment.
-fn recorded_pid(file: &Path) -> Option<i32> {
+/// Returns the PIDs of the process and of its parent, from the `NT_PRPSINFO` note of a 64-bit ELF core. Linux
+/// writes the notes as the first segment.
+fn recorded_pids(file: &Path) -> Option<[i32; 2]> {
     const ET_CORE: u16 = 4;
     const NT_PRPSINFO: u32 = 3;
     const PID_OFFSET: u64 = 24;
+    const PARENT_OFFSET: u64 = 28;
 
     fn read<const N: usize>(file: &File, at: u64) -> Option<[u8; N]> {
         let mut bytes = [0; N];
@@ -164,7 +172,8 @@ fn recorded_pid(file: &Path) -> Option<i32> {
 
         let contents = note + 12 + name.next_multiple_of(4);
         if kind == NT_PRPSINFO {
-            return read::<4>(&file, contents + PID_OFFSET).map(i32::from_ne_bytes);
+            let pid_at = |offset: u64| read::<4>(&file, contents + offset).map(i32::from_ne_bytes);
+            return Some([pid_at(PID_OFFSET)?, pid_at(PARENT_OFFSET)?]);
         }
         note = contents + size.next_multiple_of(4);
     }
