@@ -390,12 +390,19 @@ fn override_variable(
     }
 }
 
+/// Returns whether a string, or a list of them, refers to no variable.
+fn is_literal(value: &Value) -> bool {
+    match value.list() {
+        Some(items) => items.iter().all(is_literal),
+        None => value.text().is_none_or(|text| !text.contains("${")),
+    }
+}
+
 fn root_variables(vars: &mut Variables, scope: usize) -> Vec<Known> {
-    let written = |value: &Value| value.text().is_none_or(|text| !text.contains("${"));
     let literal: HashSet<String> = vars
         .names(scope)
         .into_iter()
-        .filter(|name| vars.unevaluated(scope, name).is_some_and(written))
+        .filter(|name| vars.unevaluated(scope, name).is_some_and(is_literal))
         .collect();
     let mut known = Vec::new();
     for (name, variable) in vars.evaluate_scope(scope) {

@@ -705,6 +705,13 @@ pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
     // The reason of a command begins with its program, without the arguments.
     let program_path = target.split(' ').next().filter(|program| program.contains('/'));
     let rest = after(target).or_else(|| after(program_path?)).unwrap_or(why);
+
+    // Once a program has run, its directory would only push its message out of sight.
+    if let Some((directory, _)) = program_path.and_then(|path| path.rsplit_once('/'))
+        && rest.starts_with("exit ")
+    {
+        return format!("{}: {rest}", what.replacen(&format!("{directory}/"), "", 1));
+    }
     format!("{what}: {rest}")
 }
 
