@@ -290,9 +290,9 @@ def request_component(name: str, timeout: float | None = TIMEOUT) -> None:
         manager().call("get_component", MANAGER_HANDLE, name, True, timeout=timeout)
 
 
-def release_component(name: str) -> None:
+def release_component(name: str, timeout: float | None = 12 * TIMEOUT) -> None:
     """Makes the manager deactivate a component, even if it has clients."""
-    manager().call("force_release_component", MANAGER_HANDLE, name, timeout=12 * TIMEOUT)
+    manager().call("force_release_component", MANAGER_HANDLE, name, timeout=timeout)
 
 
 def container_keys(name: str) -> dict[str, bytes]:

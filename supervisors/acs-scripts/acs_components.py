@@ -16,12 +16,15 @@ MANAGER_RECORD, COMPONENTS_RECORD = "MACI/Managers/Manager", "MACI/Components"
 
 
 def startup_components(is_wanted: Callable[[str], bool]) -> dict[str, str]:
-    """Returns the container of each component that the manager activates by itself, for the wanted containers."""
+    """Returns the container of each component that the manager activates by itself, for the wanted containers.
+
+    They are in the manager's order, which begins with its `Startup` list.
+    """
     listed, records = read_record(MANAGER_RECORD), read_record(COMPONENTS_RECORD)
     try:
-        startup = set(listed.call("get_string_seq", "Startup").strings() if listed else [])
+        startup = listed.call("get_string_seq", "Startup").strings() if listed else []
     except Raised:
-        startup = set()
+        startup = []
 
     def has_autostart(name: str) -> bool:
         try:
@@ -29,8 +32,10 @@ def startup_components(is_wanted: Callable[[str], bool]) -> dict[str, str]:
         except Raised:
             return False
 
-    wanted = [component for component in known_components(active_only=False) if is_wanted(component.container)]
-    return {it.name: it.container for it in wanted if it.name in startup or has_autostart(it.name)}
+    wanted = {it.name: it.container for it in known_components(active_only=False) if is_wanted(it.container)}
+    found = {name: wanted[name] for name in startup if name in wanted}
+    found.update({name: container for name, container in wanted.items() if name not in found and has_autostart(name)})
+    return found
 
 
 def find_fault(name: str, component: Object | None) -> str | None:

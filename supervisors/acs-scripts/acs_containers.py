@@ -27,11 +27,11 @@ from acs_calls import (
     logins,
     manager,
     names,
+    release_component,
     request_component,
     resolve,
     running_components,
 )
-from acs_components import startup_components
 
 # The argument of a container's `shutdown` that makes it exit with 0.
 EXIT = 2 << 8
@@ -96,6 +96,28 @@ def server_pid(launchers: Path, port: int) -> int:
                 return int(pid)
         family += subprocess.run(["pgrep", "-P", pid], capture_output=True, text=True, check=False).stdout.split()
     raise ProcessLookupError(f"no process in {launchers} has the port {port}")
+
+
+def has_exited(pid: int) -> bool:
+    return not Path(f"/proc/{pid}").exists()
+
+
+def cleanup_order(running: list[Component], known: list[Component]) -> list[Component]:
+    """Puts each running component after its clients. The manager's list also links them through other containers."""
+    clients = {it.handle: it.clients for it in running + known}
+    handles: list[int] = []
+
+    def add(handle: int) -> None:
+        for client in sorted(clients.pop(handle), reverse=True):
+            if client in clients:
+                add(client)
+        handles.append(handle)
+
+    by_handle = {it.handle: it for it in running}
+    for handle in sorted(by_handle, reverse=True):
+        if handle in clients:
+            add(handle)
+    return [by_handle[handle] for handle in handles if handle in by_handle]
 
 
 def has_manager(restart_with: Collection[str]) -> bool:
@@ -249,61 +271,59 @@ class Container:
                     return f"{child_id} has been replaced, so {self.name} has lost its event channels"
         return None
 
-    def has_lost_channels(self, service: str = "") -> bool:
-        """Returns whether this notification service, or else any, is gone since the container's start."""
-        return not all(monitor.exists() for name, monitor in self.noted_monitors().items() if service in name)
+    def has_lost_archive(self) -> bool:
+        """Returns whether the archive's notification service is gone since the container's start."""
+        return not all(monitor.exists() for name, monitor in self.noted_monitors().items() if "Archive" in name)
 
-    def deactivate_components(self, is_logged_in: bool) -> None:
-        """Deactivates each component after its clients, as far as the manager knows them."""
-        remaining = {component.handle: component for component in running_components(self.object)}
-        with suppress(CallFailed):
-            for known in known_components() if is_logged_in else []:
-                if known.handle in remaining and known.container == self.name:
-                    remaining[known.handle].clients = known.clients
+    def release_components(self, pid: int) -> None:
+        """Makes the manager deactivate the components. It would otherwise activate them all again in the next run.
 
-        while remaining:
-            unused = [handle for handle, it in remaining.items() if remaining.keys().isdisjoint(it.clients)]
-            component = remaining.pop(max(unused or remaining))
+        The manager gets one request at a time, and none once the process has exited. With maciContainerShutdown, it
+        would go on after the container was killed, and deliver the remaining messages to the next one on this port.
+        """
+        # The container is queried too, because a release would wait for an activation that has not returned.
+        for component in cleanup_order(running_components(self.object), known_components()):
+            if has_exited(pid):
+                return
+            try:
+                release_component(component.name, timeout=None)
+            except Raised as error:
+                print(f"the manager cannot release {component.name}: {error}", file=sys.stderr)
+
+    def deactivate_components(self, pid: int) -> None:
+        """Deactivates the remaining components without the manager."""
+        for component in cleanup_order(running_components(self.object), []):
+            if has_exited(pid):
+                return
             try:
                 self.object.call("deactivate_component", component.handle, timeout=None)
             except Raised as error:
                 print(f"the cleanup of {component.name} has failed: {error}", file=sys.stderr)
 
-    def lacks_startup_component(self) -> bool:
-        """ACS does not show whether the activation of such a component has failed or is still running."""
-        wanted = startup_components(lambda container: container == self.name)
-        return bool(wanted.keys() - {component.name for component in known_components()})
-
-    def ask_to_stop(self, pid: int | None = None) -> None:
-        """Makes the container clean up and exit. `pid` is a process through which signals reach it."""
+    def ask_to_stop(self, pid: int) -> None:
+        """Makes the container clean up and exit. `pid` is the container or a launcher that forwards signals to it."""
         self.stopping.touch()
         # woodward wakes only the launcher of a suspended container.
         with suppress(OSError):
             os.kill(server_pid(self.pid_file, self.port), signal.SIGCONT)
 
         # Each call to a host without power takes a whole timeout, so only this one is made.
-        is_logged_in = bool(self.is_logged_in())
+        if self.is_logged_in():
+            with suppress(CallFailed):
+                self.release_components(pid)
 
-        # The shutdown of a C++ container waits for every activation before the first cleanup. The manager does not
-        # release the components either, because it cannot update their shutdown order during an activation.
-        with suppress(CallFailed):
-            if self.language == "cpp" and is_logged_in and self.lacks_startup_component():
-                self.deactivate_components(is_logged_in)
+        # C++ and Python containers give up their shutdown at the first cleanup that fails, as a consumer's does without
+        # its channel. Before any cleanup, a C++ container also calls its manager and waits for every activation.
+        if self.language != "java":
+            with suppress(CallFailed):
+                self.deactivate_components(pid)
 
-        # A Python container cleans up the components that a client still holds only at SIGINT.
+        if has_exited(pid):
+            return
         if self.language == "py":
-            pid = pid or server_pid(self.pid_file, self.port)
-            # It gives up at the first cleanup that fails, as a consumer's does without its channel.
-            if not is_logged_in or self.has_lost_channels():
-                with suppress(CallFailed):
-                    self.deactivate_components(is_logged_in)
+            # Unlike `shutdown`, this also cleans up a component that has been activated meanwhile.
             os.kill(pid, signal.SIGINT)
-        # The manager releases components in the order of their dependencies, but only for a container it knows.
-        elif not is_logged_in or subprocess.call(["maciContainerShutdown", self.name]) != 0:
-            # A C++ container also gives up at a cleanup that fails, and calls its old manager before the first one.
-            if self.language == "cpp":
-                with suppress(CallFailed):
-                    self.deactivate_components(is_logged_in)
+        else:
             self.object.call("shutdown", EXIT, one_way=True)
 
     def kill_after_cleanup(self) -> None:
@@ -320,7 +340,7 @@ class Container:
             components = running_components(self.object)
 
         # The container lists its components without a lock, so it is not polled without need.
-        while not self.has_lost_channels("Archive"):
+        while not self.has_lost_archive():
             time.sleep(2)
 
         while True:

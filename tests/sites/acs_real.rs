@@ -292,7 +292,10 @@ fn startup_components_are_retried_unless_they_were_released_or_their_container_i
     fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/break-frodoContainer_supplier")).expect("a file");
     acs.bed.client_ok(&["start", "components"]);
     acs.bed.wait("the repaired component", |_| initializations("frodoContainer_supplier") == 1);
-    acs.wait_for_reason("acs/components", "--all: exit 1: aragornContainer_consumer is not active");
+    acs.wait_for_reason(
+        "acs/components",
+        "exec acs-components --all: exit 1: aragornContainer_consumer is not active",
+    );
 
     acs.bed.client_ok(&["stop", "frodoContainer"]);
     acs.bed.client_ok(&["restart", "bilboContainer"]);
@@ -373,6 +376,8 @@ fn a_container_with_an_active_component_outlasts_a_stuck_one_and_one_without_any
     let start = acs.bed.client(&["start", &empty]);
     assert!(!start.status.success(), "a container without an active component has become ready");
     acs.bed.client_ok(&["stop", &empty]);
+    let log = acs.bed.client_ok(&["logs", &empty]);
+    assert!(log.contains("activates them in this order: frodoContainer, frodoContainer_consumer"), "{log}");
 
     fs::remove_file(acs.file("tmp/ACS_INSTANCE.0/block-aragornContainer_consumer")).expect("a file");
     acs.bed.wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
@@ -412,9 +417,12 @@ fn the_launcher_of_a_cpp_container_leaves_no_process_behind() {
     run(acs.command("sw/bin/acsStopContainer").arg("bilboContainer"));
     acs.bed.wait("the container to exit", |bed| bed.row(path)["exit"] == "exit 0");
 
-    acs.choose("fatal-bilboContainer", "");
-    assert!(!acs.bed.client(&["start", path]).status.success(), "the container has become ready");
-    acs.bed.client_ok(&["stop", path]);
+    for name in CONTAINERS {
+        acs.bed.client_ok(&["stop", name]);
+        acs.choose(&format!("fatal-{name}"), "");
+        assert!(!acs.bed.client(&["start", name]).status.success(), "{name} has become ready");
+        acs.bed.client_ok(&["stop", name]);
+    }
     let events = acs.bed.client_ok(&["events", "acs"]);
     assert!(!events.contains("background processes"), "{events}");
     acs.bed.stop();
@@ -442,19 +450,81 @@ fn the_launcher_passes_the_stop_signal_on_even_to_a_suspended_container() {
 }
 
 #[test]
-fn a_java_container_beside_its_manager_is_the_main_process_and_keeps_its_exit_status() {
-    let launcher = repository("supervisors/acs-scripts/acs-launch");
-    let script = r#"trap "exit 143" TERM; echo $BASHPID >${dir}/pid; echo running; sleep 1000 & wait"#;
-    let bed = Bed::up(&format!(
-        "id = 't'\n[[child]]\nid = 'c'\nready.log = 'running'\n\
-         command = ['{}', 'c', 'manager', '--', 'bash', '-c', '{script}']",
-        launcher.display()
-    ));
+fn a_stop_leaves_nothing_behind_in_the_manager() {
+    enter_private_network();
+    let layer = "[[child]]\nid = 'containers'\n\
+                 [[child.child]]\nid = 'bilboContainer'\nstop.wait = '5s'\nshutdown = '6s'";
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(layer).boot();
+    let count = |line: &str| acs.lines("lifecycle").iter().filter(|it| *it == line).count();
 
-    assert_eq!(bed.read("pid").trim(), bed.pid("t/c").to_string());
-    bed.client_ok(&["stop", "c"]);
-    assert_eq!(bed.row("t/c")["exit"], "exit 143");
-    bed.stop();
+    // The components are released in the reverse order of their activation, so this is the last one.
+    let path = "acs/containers/bilboContainer";
+    let before = acs.bed.row(path)["restarts"].clone();
+    acs.choose("hang-cleanup-bilboContainer", "");
+    acs.bed.client(&["restart", path]);
+    assert!(acs.bed.client_ok(&["events", "acs"]).contains("SIGKILL"), "the cleanup has not hung");
+    acs.bed.wait_until_up();
+    let generation = acs.bed.generation(path);
+
+    // These restarts outlast the manager's attempts to reach the old container.
+    acs.choose("removed", "aragornContainer_supplier frodoContainer_supplier");
+    for name in ["aragornContainer", "frodoContainer"] {
+        acs.bed.client_ok(&["restart", name]);
+        assert_eq!(count(&format!("{name} initialize")), 2, "{name}");
+        assert_eq!(count(&format!("{name}_supplier initialize")), 1, "{name}");
+        for component in components_of(&[name]) {
+            assert_eq!(count(&format!("{component} cleanUp")), 1, "{component}");
+        }
+    }
+
+    assert_eq!((acs.bed.state(path).as_str(), acs.bed.generation(path)), ("up", generation));
+    assert_eq!(acs.bed.row(path)["restarts"], before);
+    assert_eq!(count("bilboContainer initialize"), 2);
+    acs.bed.stop();
+}
+
+#[test]
+fn a_container_that_exits_with_0_without_a_shutdown_has_crashed() {
+    enter_private_network();
+    let parked = "[[child]]\nid = 'containers'\n\
+                  [[child.child]]\nid = 'bilboContainer'\nrestart_prevent_exit_status = [43, 70, 126, 127]";
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(parked).boot();
+
+    for name in ["aragornContainer", "frodoContainer"] {
+        let path = format!("acs/containers/{name}");
+        let generation = acs.bed.generation(&path);
+        acs.choose(&format!("exit-{name}"), "");
+        acs.bed.wait("the restart", |bed| bed.generation(&path) > generation && bed.state(&path) == "up");
+        let why = acs.bed.client_ok(&["why", &path]);
+        assert!(why.contains("exit 70") && why.contains("without a shutdown"), "{why}");
+    }
+
+    acs.choose("exit-bilboContainer", "");
+    acs.bed.wait("a problem", |bed| {
+        String::from_utf8_lossy(&bed.client(&["status"]).stdout).contains("bilboContainer is parked")
+    });
+    acs.bed.stop();
+}
+
+#[test]
+fn a_container_that_crashes_shows_its_signal_and_its_core_file() {
+    enter_private_network();
+    let acs = Acs::up(&shipped_tree(), "127.0.0.1");
+    let path = "acs/containers/aragornContainer";
+
+    let container =
+        run(Command::new("pgrep").args(["-P", &acs.bed.pid(path).to_string(), "-f", "ContainerPy"]));
+    kill(container.trim().parse().expect("a PID"), libc::SIGSEGV);
+
+    let pattern = fs::read_to_string("/proc/sys/kernel/core_pattern").expect("a core pattern");
+    let place =
+        if pattern.starts_with(['|', '@', '/']) { "core dump" } else { "containers/aragornContainer/" };
+    acs.bed.wait_within(wait::long_timeout(), "the core file", |bed| {
+        let events = bed.client_ok(&["events", "acs"]);
+        events.contains("SIGSEGV")
+            && events.lines().any(|line| line.contains("core dump") && line.contains(place))
+    });
+    acs.bed.stop();
 }
 
 #[test]
@@ -495,7 +565,10 @@ fn a_container_that_cannot_work_is_refused_with_the_reason() {
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     };
     let status = acs.bed.client_ok(&["status", "acs"]);
-    assert!(status.contains("instance = 0") && !status.contains("base = "), "{status}");
+    assert!(
+        status.contains("instance = 0") && !status.contains("base = ") && !status.contains("ifr = "),
+        "{status}"
+    );
 
     acs.bed.client_ok(&["stop", "aragornContainer"]);
     acs.choose("malformed", "Components.xml, line=7");
