@@ -45,7 +45,7 @@ help:
 	@echo "  make engine-proof    simulate random faults in clusters, in virtual time (SEED=1 COUNT=2000)"
 	@echo "  make failover-proof  random faults on three hosts, checked for split brain (SEED=1 FOR=1h; root)"
 	@echo "  make site-proof      fixed and random faults, rollouts and upgrades on a site (SEED=1 ROUNDS=20 FROM=older program; root)"
-	@echo "  make sites           the example sites at full size, with measurements (root, 30 minutes)"
+	@echo "  make sites           the example sites at full size, with measurements (root, 50 minutes)"
 	@echo "  make units-proof     compare random trees under woodward and as units (SEED=1 TREES=1000; root)"
 	@echo "  make units-packages  import and compare the services of 50 Debian packages (root, network)"
 	@echo "  make units-newer     verify the generated units with a newer systemd (root, network)"
@@ -258,7 +258,7 @@ sites: dist
 	examples/storage/install
 	tests/beds/cluster/install
 	SITES=1 PROGRAM_UNDER_TEST=$(DIST) cargo test --package woodward --test main -- \
-		sites::examples:: fails_over_when_it_dies cluster::alerts cluster::array cluster::storage --nocapture --test-threads=1
+		sites::examples:: fails_over_when_it_dies cluster::alerts cluster::array cluster::grid cluster::storage --nocapture --test-threads=1
 
 chaos: build
 	examples/mini-acs/install

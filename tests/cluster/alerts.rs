@@ -1,107 +1,119 @@
-//! Runs `examples/integral/site.toml` on three hosts with shared storage, and kills the active host while
-//! alerts keep arriving.
+//! Runs `examples/integral/site.toml` on three hosts with shared storage, and injects the faults of its table
+//! in `examples/README.md` while alerts keep arriving.
 
-use std::collections::BTreeSet;
 use std::fs;
-use std::path::PathBuf;
 
-use super::bed::{Bed, HOSTS, now, timing};
+use super::bed::HOSTS;
+use super::example::{CHECKOUT, Example, others};
 use crate::sites::examples::is_full_size;
+use crate::sites::witness::{Witness, analysed_alerts, shared_directory};
 use crate::support::bed::repository;
 
-/// A script that sends alerts one at a time over the VOEvent protocol, retrying each until it is
-/// acknowledged.
-const SENDER: &str = r##"
-import socket, struct, sys, time
-event = open(sys.argv[1]).read()
-for number in sys.argv[2:]:
-    body = event.replace("#T0001", "#" + number).encode()
-    while True:
-        try:
-            with socket.create_connection(("10.0.0.60", 18098), 1) as receiver:
-                receiver.settimeout(3)
-                receiver.sendall(struct.pack("!I", len(body)) + body)
-                answer = receiver.recv(65536)
-            if b'role="ack"' in answer or b"Previously seen" in answer:
-                break
-        except OSError:
-            pass
-        time.sleep(0.2)
-    print(number, flush=True)
-    time.sleep(0.1)
-"##;
+const ADDRESS: &str = "10.0.0.60";
 
-const LAYER: &str = r#"
-[vars]
-state = "STATE"
-
-[failover]
-timing = TIMING
-failback = "manual"
-"#;
-
-/// A directory that all hosts share. It is removed when the test ends.
-struct Storage(PathBuf);
-
-impl Storage {
-    fn new() -> Storage {
-        let place = repository("target/tmp").join(format!("alerts-{}", std::process::id()));
-        fs::create_dir_all(&place).expect("a directory");
-        Storage(place)
-    }
-
-    fn names(&self, dir: &str) -> BTreeSet<String> {
-        let entries = fs::read_dir(self.0.join(dir)).into_iter().flatten().flatten();
-        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        names.filter(|name| !name.starts_with('.')).collect()
+/// Adds the fencing layer. Both of its agents operate the harness's power controller.
+fn add_fencing(site: &Example) {
+    let agent = repository("tests/beds/cluster/fence_bed");
+    for host in HOSTS {
+        site.shell(
+            host,
+            &format!(
+                "install {agent:?} /usr/local/bin/fence_ipmilan; install {agent:?} /usr/local/bin/fence_apc_snmp
+                 umask 077; echo socket=/run/bed/power.sock | tee /etc/woodward/ipmi.secret >/etc/woodward/apc.secret
+                 cd {CHECKOUT}/examples/integral; cp fencing.toml site.d/"
+            ),
+        );
+        site.client_ok(host, &["apply"]);
     }
 }
 
-impl Drop for Storage {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+fn poison_the_queue(site: &Example) {
+    let host = site.active();
+    let jobq = format!("BEANSTALK=127.0.0.1:11311 {CHECKOUT}/examples/integral/jobq.py");
+    site.shell(host, &format!("{jobq} put --tube osa poison"));
+    site.bed.wait("the job to be buried", |bed| {
+        bed.lines(host, &format!("{jobq} bury --tube osa")) == ["poison"]
+    });
+}
+
+fn fail_over_without_share(site: &Example) {
+    let active = site.active();
+    let standbys = others(active);
+    for host in &standbys {
+        site.reboot_without_mount(host);
     }
+    site.bed.run(&["kill", active]);
+    site.mount_late(&standbys, "/srv/integral");
+    site.wait_for_takeover(active);
+    site.boot(active);
+}
+
+fn freeze_without_fencing(site: &Example) {
+    let frozen = site.active();
+    site.bed.run(&["pause", frozen]);
+    site.bed.wait("a standby to find the queue locked", |bed| {
+        let search = "grep -q 'failed to lock' /var/log/bed/woodward.log";
+        others(frozen).iter().any(|host| bed.shell(host, search).status.success())
+    });
+    site.bed.run(&["resume", frozen]);
+}
+
+/// Injects a host fault, and waits until the host has been fenced and has booted again.
+fn fence_after(site: &Example, fault: &str) {
+    let host = site.active();
+    let fenced = || site.bed.events().matches("\"fenced\"").count();
+    let before = fenced();
+    site.bed.run(&[fault, host]);
+    site.bed.wait("the host to be fenced", |_| fenced() > before);
+    site.wait_for_takeover(host);
+    site.bed.wait("the host to boot", |bed| bed.etcd_is_healthy());
 }
 
 #[test]
-fn every_alert_is_analyzed_although_the_active_host_dies() {
-    let (alerts, deaths) = if is_full_size() { (2000, 5) } else { (100, 1) };
-    let storage = Storage::new();
-    let bed = Bed::up("alerts");
-    bed.etcd();
-    let tree = fs::read_to_string(repository("examples/integral/site.toml")).expect("it is there");
-    let included = repository("supervisors/integral.toml").display().to_string();
-    let trees = [
-        ("monitor", tree.replace("../../supervisors/integral.toml", &included)),
-        (
-            "monitor.d/site",
-            LAYER.replace("STATE", &storage.0.display().to_string()).replace("TIMING", timing()),
-        ),
-    ];
-    HOSTS.iter().for_each(|host| bed.woodward(host, &trees));
-    bed.shell("c1", "ip address add 10.0.0.9/24 dev eth0");
-    let sent = || bed.lines("c1", "cat /var/log/bed/alerts.log").len();
+fn every_acknowledged_alert_is_analysed_under_each_fault() {
+    let share = shared_directory("alerts-share");
+    let site = Example::new("monitor", ADDRESS);
+    site.install_with_share("integral", &share.path().display().to_string());
+    let mut witness = Witness::new("alerts", || site.bed.report());
     let event = repository("examples/integral/event.xml").display().to_string();
-    let all: Vec<String> = (0..alerts).map(|n| format!("{n:05}")).collect();
-    let numbers: Vec<&str> = all.iter().map(String::as_str).collect();
-    bed.spawn_once("c1", "alerts", &[&["python3", "-c", SENDER, &event], &numbers[..]].concat());
-    for death in 1..=deaths {
-        bed.wait("alerts to be taken", |_| sent() > alerts * death / (deaths + 2));
-        let has = |host: &&&str| !bed.lines(host, "ip -o address show to 10.0.0.60").is_empty();
-        let host = bed.wait("a machine to have the address", |_| HOSTS.iter().find(has));
-        let dead = now();
-        bed.run(&["kill", host]);
-        let before = sent();
-        bed.wait("alerts to be taken again", |_| sent() > before);
-        println!("alerts: {host} died, the next one was taken after {:.1} s", now() - dead);
-        bed.run(&["boot", host]);
+    site.start_sender(&witness, &[], &["alerts", ADDRESS, "18098", &event]);
+    let mut check = |fault: &str, inject: &dyn Fn()| {
+        witness.fault(fault, |_| inject());
+        witness.judge(|| analysed_alerts(share.path()));
+    };
+
+    for service in ["analysis/workers/worker0", "analysis/queue", "alert-receiver", "archive/mirror"] {
+        check(&format!("{service} dies"), &|| {
+            site.crash(site.active(), &format!("monitor/integral/{service}"))
+        });
     }
-    bed.wait("all alerts to be taken", |_| sent() == alerts);
-    bed.wait("every alert to be analysed", |_| {
-        let done = storage.names("results");
-        all.iter().all(|n| done.iter().any(|name| name.ends_with(n.as_str())))
+    check("a job crashes its workers", &|| poison_the_queue(&site));
+    check("the active host is drained", &|| {
+        let host = site.active();
+        site.client_ok(host, &["cluster", "drain", host]);
+        site.wait_for_takeover(host);
+        site.client_ok(host, &["cluster", "undrain", host]);
     });
-    let twice = fs::read_to_string(storage.0.join("results-twice")).unwrap_or_default();
-    println!("alerts: {alerts} analysed, {} done twice and named", twice.lines().count());
-    assert_eq!(storage.names("results").len(), alerts, "one result for each");
+    for _ in 0..if is_full_size() { 5 } else { 1 } {
+        check("the active host loses power", &|| {
+            let host = site.active();
+            site.bed.run(&["kill", host]);
+            site.wait_for_takeover(host);
+            site.boot(host);
+        });
+    }
+    check("it loses power, and no standby has the share", &|| fail_over_without_share(&site));
+    check("the active host freezes and resumes", &|| freeze_without_fencing(&site));
+
+    // A standby may have given up while the queue was locked.
+    site.client(site.active(), &["cluster", "forgive", "monitor"]);
+    add_fencing(&site);
+    check("the active host freezes, with fencing", &|| fence_after(&site, "pause"));
+    for host in HOSTS {
+        site.shell(host, "echo socket=/run/no-power > /etc/woodward/ipmi.secret");
+    }
+    check("it loses power with its management controller, with fencing", &|| fence_after(&site, "kill"));
+
+    let twice = fs::read_to_string(share.path().join("results-twice")).unwrap_or_default();
+    println!("alerts: {} analysed twice and named", twice.lines().count());
 }

@@ -1,46 +1,32 @@
-//! Runs `supervisors/storage.toml` on two hosts, with a data source (the "mission") that offers files, and
-//! clients that read them.
+//! Runs `supervisors/storage.toml` on two hosts, and injects the faults of its table in `examples/README.md`
+//! while a data source (the "mission") keeps offering files. The third host only provides etcd's quorum.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::bed::{Bed, now, timing};
+use super::bed::{now, timing};
+use super::example::Example;
+use crate::sites::witness::{Witness, file_names};
 use crate::support::bed::repository;
 
 const ADDRESS: &str = "10.0.0.50";
-
-/// A script that offers a small file ten times a second, and one file of 40 MB. It withdraws the files that
-/// were acknowledged.
-const MISSION: &str = r#"cd /var/mission
-mkdir -p new done acknowledged
-printf 'port = 8730\nuse chroot = no\nuid = 0\ngid = 0\n[new]\npath = %s/new\n[done]\npath = %s/done\nread only = no\n' \
-  "$PWD" "$PWD" >rsyncd.conf
-rsync --daemon --config rsyncd.conf
-head -c 40000000 /dev/urandom >large; mv large new/
-n=0
-while :; do
-  n=$((n + 1))
-  head -c 5000 /dev/urandom >next; mv next "new/frame $n"
-  for name in done/*; do
-    [ -e "$name" ] || continue
-    mv "new/${name#done/}" acknowledged/; rm "$name"
-  done
-  sleep 0.1
-done"#;
+const PAIR: [&str; 2] = ["h1", "h2"];
+const DISK: &str = "/var/lib/storage";
 
 const READER: &str = "while :; do
-  curl -sfm 0.5 -o /dev/null http://ADDRESS:8080/large -r 0-100 && date +%s.%N >>/var/mission/reads; sleep 0.05
+  curl -sfm 0.5 -o /dev/null http://ADDRESS:8080/large -r 0-100 && date +%s.%N >>/var/reads; sleep 0.05
 done";
 
-const LAYER: &str = r#"
+const VARS: &str = r#"
 [vars]
-here   = "HERE"
-source = "rsync://c1:8730"
-pair   = "h1 h2"
+here = "/usr/local/share/woodward/storage"
+pair = "h1 h2"
+"#;
+
+const FAILOVER: &str = r#"source = "rsync://c1:8730"
 
 [failover]
 nodes    = ["h1", "h2"]
@@ -49,27 +35,183 @@ address  = ["10.0.0.50/24 dev eth0"]
 failback = { steady = "4s", quiet = "4s", flap = "5s" }
 "#;
 
-/// Starts the storage trees on two hosts. The third host only provides etcd's quorum.
-fn start_pair() -> Bed {
-    let bed = Bed::up("storage");
-    bed.etcd();
-    let tree = |name: &str| {
-        fs::read_to_string(repository(&format!("supervisors/{name}.toml"))).expect("it is there")
-    };
-    let layer = LAYER.replace("HERE", &repository("examples/storage").display().to_string());
-    let layer = layer.replace("TIMING", timing());
-    let node =
-        layer.lines().take_while(|line| !line.starts_with("[failover]")).collect::<Vec<_>>().join("\n");
-    for host in ["h1", "h2"] {
+/// Runs rsync with the options in `/etc/rsync-options`, so that a test can slow down its transfers.
+const RSYNC: &str = "#!/bin/sh\nexec /usr/bin/rsync $(cat /etc/rsync-options) \"$@\"\n";
+
+fn start_pair() -> Example {
+    let site = Example::new("storage", ADDRESS);
+    let tree =
+        |name: &str| fs::read_to_string(repository(&format!("supervisors/{name}.toml"))).expect("a tree");
+    let script = repository("examples/storage/pair");
+    for host in PAIR {
+        site.add_mount(host, "/var/disk", DISK);
+        site.bed.write(host, "/usr/local/bin/rsync", RSYNC);
+        site.shell(host, "chmod 755 /usr/local/bin/rsync; touch /etc/rsync-options");
+        site.shell(host, &format!("install -D {script:?} /usr/local/share/woodward/storage/pair"));
         let trees = [
             ("storage", tree("storage")),
-            ("storage.d/site", layer.clone()),
+            ("storage.d/site", format!("{VARS}{}", FAILOVER.replace("TIMING", timing()))),
             ("storage-node", tree("storage-node")),
-            ("storage-node.d/site", node.clone()),
+            ("storage-node.d/site", VARS.to_owned()),
         ];
-        bed.woodward(host, &trees);
+        site.bed.woodward(host, &trees);
     }
-    bed
+    site
+}
+
+/// Checks that both hosts have an intact copy of every acknowledged file.
+fn judge(site: &Example, witness: &mut Witness) {
+    let withdrawn = witness.directory().join("withdrawn").display().to_string();
+    let sums = |host: &str, directory: &str| -> BTreeSet<String> {
+        site.bed.lines(host, &format!("cd '{directory}' && cksum -- *")).into_iter().collect()
+    };
+    witness.judge(|| {
+        let mut intact = sums("c1", &withdrawn);
+        for host in PAIR {
+            intact = &intact & &sums(host, &format!("{DISK}/archive"));
+        }
+        intact.iter().filter_map(|line| line.splitn(3, ' ').nth(2)).map(str::to_owned).collect()
+    });
+}
+
+fn has_large_file(site: &Example, host: &str) -> bool {
+    site.bed.shell(host, &format!("test -e {DISK}/archive/large")).status.success()
+}
+
+fn wait_until_fill_is(site: &Example, condition: &str) {
+    site.bed.wait(&format!("fill to be {condition}"), |_| {
+        site.row(site.active(), "storage/fill").is_some_and(|row| row["condition"] == condition)
+    });
+}
+
+fn wait_for_failback(site: &Example) {
+    site.bed.wait("the tree to return to h1", |_| site.has_address("h1"));
+}
+
+/// Cuts the power of the active host during a client's download, and lets the tree return to that host.
+fn cut_power_during_download(site: &Example, witness: &Witness) {
+    let bed = &site.bed;
+    bed.spawn_once(
+        "c1",
+        "reader",
+        &["sh", "-c", &format!("echo $$ >/run/reader; {READER}").replace("ADDRESS", ADDRESS)],
+    );
+    let load = format!(
+        "cd /var; until curl -sS -C - --limit-rate 4M -o copy http://{ADDRESS}:8080/large; do sleep 0.1; done; mv copy whole"
+    );
+    bed.spawn_once("c1", "download", &["sh", "-c", &load]);
+    bed.wait("the download to begin", |bed| bed.shell("c1", "test -s /var/copy").status.success());
+
+    bed.run(&["kill", "h1"]);
+    let dead = now();
+    let reads = || -> Vec<f64> {
+        bed.lines("c1", "cat /var/reads").iter().filter_map(|at| at.parse().ok()).collect()
+    };
+    bed.wait("a node to serve again", |_| reads().last().is_some_and(|at| *at > dead + 1.0));
+    bed.wait("the earlier acknowledgements to be recorded", |_| {
+        file_names(&witness.directory().join("done")).is_empty()
+    });
+    let before = witness.count();
+    bed.wait("new files to be served", |bed| {
+        bed.lines("h2", &format!("ls {DISK}/archive")).len() > before + 5
+    });
+    assert_eq!(witness.count(), before, "a file with only one copy was acknowledged");
+
+    site.boot("h1");
+    wait_for_failback(site);
+    let compare = format!("cmp /var/whole {:?}", witness.directory().join("withdrawn/large"));
+    bed.wait("the download to be whole", |bed| bed.shell("c1", &compare).status.success());
+    assert!(
+        !bed.lines("h2", &format!("ls {DISK}/snapshots")).is_empty(),
+        "no restore point before the failback"
+    );
+
+    site.shell("c1", "kill $(cat /run/reader)");
+    let mut gaps: Vec<f64> = reads().windows(2).map(|pair| pair[1] - pair[0]).collect();
+    gaps.sort_by(|a, b| b.total_cmp(a));
+    println!("storage: nothing to read for {:.1} s and {:.1} s", gaps[0], gaps[1]);
+}
+
+/// Empties the standby's disk, and keeps the fill from finishing until a problem is open.
+fn empty_the_standby(site: &Example, witness: &Witness) {
+    wait_until_fill_is(site, "healthy");
+    site.shell("h1", "echo --bwlimit=50 >/etc/rsync-options");
+    empty_disk(site, "h2");
+    site.bed.wait("a problem that names the missing files", |_| {
+        let status = site.client("h1", &["status"]);
+        String::from_utf8_lossy(&status.stdout).contains("h2 lacks")
+    });
+    witness.wait_for_work();
+    assert!(!has_large_file(site, "h2"), "new files were acknowledged only after the fill");
+    wait_until_fill_is(site, "degraded");
+
+    // The restart ends the slow transfer.
+    site.shell("h1", ": >/etc/rsync-options");
+    site.crash("h1", "storage/fill");
+    wait_until_fill_is(site, "healthy");
+    assert!(has_large_file(site, "h2"), "the problem ended before the fill");
+}
+
+fn empty_disk(site: &Example, host: &str) {
+    // `rm` fails if a new file arrives meanwhile.
+    site.shell(host, &format!("cd {DISK}; until rm -rf ./*; do :; done"));
+}
+
+fn inject_faults(site: &Example, witness: &mut Witness) {
+    let mut check = |fault: &str, inject: &dyn Fn(&Witness)| {
+        witness.fault(fault, inject);
+        judge(site, witness);
+    };
+
+    check("the active host loses power, and returns", &|witness| cut_power_during_download(site, witness));
+    for (host, service) in [
+        ("h1", "storage/download"),
+        ("h1", "storage/copy"),
+        ("h1", "storage/serve"),
+        ("h2", "storage-node/store"),
+    ] {
+        check(&format!("{service} dies"), &|_| site.crash(host, service));
+    }
+    check("the data source is unreachable", &|_| {
+        site.bed.run(&["partition", "c1|h1,h2"]);
+        site.bed.wait("a download to fail", |bed| {
+            bed.shell("h1", &format!("test -s {DISK}/download.errors")).status.success()
+        });
+        site.bed.run(&["heal"]);
+    });
+    check("the standby's disk is emptied, and fill dies", &|witness| empty_the_standby(site, witness));
+    check("the active host's disk is emptied", &|_| {
+        empty_disk(site, "h1");
+        let read = format!("curl -sfm 5 -o /dev/null -r 0-100 http://{ADDRESS}:8080/large");
+        site.bed.wait("old files to be served", |bed| bed.shell("c1", &read).status.success());
+    });
+    check("the standby boots without its disk, and gets a new one", &|_| {
+        wait_for_failback(site);
+        site.reboot_without_mount("h2");
+        wait_until_fill_is(site, "degraded");
+        site.shell("h2", "rm -r /var/disk; mkdir /var/disk");
+        site.mount_late(&["h2"], DISK);
+        wait_until_fill_is(site, "healthy");
+    });
+    check("the other host then loses power, and returns with a new disk", &|_| {
+        site.shell("h1", "touch /etc/mount-fails");
+        site.bed.run(&["kill", "h1"]);
+        site.wait_for_takeover("h1");
+        site.boot("h1");
+        site.shell("h1", "rm -r /var/disk; mkdir /var/disk");
+        site.mount_late(&["h1"], DISK);
+        wait_for_failback(site);
+    });
+    check("the active host's disk is unmounted", &|_| {
+        site.shell("h1", &format!("touch /etc/mount-fails; umount -l {DISK}"));
+        site.wait_for_takeover("h1");
+        site.mount_late(&["h1"], DISK);
+        wait_for_failback(site);
+    });
+    check("the tree is moved", &|_| {
+        site.client_ok("h1", &["cluster", "move", "storage", "h2"]);
+        site.wait_for_takeover("h1");
+    });
 }
 
 /// Sets the stop flag when it is dropped, so that the watcher thread exits even if the test fails.
@@ -82,86 +224,33 @@ impl Drop for StopOnDrop<'_> {
 }
 
 /// Polls until `stop` is set, and counts how often both hosts had the virtual address.
-fn count_duplicate_addresses(name: &str, stop: &AtomicBool) -> usize {
-    let has = |host: &str| {
-        let space = format!("cb-{name}-{host}");
-        let out =
-            Command::new("ip").args(["-n", &space, "-o", "-4", "address", "show", "to", ADDRESS]).output();
-        out.is_ok_and(|out| !out.stdout.is_empty())
-    };
+fn count_duplicate_addresses(site: &Example, stop: &AtomicBool) -> usize {
     let mut both = 0;
     while !stop.load(Ordering::Relaxed) {
-        both += usize::from(has("h1") && has("h2") && has("h1"));
-        thread::sleep(Duration::from_millis(20));
+        both += usize::from(site.has_address("h1") && site.has_address("h2") && site.has_address("h1"));
+        thread::sleep(Duration::from_millis(50));
     }
     both
 }
 
 #[test]
-fn a_storage_pair_loses_no_acknowledged_file_when_the_active_host_dies() {
-    let bed = start_pair();
-    bed.shell("c1", "ip address add 10.0.0.9/24 dev eth0; mkdir -p /var/mission");
-    bed.spawn_once("c1", "mission", &["sh", "-c", MISSION]);
-    let acknowledged =
-        |bed: &Bed| bed.lines("c1", "ls /var/mission/acknowledged").into_iter().collect::<BTreeSet<_>>();
-    bed.wait("the first files to be acknowledged", |bed| {
-        acknowledged(bed).len() > 10 && acknowledged(bed).contains("large")
-    });
-    let stranger = bed.shell("c1", "rsync /etc/hostname rsync://h2:18731/archive/");
+fn both_hosts_keep_every_acknowledged_file_under_each_fault() {
+    let site = start_pair();
+    let mut witness = Witness::new("storage", || site.bed.report());
+    let mission = witness.directory().to_owned();
+    site.shell("c1", &format!("cd {mission:?}; mkdir new; head -c 40000000 /dev/urandom >new/large"));
+    site.start_sender(&witness, &[], &["files", "0.0.0.0", "8730"]);
+    site.bed.wait("the large file to be acknowledged", |_| mission.join("withdrawn/large").exists());
+    wait_for_failback(&site);
+    let stranger = site.bed.shell("c1", "rsync /etc/hostname rsync://h2:18731/archive/");
     assert!(!stranger.status.success(), "only the other machine may bring copies");
-    bed.spawn_once("c1", "reader", &["sh", "-c", &READER.replace("ADDRESS", ADDRESS)]);
-    let load = format!(
-        "cd /var/mission; until curl -sS -C - --limit-rate 4M -o copy http://{ADDRESS}:8080/large; do sleep 0.1; done; mv copy whole"
-    );
-    bed.spawn_once("c1", "download", &["sh", "-c", &load]);
-    bed.wait("the download to begin", |bed| bed.shell("c1", "test -s /var/mission/copy").status.success());
+
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        let looks = StopOnDrop(&stop);
-        let watcher = scope.spawn(|| count_duplicate_addresses(bed.name(), &stop));
-        let dead = now();
-        bed.run(&["kill", "h1"]);
-        let read = |bed: &Bed| bed.lines("c1", "tail -n 1 /var/mission/reads").first()?.parse::<f64>().ok();
-        bed.wait("a node to serve again", |bed| read(bed).filter(|at| *at > dead + 1.0));
-        bed.wait("what was acknowledged before to be withdrawn", |bed| {
-            bed.shell("c1", "[ -z \"$(ls /var/mission/done)\" ]").status.success()
-        });
-        let before = acknowledged(&bed);
-        bed.wait("new files to be served", |bed| {
-            bed.lines("h2", "ls /var/lib/storage/archive").len() > before.len() + 5
-        });
-        assert_eq!(acknowledged(&bed), before, "nothing is acknowledged that one machine has alone");
-        bed.run(&["boot", "h1"]);
-        bed.wait("files to be acknowledged again", |bed| acknowledged(bed).len() > before.len());
-        bed.wait("the better machine to have earned it", |bed| {
-            bed.lines("h1", &format!("ip -o address show to {ADDRESS}")).len() == 1
-        });
-        bed.wait("the download to be whole", |bed| {
-            bed.shell("c1", "cmp /var/mission/whole /var/mission/acknowledged/large").status.success()
-        });
-        drop(looks);
-        assert_eq!(watcher.join().expect("it looks"), 0, "both machines had the address");
+        let watching = StopOnDrop(&stop);
+        let watcher = scope.spawn(|| count_duplicate_addresses(&site, &stop));
+        inject_faults(&site, &mut witness);
+        drop(watching);
+        assert_eq!(watcher.join().expect("the watcher exits"), 0, "both machines had the address");
     });
-    let all = acknowledged(&bed);
-    let sums = |host: &str, dir: &str| {
-        bed.lines(host, &format!("cd {dir}; sha256sum *")).into_iter().collect::<BTreeSet<_>>()
-    };
-    let wanted = sums("c1", "/var/mission/acknowledged");
-    for host in ["h1", "h2"] {
-        assert!(sums(host, "/var/lib/storage/archive").is_superset(&wanted), "{host} lacks some of {all:?}");
-    }
-    assert!(
-        !bed.lines("h2", "ls /var/lib/storage/snapshots").is_empty(),
-        "a restore point before the way home"
-    );
-    let reads: Vec<f64> =
-        bed.lines("c1", "cat /var/mission/reads").iter().filter_map(|at| at.parse().ok()).collect();
-    let mut gaps: Vec<f64> = reads.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    gaps.sort_by(|a, b| b.total_cmp(a));
-    println!(
-        "storage: {} files acknowledged, 0 lost; nothing to read for {:.1} s and {:.1} s",
-        all.len(),
-        gaps[0],
-        gaps[1]
-    );
 }

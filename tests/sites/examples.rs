@@ -12,6 +12,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::sites::acs_real::{directory_outside_tmp, is_hidden_by_private_tmp};
+use crate::sites::witness::file_names;
 use crate::support::bed::{Bed, free_port, kill, program, repository};
 use crate::support::random::Random;
 use crate::support::wait;
@@ -22,13 +23,13 @@ pub fn is_full_size() -> bool {
 }
 
 /// A running tree from `supervisors/`, with ports of its own.
-struct Site {
-    bed: Bed,
-    ports: Vec<u16>,
+pub struct Site {
+    pub bed: Bed,
+    pub ports: Vec<u16>,
 }
 
 impl Site {
-    fn up(tree: &str, ports: &[&str]) -> Site {
+    pub fn up(tree: &str, ports: &[&str]) -> Site {
         let mut site = Site { bed: Bed::new(), ports: ports.iter().map(|_| free_port()).collect() };
         let mut args = vec![repository(&format!("supervisors/{tree}.toml")).display().to_string()];
         args.extend(["--var".to_owned(), format!("state={}", site.state().display())]);
@@ -40,7 +41,7 @@ impl Site {
         site
     }
 
-    fn state(&self) -> PathBuf {
+    pub fn state(&self) -> PathBuf {
         self.bed.path().join("state")
     }
 
@@ -64,8 +65,7 @@ impl Site {
     }
 
     fn count_files(&self, dir: &str) -> usize {
-        let names = fs::read_dir(self.state().join(dir)).into_iter().flatten().flatten();
-        names.filter(|entry| !entry.file_name().to_string_lossy().starts_with('.')).count()
+        file_names(&self.state().join(dir)).len()
     }
 }
 
@@ -110,7 +110,7 @@ fn seconds(since: Instant) -> String {
 }
 
 #[test]
-fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
+fn a_site_loses_no_saved_job_while_its_batch_controller_is_killed() {
     let jobs = if is_full_size() { 3000 } else { 60 };
     let site = Site::up("grid", &["controller", "node", "storage"]);
     let command = |program: &str, args: &[&str]| {
@@ -135,16 +135,6 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
     let element = ["grid/munge", "grid/computing-element/controller", "grid/computing-element/node"];
     // Slurm keeps a job that was just starting or ending as *running*, possibly for minutes, and then
     // requeues it. That job is late but not lost.
-    //
-    // A job that started after Slurm last saved its state is started again. If it is still running, Slurm
-    // drains the node, and an operator has to resume it.
-    let resume = || {
-        if slurm("sinfo", &["-h", "-o", "%T"]).is_some_and(|states| states.contains("drain"))
-            && let Some(node) = slurm("sinfo", &["-h", "-o", "nodename=%N"])
-        {
-            slurm("scontrol", &["update", node.trim(), "state=resume"]);
-        }
-    };
     let mut random = Random::new(1);
     let (mut kills, mut longest) = (0, 0.0_f64);
     while kills == 0 || is_full_size() && site.count_files("out") < jobs * 9 / 10 {
@@ -153,7 +143,6 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
         (kills, longest) = (kills + 1, longest.max(killed.elapsed().as_secs_f64()));
         let next = (site.count_files("out") + 300 + random.below(400)).min(jobs * 9 / 10);
         site.bed.wait_within(site_timeout(), "more jobs to end", |_| {
-            resume();
             !is_full_size() || site.count_files("out") >= next
         });
     }
@@ -162,11 +151,8 @@ fn a_site_loses_no_job_while_its_batch_controller_is_killed() {
         site_timeout(),
         "all jobs to have ended, or to be in slurm's books and more of them to end",
         |_| {
-            resume();
             let Some(queue) = slurm("squeue", &["-h", "-r", "-o", "%K"]) else { return false };
-            let ended = fs::read_dir(site.state().join("out")).into_iter().flatten().flatten();
-            let ended: BTreeSet<String> =
-                ended.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+            let ended = file_names(&site.state().join("out"));
             let known: BTreeSet<&str> = ended.iter().map(String::as_str).chain(queue.lines()).collect();
             let goes_on = !is_full_size() && ended.len() > before && known.len() == jobs;
             goes_on || ended.len() == jobs

@@ -3,5 +3,7 @@
 pub mod acs;
 pub mod acs_real;
 pub mod acs_units;
+pub mod crashes;
 pub mod examples;
 pub mod hosts;
+pub mod witness;
