@@ -9,6 +9,7 @@ use super::target;
 use crate::control::client::Client;
 use crate::control::places::{Host, Kept};
 use crate::control::resolve;
+use crate::os::process::started_containers::StartedContainers;
 use crate::os::{clock, pacemaker};
 use crate::plan::ChildPath;
 #[cfg(feature = "full")]
@@ -50,6 +51,8 @@ pub struct LastKnown {
     has_keeper: bool,
     /// Whether its run state was found. Without that, its keeper may be alive in another runtime directory.
     pub(crate) has_run_state: bool,
+    /// The paths of the daemon's services whose Docker container is running on this host.
+    running_containers: Vec<String>,
     /// Whether Pacemaker started its last run. Only Pacemaker knows whether it should still be on this node.
     is_placed_by_pacemaker: bool,
     /// The directory of its history.
@@ -387,6 +390,9 @@ impl LastKnown {
             last_seen,
             has_keeper: run.is_some_and(super::container::has_keeper),
             has_run_state: run.is_some(),
+            running_containers: run
+                .map(|run| StartedContainers::in_run_state(run).paths_running_here())
+                .unwrap_or_default(),
             is_placed_by_pacemaker: false,
             history: None,
         };
@@ -549,6 +555,11 @@ impl LastKnown {
     /// Returns the number of rows whose process is still alive.
     pub fn count_live_processes(rows: &[ChildState]) -> usize {
         rows.iter().filter(|row| row.pid.is_some()).count()
+    }
+
+    /// Returns how many of `rows` have no process except for a Docker container that outlived its stop.
+    pub(crate) fn count_surviving_containers(&self, rows: &[ChildState]) -> usize {
+        rows.iter().filter(|row| row.pid.is_none() && self.running_containers.contains(&row.path)).count()
     }
 
     /// Returns the events of the last run, oldest first.

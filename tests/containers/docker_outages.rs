@@ -107,12 +107,15 @@ fn a_stop_and_a_shutdown_fail_if_a_hung_engine_keeps_the_container() {
     host.signal_engine("STOP");
     let stop = host.bed.client(&["stop", "t/db"]);
     expect_exit(&stop, 1, SURVIVES);
+    assert!(!String::from_utf8_lossy(&stop.stdout).contains("is stopped"), "{stop:?}");
     let events = host.bed.client_ok(&["events", "t/db"]);
     assert!(!events.contains("no processes left"), "{events}");
     host.bed.client_ok(&["stop", "t/host"]);
 
     expect_exit(&host.bed.client(&["shutdown"]), 1, SURVIVES);
     host.bed.wait_for_exit();
+    let status = host.bed.client(&["status", "--state", "state"]);
+    assert!(String::from_utf8_lossy(&status.stdout).contains("1 process still alive"), "{status:?}");
     host.signal_engine("CONT");
 }
 

@@ -545,7 +545,9 @@ fn draw_last_known(args: &Args, last: &LastKnown, report: &Report, has_other_tre
     let bare = bare_page(args, report, has_other_trees);
     page(&Page {
         daemon: &format!("last seen {} ago", compact(bare.now.saturating_sub(last.last_seen))),
-        leftover_processes: Some(LastKnown::count_live_processes(&report.rows)),
+        leftover_processes: Some(
+            LastKnown::count_live_processes(&report.rows) + last.count_surviving_containers(&report.rows),
+        ),
         ..bare
     })
 }

@@ -108,6 +108,12 @@ impl StartedContainers {
         containers.stable_sort_by_key(|container| container.path.clone());
         containers
     }
+
+    /// Returns the paths of the services whose container is seen to run on this host.
+    pub(crate) fn paths_running_here(&self) -> Vec<String> {
+        let local = self.all().into_iter().filter(|container| container.first.is_some());
+        local.map(|container| container.path).collect()
+    }
 }
 
 fn read(file: &Path) -> Option<StartedContainer> {

@@ -354,7 +354,9 @@ impl ProgressPrinter {
                 "has failed".to_owned()
             }
             State::Done => "is done".to_owned(),
-            State::Stopped if self.verb == "stop" && problem.is_none() => {
+            // The stop has left something behind, such as a container, which the error names.
+            State::Stopped if self.verb == "stop" && problem.is_some() => return String::new(),
+            State::Stopped if self.verb == "stop" => {
                 format!("is stopped; start it again with woodward start {path}")
             }
             State::Stopped => "is stopped".to_owned(),
