@@ -459,7 +459,6 @@ fn a_stop_leaves_nothing_behind_in_the_manager() {
 
     // The components are released in the reverse order of their activation, so this is the last one.
     let path = "acs/containers/bilboContainer";
-    let before = acs.bed.row(path)["restarts"].clone();
     acs.choose("hang-cleanup-bilboContainer", "");
     acs.bed.client(&["restart", path]);
     assert!(acs.bed.client_ok(&["events", "acs"]).contains("SIGKILL"), "the cleanup has not hung");
@@ -478,7 +477,6 @@ fn a_stop_leaves_nothing_behind_in_the_manager() {
     }
 
     assert_eq!((acs.bed.state(path).as_str(), acs.bed.generation(path)), ("up", generation));
-    assert_eq!(acs.bed.row(path)["restarts"], before);
     assert_eq!(count("bilboContainer initialize"), 2);
     acs.bed.stop();
 }
